@@ -5,7 +5,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -48,6 +48,9 @@ enum Job {
 pub struct Committer {
     queue: UnboundedSender<Job>,
     shared: Arc<Shared>,
+    /// Only the worker keeps the store open.
+    store: Weak<dyn Store>,
+    submitters_write: bool,
 }
 
 /// The counters of a committer since its start.
@@ -85,6 +88,23 @@ struct Shared {
 }
 
 impl Shared {
+    fn write(&self, store: &dyn Store, batch: Batch) -> Result<(), StoreError> {
+        if let Some(failure) = self.failure.get() {
+            return Err(failure.poison());
+        }
+        if batch.is_empty() { Ok(()) } else { store.write(batch) }
+    }
+
+    /// Records the first failure and notifies those who watch for it.
+    fn fail(&self, error: &StoreError) {
+        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.failure.set(error.clone()).is_ok() {
+            for watcher in watchers.drain(..) {
+                let _ = watcher.send(error.clone());
+            }
+        }
+    }
+
     fn sync_began(&self) -> MutexGuard<'_, Option<Instant>> {
         self.sync_began.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -136,7 +156,7 @@ impl Committer {
                 let (group, stop) = worker.gather(job);
                 if !group.completions.is_empty() {
                     let started = Instant::now();
-                    let written = worker.write(group.batch);
+                    let written = worker.shared.write(&*worker.store, group.batch);
                     worker.note_sync();
                     tokio::time::sleep(latency()).await;
                     let result = written.and_then(|()| worker.store.sync());
@@ -155,7 +175,18 @@ impl Committer {
     fn new(store: Arc<dyn Store>) -> (Committer, Worker) {
         let (queue, jobs) = unbounded_channel();
         let shared = Arc::new(Shared::default());
-        (Committer { queue, shared: shared.clone() }, Worker { store, jobs, shared })
+        (
+            Committer { queue, shared: shared.clone(), store: Arc::downgrade(&store), submitters_write: false },
+            Worker { store, jobs, shared },
+        )
+    }
+
+    /// Sets whether each submitter writes its batch itself, so that the committer only syncs. Several threads then
+    /// insert into the memtables side by side, also during a sync. With a single thread for all submitters, the
+    /// committer's thread is better used for that. Call this before the committer is cloned.
+    #[must_use]
+    pub fn submitters_write(self, submitters_write: bool) -> Committer {
+        Committer { submitters_write, ..self }
     }
 
     /// Queues a batch immediately. The returned future completes when the batch is durable. If the
@@ -171,7 +202,17 @@ impl Committer {
     /// Queues a batch immediately. `done` is called when the batch is durable or has failed, after
     /// the functions of all earlier batches. It runs on the committer's thread, so it must be quick
     /// and must not block.
-    pub fn submit_with(&self, batch: Batch, done: impl FnOnce(Result<(), StoreError>) + Send + 'static) {
+    pub fn submit_with(&self, mut batch: Batch, done: impl FnOnce(Result<(), StoreError>) + Send + 'static) {
+        let mut written = Ok(());
+        if self.submitters_write
+            && !self.queue.is_closed()
+            && let Some(store) = self.store.upgrade()
+        {
+            self.shared.bytes.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
+            written =
+                self.shared.write(&*store, std::mem::take(&mut batch)).inspect_err(|error| self.shared.fail(error));
+        }
+        let done = move |synced| done(written.and(synced));
         self.shared.queued.fetch_add(1, Ordering::Relaxed);
         if let Err(refused) = self.queue.send(Job::Commit(batch, Box::new(done))) {
             self.shared.queued.fetch_sub(1, Ordering::Relaxed);
@@ -274,7 +315,7 @@ impl Drop for Worker {
         if thread::panicking() {
             // The queue is closed first, so that no batch is accepted after the notification.
             self.jobs.close();
-            self.fail(&StoreError::Io { what: "the committer panicked".into() });
+            self.shared.fail(&StoreError::Io { what: "the committer panicked".into() });
         }
     }
 }
@@ -307,7 +348,7 @@ impl Worker {
     fn commit(&self, group: Group) {
         if !group.completions.is_empty() {
             let started = Instant::now();
-            let result = self.write(group.batch).and_then(|()| {
+            let result = self.shared.write(&*self.store, group.batch).and_then(|()| {
                 self.note_sync();
                 self.store.sync()
             });
@@ -315,16 +356,9 @@ impl Worker {
         }
     }
 
-    fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        if let Some(failure) = self.shared.failure.get() {
-            return Err(failure.poison());
-        }
-        if batch.is_empty() { Ok(()) } else { self.store.write(batch) }
-    }
-
     fn complete(&self, result: Result<(), StoreError>, completions: Vec<Done>, bytes: usize, started: Instant) {
         if let Err(error) = &result {
-            self.fail(error);
+            self.shared.fail(error);
         }
         let duration = started.elapsed();
         *self.shared.sync_began() = None;
@@ -340,16 +374,6 @@ impl Worker {
         self.shared.queued.fetch_sub(count, Ordering::Relaxed);
         for done in completions {
             done(result.clone());
-        }
-    }
-
-    /// Records the first failure and notifies those who watch for it.
-    fn fail(&self, error: &StoreError) {
-        let mut watchers = self.shared.watchers.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.shared.failure.set(error.clone()).is_ok() {
-            for watcher in watchers.drain(..) {
-                let _ = watcher.send(error.clone());
-            }
         }
     }
 }

@@ -202,6 +202,14 @@ pub fn split_expiry_key(bytes: &Bytes) -> Result<(u64, Bytes), StoreError> {
     Ok((deadline, bytes.slice(17..)))
 }
 
+const SIZE: u8 = 0x24;
+
+/// In `namespace`: returns the key of the size of a namespace's records.
+#[must_use]
+pub fn size_key(namespace: NamespaceId) -> Bytes {
+    namespace_key(namespace, SIZE, &[])
+}
+
 /// In `origin`: returns the key of a write of a node.
 #[must_use]
 pub fn origin_key(namespace: NamespaceId, epoch: Epoch, origin: NodeId, hlc: Hlc) -> Bytes {

@@ -18,6 +18,8 @@
 //! **The first failure is the last.** After a failed write or sync, the state of the disk is
 //! unknown. The store then refuses all writes, and the node stops.
 //!
+//! Both engines change records through a [`Table`], which keeps their lists, summary and size.
+//!
 //! The crate also has the functions that a node needs around its store: the identity of the data
 //! directory ([`open_node`]), a clock that does not jump ([`NodeClock`]), and the reserve that
 //! keeps the disk from filling up ([`DiskGuard`]). [`layout`] has the format of all keys.
@@ -28,7 +30,6 @@
 //! in `rocks/` use RocksDB. Without the feature `rocks`, they are not compiled.
 
 mod batch;
-#[cfg(feature = "rocks")]
 mod blocking_wait;
 mod busy;
 mod clock;
@@ -47,8 +48,10 @@ pub mod rocks;
 #[cfg(feature = "rocks")]
 mod row_cache;
 mod store;
+mod table;
 
 pub use batch::{Batch, Edit, Family};
+pub use blocking_wait::lock_across_writes;
 pub use busy::{Busy, BusyTime};
 pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, WallClock};
 pub use committer::{CommitStats, Committed, Committer};
@@ -63,3 +66,4 @@ pub use identity::{
 pub use prefetch::{prefetch, prefetch_soon};
 pub use records::{Overlay, Records, records};
 pub use store::{FamilyTables, Level, Scan, Snapshot, Store, StoreStats, Tables, View};
+pub use table::{ReadError, Table, read_record, stored_size};

@@ -26,7 +26,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -71,8 +71,6 @@ impl Default for RocksOptions {
     }
 }
 
-/// A write without a delay takes less time than this, even if its thread must wait for a core.
-const SHORT_WAIT: Duration = Duration::from_millis(20);
 /// The size of an edit in a batch of RocksDB in addition to key and value: its kind, its family and
 /// two lengths.
 const EDIT_BYTES: usize = 12;
@@ -83,8 +81,7 @@ pub struct RocksStore {
     path: PathBuf,
     row_cache: Arc<RowCache>,
     cold: Arc<Cold>,
-    /// Serializes writes, so that the row cache is updated in the order of the log.
-    writing: parking_lot::Mutex<()>,
+
     /// Whether writes must wait, because compaction is behind.
     writes_wait: AtomicBool,
     synced: Mutex<Watermark>,
@@ -142,9 +139,9 @@ impl RocksStore {
         Ok(RocksStore {
             db: Arc::new(db),
             path: path.to_owned(),
-            row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3, recovered)),
+            row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3)),
             cold: Arc::default(),
-            writing: parking_lot::Mutex::new(()),
+
             writes_wait: AtomicBool::new(false),
             opened: recovered,
             durable: AtomicU64::new(synced.claimed),
@@ -158,8 +155,8 @@ impl RocksStore {
         })
     }
 
-    /// Writes a batch. If `may_wait` is false, and the write would have to wait for compaction or
-    /// for another writer, writes nothing and returns `false`.
+    /// Writes a batch. If `may_wait` is false, and the write would have to wait for compaction,
+    /// writes nothing and returns `false`.
     fn write_batch(&self, batch: &Batch, may_wait: bool) -> Result<bool, StoreError> {
         let mut raw = WriteBatch::with_capacity_bytes(batch.bytes() + batch.edits().len() * EDIT_BYTES);
         for edit in batch.edits() {
@@ -171,14 +168,12 @@ impl RocksStore {
         }
         let mut options = WriteOptions::default();
         options.set_no_slowdown(!may_wait);
-        let guard = if may_wait { Some(self.writing.lock()) } else { self.writing.try_lock_for(SHORT_WAIT) };
-        let Some(_guard) = guard else { return Ok(false) };
-        match self.db.write_opt(raw, &options) {
-            Ok(()) => self.row_cache.update(batch, self.db.latest_sequence_number()),
-            Err(error) if !may_wait && error.kind() == ErrorKind::Incomplete => return Ok(false),
-            Err(error) => return Err(self.poison_with(failure("a write failed", &error))),
+        let latest = || self.db.latest_sequence_number();
+        match self.row_cache.write(batch, latest, || self.db.write_opt(raw, &options)) {
+            Ok(()) => Ok(true),
+            Err(error) if !may_wait && error.kind() == ErrorKind::Incomplete => Ok(false),
+            Err(error) => Err(self.poison_with(failure("a write failed", &error))),
         }
-        Ok(true)
     }
 
     fn slows_writes(&self) -> bool {
@@ -540,6 +535,8 @@ fn database_options(limits: &RocksOptions) -> Options {
     // a write needs no system call. These writes are lost if the process is killed, just as they
     // may be lost in a power failure.
     options.set_manual_wal_flush(true);
+    // Writers that arrive together insert into the memtables side by side.
+    options.set_allow_concurrent_memtable_write(true);
     // If a sync overwrites existing blocks, the file system's journal needs no entry.
     options.set_recycle_log_file_num(4);
     options.set_db_write_buffer_size(limits.memtable_bytes.max(4 << 20));
@@ -649,7 +646,7 @@ mod tests {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (events_tx, events_rx) = mpsc::channel();
-        let next = || events_rx.recv_timeout(Duration::from_secs(60));
+        let next = || events_rx.recv_timeout(std::time::Duration::from_secs(60));
         stop_at("0");
         let (writer, begun) = (store.clone(), events_tx.clone());
         runtime.spawn(async move {

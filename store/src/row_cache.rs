@@ -11,12 +11,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle, GuardResult},
 };
 
-use crate::{Batch, Edit, Family, StoreError};
+use crate::{Batch, Edit, Family, StoreError, lock_across_writes};
 
 /// The approximate memory of an entry in addition to its bytes.
 const ENTRY_OVERHEAD: usize = 128;
@@ -28,12 +29,16 @@ const USUAL_ROW_BYTES: usize = 512;
 const SHARD_BYTES: usize = 64 << 20;
 /// The number of deleted ranges that are kept separately.
 const RANGES: usize = 64;
+/// The number of stripes: one for each bit of a set of them.
+const STRIPES: usize = u64::BITS as usize;
 
 /// Rows of [`Family::Data`] as they are in the store. The size is limited in bytes. A scan of all
 /// rows does not displace frequently used rows.
 ///
 /// The store numbers its writes; a *position* is such a number. A cached row has been in the store
-/// since some position, and it stays valid up to the position `settled`. So the cache may serve
+/// since some position. Each namespace belongs to a *stripe*. Writes of one stripe run one after the
+/// other, so they reach the cache in the order of the log. Those of different stripes run side by side.
+/// The rows of a stripe are valid up to its position `settled`. So the cache may serve
 ///
 /// - a read of the current state, if nothing was written after `settled`;
 /// - a read at a position up to `settled`, if the row is at least that old.
@@ -52,11 +57,32 @@ pub(crate) struct RowCache {
     /// The weight of the largest row that is cached.
     max_weight: u64,
     hasher: DefaultHashBuilder,
-    /// The position up to which all writes are in the cache.
-    settled: AtomicU64,
+    stripes: [Stripe; STRIPES],
     deleted: RwLock<DeletedRanges>,
     /// The position of the last deleted range.
     deleted_at: AtomicU64,
+}
+
+/// Each stripe has its own line in the processor's cache.
+#[repr(align(64))]
+struct Stripe {
+    writing: Mutex<()>,
+    /// The position before the write in progress, or the maximum if there is none.
+    settled: AtomicU64,
+}
+
+/// Returns the stripe of a key, by the last byte of its namespace.
+fn stripe_of(key: &[u8]) -> usize {
+    key.get(7).map_or(0, |byte| usize::from(*byte) % STRIPES)
+}
+
+/// Returns the set of stripes that an edit changes. Ranges are rare, and count for all.
+fn stripes_of(edit: &Edit) -> u64 {
+    match edit {
+        Edit::Put(Family::Data, key, _) | Edit::Delete(Family::Data, key) => 1 << stripe_of(key),
+        Edit::DeleteRange(Family::Data, ..) => u64::MAX,
+        _ => 0,
+    }
 }
 
 /// The deleted ranges, each with the position of its deletion.
@@ -125,8 +151,7 @@ fn weight(bytes: usize) -> u64 {
 }
 
 impl RowCache {
-    /// Creates the cache for a store that is at the position `settled`.
-    pub(crate) fn new(bytes: usize, settled: u64) -> RowCache {
+    pub(crate) fn new(bytes: usize) -> RowCache {
         let hasher = DefaultHashBuilder::default();
         let mut options = OptionsBuilder::new();
         options
@@ -135,8 +160,9 @@ impl RowCache {
             .shards((bytes / SHARD_BYTES).max(8));
         let options = options.build().expect("both capacities are given");
         let rows = Cache::with_options(options, Weight, hasher.clone(), DefaultLifecycle::default());
-        let (settled, max_weight) = (AtomicU64::new(settled), rows.shard_capacity() / 2);
-        RowCache { rows, max_weight, hasher, settled, deleted: RwLock::default(), deleted_at: AtomicU64::new(0) }
+        let max_weight = rows.shard_capacity() / 2;
+        let stripes = [const { Stripe { writing: Mutex::new(()), settled: AtomicU64::new(u64::MAX) } }; STRIPES];
+        RowCache { rows, max_weight, hasher, stripes, deleted: RwLock::default(), deleted_at: AtomicU64::new(0) }
     }
 
     /// Returns whether a row with this key is probably cached.
@@ -158,7 +184,8 @@ impl RowCache {
         latest: impl Fn() -> u64,
         read: impl FnOnce() -> Result<Option<Bytes>, StoreError>,
     ) -> Result<Option<Bytes>, StoreError> {
-        if at.unwrap_or_else(&latest) > self.settled.load(Ordering::Acquire) {
+        let settled = || self.stripes[stripe_of(key)].settled.load(Ordering::SeqCst);
+        if at.unwrap_or_else(&latest) > settled() {
             return read();
         }
         // If another reader is already loading the row, this one reads it from the store itself.
@@ -176,8 +203,9 @@ impl RowCache {
                 // The row is cached only if it is certainly current at `since`. At an older
                 // position, the store may have had another row. A row that was deleted with a range
                 // during the read would seem newer than the deletion, if other writes followed.
-                let is_current =
-                    at.is_none_or(|at| at == since) && self.deleted_at.load(Ordering::Acquire) == deleted_at;
+                let is_current = at.is_none_or(|at| at == since)
+                    && since <= settled()
+                    && self.deleted_at.load(Ordering::Acquire) == deleted_at;
                 if let Some(value) = found.as_ref().filter(|_| is_current) {
                     let _ = slot.insert(Row::new(key, value, since));
                 }
@@ -193,9 +221,28 @@ impl RowCache {
             && self.deleted.read().unwrap_or_else(PoisonError::into_inner).holds(key, since)
     }
 
-    /// Updates the cache after a batch was written and before the next one is. `latest` is the new
+    /// Writes a batch to the store with `write`, and then to the cache. `latest` returns the current
     /// position of the store.
-    pub(crate) fn update(&self, batch: &Batch, latest: u64) {
+    pub(crate) fn write<E>(
+        &self,
+        batch: &Batch,
+        latest: impl Fn() -> u64,
+        write: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let changed = batch.edits().iter().fold(0, |set, edit| set | stripes_of(edit));
+        // All writers lock in the same order.
+        let stripes = (0..STRIPES).filter(|number| changed >> number & 1 == 1).map(|number| &self.stripes[number]);
+        let locked: Vec<_> = stripes.map(|stripe| (stripe, lock_across_writes(&stripe.writing))).collect();
+        let settle =
+            |position| locked.iter().for_each(|(stripe, _)| stripe.settled.store(position, Ordering::SeqCst));
+        settle(latest());
+        let written = write().map(|()| self.update(batch, latest()));
+        settle(u64::MAX);
+        written
+    }
+
+    /// Caches a written batch. `latest` is its position, or a later one.
+    fn update(&self, batch: &Batch, latest: u64) {
         for edit in batch.edits() {
             match edit {
                 Edit::Put(Family::Data, key, value) => {
@@ -218,7 +265,6 @@ impl RowCache {
                 _ => {}
             }
         }
-        self.settled.store(latest, Ordering::Release);
     }
 }
 
@@ -250,13 +296,22 @@ mod tests {
 
     impl SmallStore {
         fn new() -> SmallStore {
-            SmallStore { cache: RowCache::new(1 << 20, 0), latest: Cell::new(0) }
+            SmallStore { cache: RowCache::new(1 << 20), latest: Cell::new(0) }
         }
 
         /// Applies a write to the store, and then to the cache.
         fn write(&self, batch: &Batch) {
-            self.latest.set(self.latest.get() + 1);
-            self.cache.update(batch, self.latest.get());
+            self.write_and(batch, || ());
+        }
+
+        /// Runs a function when the store has a write, but the cache does not.
+        fn write_and(&self, batch: &Batch, meanwhile: impl FnOnce()) {
+            let write = || {
+                self.latest.set(self.latest.get() + 1);
+                meanwhile();
+                Ok::<_, ()>(())
+            };
+            self.cache.write(batch, || self.latest.get(), write).unwrap();
         }
 
         fn get(&self, stored: Option<&'static str>) -> Option<Bytes> {
@@ -312,12 +367,23 @@ mod tests {
     fn a_write_that_is_not_cached_yet_is_read_from_the_store() {
         let small = SmallStore::new();
         small.write(&put("old"));
-        small.latest.set(2);
-        assert_eq!(small.get(Some("new")), Some("new".into()));
-        assert_eq!(small.get_at(2, Some("new")), Some("new".into()));
-        assert_eq!(small.get_at(1, Some("not asked")), Some("old".into()));
-        small.cache.update(&put("new"), 2);
+        small.write_and(&put("new"), || {
+            assert_eq!(small.get(Some("new")), Some("new".into()));
+            assert_eq!(small.get_at(2, Some("new")), Some("new".into()));
+            assert_eq!(small.get_at(1, Some("not asked")), Some("old".into()));
+        });
         assert_eq!(small.held(), Some("new".into()));
+    }
+
+    #[test]
+    fn a_write_of_another_namespace_stops_neither_writes_nor_the_cache() {
+        let (small, mut other) = (SmallStore::new(), Batch::new());
+        other.put(Family::Data, crate::layout::data_key(duet_proto::NamespaceId(1), KEY), "other");
+        small.write_and(&other, || {
+            assert!(!small.cache.stripes[stripe_of(KEY)].writing.is_locked());
+            small.write(&put("own"));
+            assert_eq!(small.held(), Some("own".into()));
+        });
     }
 
     #[test]
@@ -425,7 +491,7 @@ mod tests {
 
     #[test]
     fn the_cache_is_limited_in_bytes() {
-        let cache = RowCache::new(1 << 20, 0);
+        let cache = RowCache::new(1 << 20);
         for number in 0..10_000_u32 {
             let mut batch = Batch::new();
             batch.put(Family::Data, number.to_be_bytes().to_vec(), vec![7; 1000]);

@@ -56,6 +56,19 @@ async fn an_empty_batch_makes_direct_writes_durable() {
     assert_eq!(held(&*store.crash(0)), [1]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn submitters_that_write_share_a_sync_and_write_nothing_after_the_stop() {
+    let store = MemoryStore::new();
+    let committer = Committer::start_task(store.clone(), || Duration::from_millis(5)).submitters_write(true);
+    let (first, second) = (committer.submit(one(1)), committer.submit(one(2)));
+    assert_eq!((held(&*store), store.unsynced()), (vec![1, 2], 2));
+    assert_eq!((first.await, second.await), (Ok(()), Ok(())));
+    assert_eq!((store.unsynced(), store.stats().syncs, committer.stats().bytes), (0, 1, 10));
+    committer.stop().await;
+    assert_eq!(committer.submit(one(3)).await, Err(StoreError::Closed));
+    assert_eq!(held(&*store), [1, 2]);
+}
+
 #[tokio::test]
 async fn a_panic_is_reported_as_a_failure() {
     let store = MemoryStore::new();
@@ -68,9 +81,12 @@ async fn a_panic_is_reported_as_a_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_is_reported_to_all_and_ends_all_writes() {
-    for fault in [Fault::Write, Fault::Sync, Fault::Full] {
+    for (fault, themselves) in
+        [Fault::Write, Fault::Sync, Fault::Full].into_iter().flat_map(|fault| [(fault, false), (fault, true)])
+    {
         let store = MemoryStore::new();
-        let committer = Committer::start_task(store.clone(), || Duration::from_millis(1));
+        let committer =
+            Committer::start_task(store.clone(), || Duration::from_millis(1)).submitters_write(themselves);
         committer.submit(one(0)).await.unwrap();
         let watcher = tokio::spawn({
             let committer = committer.clone();
@@ -80,7 +96,13 @@ async fn a_failure_is_reported_to_all_and_ends_all_writes() {
         store.fail(fault);
         let (a, b) = (committer.submit(one(1)), committer.submit(one(2)));
         let first = a.await.unwrap_err();
-        assert_eq!(b.await, Err(first.clone()));
+        match b.await {
+            // The second batch was a write of its own, after the failure.
+            second if themselves && fault != Fault::Sync => {
+                assert!(matches!(second, Err(StoreError::Poisoned { .. })))
+            }
+            second => assert_eq!(second, Err(first.clone())),
+        }
         assert!(matches!(first, StoreError::Io { .. } | StoreError::Full { .. }), "{first}");
         assert_eq!(watcher.await.unwrap(), first);
         assert_eq!(committer.failed().await, first, "whoever asks later is told too");

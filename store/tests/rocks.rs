@@ -329,14 +329,15 @@ async fn the_committer_shares_syncs_and_releases_the_directory() {
 }
 
 /// While cached rows are written and removed, a read never returns an older state than an earlier
-/// scan. Reads and scans of the same snapshot return the same rows.
+/// scan. Reads and scans of the same snapshot return the same rows. Two threads write side by side.
 #[test]
 fn cached_rows_match_the_store() {
     const KEYS: u32 = 8;
     const WRITES: u32 = 30_000;
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    let key = |k: u32| k.to_be_bytes();
+    // Each key is the prefix of another namespace.
+    let key = |k: u32| u64::from(k).to_be_bytes();
     let number = |value: Bytes| u32::from_be_bytes(value.as_ref().try_into().unwrap());
     let got = |view: &dyn View, k| view.get(Family::Data, &key(k)).unwrap().map(number);
     let scanned = |view: &dyn View, k| {
@@ -359,15 +360,21 @@ fn cached_rows_match_the_store() {
                 }
             });
         }
-        for n in 0..WRITES {
-            let (k, mut batch) = (n % KEYS, Batch::new());
-            match n / KEYS % 3 {
-                2 if k % 4 == 1 => batch.delete(Family::Data, key(k).to_vec()),
-                2 if k % 4 == 3 => batch.delete_range(Family::Data, key(k).to_vec(), key(k + 1).to_vec()),
-                _ => batch.put(Family::Data, key(k).to_vec(), key(n).to_vec()),
+        let write = |half| {
+            for n in (0..WRITES).filter(|n| n % KEYS / 4 == half) {
+                let (k, mut batch) = (n % KEYS, Batch::new());
+                match n / KEYS % 3 {
+                    2 if k % 4 == 1 => batch.delete(Family::Data, key(k).to_vec()),
+                    2 if k % 4 == 3 => batch.delete_range(Family::Data, key(k).to_vec(), key(k + 1).to_vec()),
+                    _ => batch.put(Family::Data, key(k).to_vec(), n.to_be_bytes().to_vec()),
+                }
+                store.write(batch).unwrap();
             }
-            store.write(batch).unwrap();
-        }
+        };
+        thread::scope(|writers| {
+            writers.spawn(|| write(0));
+            write(1);
+        });
         done.store(true, Ordering::Relaxed);
     });
 }

@@ -1,0 +1,248 @@
+//! The records of a namespace, as both engines change them.
+//!
+//! Every change goes through [`Table::replace`], so the rows that describe the records change in the
+//! same batch as the records:
+//!
+//! ```text
+//!   replace ─┬─► the record
+//!            ├─► the list of tombstones, by stamp
+//!            ├─► the list of deadlines, by time
+//!            ├─► the size in bytes
+//!            └─► the summary: digest and counts, which the engine stores with its own state
+//! ```
+
+mod size;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use duet_proto::{KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key};
+
+use self::size::Size;
+pub use self::size::stored_size;
+use crate::{Batch, Family, Overlay, StoreError, View, layout};
+
+/// An error while reading a record.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The store cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The record is damaged.
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+/// Returns the stored record of a key.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn read_record(view: &dyn View, namespace: NamespaceId, key: &[u8]) -> Result<Option<Record>, ReadError> {
+    let Some(bytes) = view.get(Family::Data, &layout::data_key(namespace, key))? else { return Ok(None) };
+    Ok(Some(Record::decode(key, bytes)?))
+}
+
+/// The records of a namespace: those in the store, and the changes that are not written yet.
+///
+/// All functions see the unwritten changes, so no result depends on how changes are divided into
+/// batches. Each `view` must show all batches that [`Table::write`] has filled.
+#[derive(Debug)]
+pub struct Table {
+    namespace: NamespaceId,
+    /// The latest records of changed keys.
+    records: Overlay,
+    /// The changed rows of lists, and whether they exist now.
+    rows: BTreeMap<Bytes, bool>,
+    /// The list of tombstones is empty below this stamp. A search begins here, and need not pass the
+    /// store's markers of deleted rows.
+    tombstones_from: Stamp,
+    next_deadline: Option<u64>,
+    size: Size,
+}
+
+impl Table {
+    /// Opens the table of the records that `summary` describes.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn open(view: &dyn View, namespace: NamespaceId, summary: &Summary) -> Result<Table, StoreError> {
+        let mut table = Table {
+            namespace,
+            records: Overlay::new(),
+            rows: BTreeMap::new(),
+            tombstones_from: Stamp::default(),
+            next_deadline: None,
+            size: Size::open(view, namespace, summary)?,
+        };
+        table.find_deadline(view, &layout::expiry_prefix(namespace))?;
+        Ok(table)
+    }
+
+    /// Deletes all records of a namespace, and the rows that describe them.
+    pub fn clear(namespace: NamespaceId, batch: &mut Batch) {
+        let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
+        batch.delete_range(Family::Data, from, to);
+        for list in [layout::tombstone_prefix(namespace), layout::expiry_prefix(namespace)] {
+            let (from, to) = layout::prefix_range(list);
+            batch.delete_range(Family::Namespace, from, to);
+        }
+        batch.delete(Family::Namespace, layout::size_key(namespace));
+    }
+
+    /// Returns the record of a key.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub fn get(&self, view: &dyn View, key: &[u8]) -> Result<Option<Record>, ReadError> {
+        match self.records.get(key) {
+            Some(record) => Ok(record.clone()),
+            None => read_record(view, self.namespace, key),
+        }
+    }
+
+    /// Returns the unwritten changes of a range.
+    #[must_use]
+    pub fn changes(&self, range: &KeyRange) -> Overlay {
+        let changes = self.records.range(range.start.clone()..).take_while(|(key, _)| range.contains(key));
+        changes.map(|(key, record)| (key.clone(), record.clone())).collect()
+    }
+
+    /// Returns whether a key has an unwritten change.
+    #[must_use]
+    pub fn has_changed(&self, key: &[u8]) -> bool {
+        self.records.contains_key(key)
+    }
+
+    /// Returns whether any key has an unwritten change.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// Replaces the record of a key. `None` stands for no record.
+    pub fn replace(&mut self, summary: &mut Summary, key: Bytes, old: Option<&Record>, new: Option<Record>) {
+        if let Some(old) = old {
+            self.rows.extend(layout::lists(self.namespace, &key, old).map(|row| (row, false)));
+        }
+        if let Some(new) = &new {
+            self.rows.extend(layout::lists(self.namespace, &key, new).map(|row| (row, true)));
+            self.next_deadline = self.next_deadline.into_iter().chain(new.deadline()).min();
+            if new.live().is_none() {
+                self.tombstones_from = self.tombstones_from.min(new.stamp);
+            }
+        }
+        summary.replace(&key, old, new.as_ref());
+        self.size.replace(&key, old, new.as_ref());
+        self.records.insert(key, new);
+    }
+
+    /// Adds the unwritten changes to `batch`. Each row appears once, and in the order of keys.
+    pub fn write(&mut self, summary: &Summary, batch: &mut Batch) {
+        for (key, record) in std::mem::take(&mut self.records) {
+            let row = layout::data_key(self.namespace, &key);
+            match record {
+                Some(record) => batch.put(Family::Data, row, record.encode(&key)),
+                None => batch.delete(Family::Data, row),
+            }
+        }
+        for (row, exists) in std::mem::take(&mut self.rows) {
+            if exists {
+                batch.put(Family::Namespace, row, Bytes::new());
+            } else {
+                batch.delete(Family::Namespace, row);
+            }
+        }
+        self.size.write(self.namespace, summary, batch);
+    }
+
+    // --- lists
+
+    /// Adds or removes a row of a list. Engines may keep further lists in [`Family::Namespace`].
+    pub fn set_row(&mut self, row: Bytes, exists: bool) {
+        self.rows.insert(row, exists);
+    }
+
+    /// Returns the first rows of a list in `from..to`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rows(&self, view: &dyn View, from: &Bytes, to: &Bytes, most: usize) -> Result<Vec<Bytes>, StoreError> {
+        let unwritten = self.rows.range::<Bytes, _>(from..to).filter(|(_, exists)| **exists);
+        let mut rows: BTreeSet<Bytes> = unwritten.map(|(row, _)| row.clone()).take(most).collect();
+        let stored = view.scan(Family::Namespace, from, Some(to))?;
+        for row in stored.filter(|row| !matches!(row, Ok((row, _)) if self.rows.contains_key(row))).take(most) {
+            rows.insert(row?.0);
+        }
+        Ok(rows.into_iter().take(most).collect())
+    }
+
+    /// Returns the stamps and keys of the oldest tombstones from a stamp on.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn tombstones(
+        &mut self,
+        view: &dyn View,
+        from: Stamp,
+        most: usize,
+    ) -> Result<Vec<(Stamp, Bytes)>, StoreError> {
+        let (first, end) = layout::tombstones_from(self.namespace, from.max(self.tombstones_from));
+        let rows = self.rows(view, &first, &end, most)?;
+        let found = rows.iter().map(layout::split_tombstone_key).collect::<Result<Vec<_>, _>>()?;
+        if let Some((oldest, _)) = found.first().filter(|_| from <= self.tombstones_from) {
+            self.tombstones_from = *oldest;
+        }
+        Ok(found)
+    }
+
+    /// Returns a time before which no value ends, in milliseconds since 1970. `None` if no value has a
+    /// deadline.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.next_deadline
+    }
+
+    /// Returns the deadlines and keys of the first values that have ended by `time_ms`. The caller must
+    /// replace them: [`Table::next_deadline`] continues after the last one.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn ended(&mut self, view: &dyn View, time_ms: u64, most: usize) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        let later = layout::expiry_key(self.namespace, time_ms.saturating_add(1), &[]);
+        let rows = self.rows(view, &layout::expiry_prefix(self.namespace), &later, most)?;
+        self.find_deadline(view, &rows.last().map_or(later, |last| next_key(last)))?;
+        rows.iter().map(layout::split_expiry_key).collect()
+    }
+
+    fn find_deadline(&mut self, view: &dyn View, from: &Bytes) -> Result<(), StoreError> {
+        let end = layout::after_prefix(&layout::expiry_prefix(self.namespace));
+        let first = self.rows(view, from, &end, 1)?.first().map(layout::split_expiry_key).transpose()?;
+        self.next_deadline = first.map(|(deadline_ms, _)| deadline_ms);
+        Ok(())
+    }
+
+    // --- the size
+
+    /// Returns the size of all live keys and values in bytes. `None` until [`Table::measure`] has found it.
+    #[must_use]
+    pub fn size(&self) -> Option<u64> {
+        self.size.bytes()
+    }
+
+    /// If the size is unknown, reads a further page of records. Changes may continue between the pages.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn measure(&mut self, view: &dyn View) -> Result<(), StoreError> {
+        let Some(rest) = self.size.unmeasured() else { return Ok(()) };
+        let records = crate::records(view, self.namespace, &rest, self.changes(&rest))?;
+        self.size.measure(records)
+    }
+
+    /// Makes the size unknown, because a record of unknown size was replaced.
+    pub fn forget_size(&mut self) {
+        self.size = Size::unknown();
+    }
+}

@@ -1,0 +1,98 @@
+//! The size of a namespace's live keys and values.
+//!
+//! The row of the size also has the digest of the records that it describes. Earlier releases and
+//! snapshots change the records without the row. The digests then differ, and the size is measured again.
+
+use bytes::Bytes;
+use duet_proto::{Digest, KeyRange, NamespaceId, Record, Summary};
+
+use crate::{Batch, Family, Records, StoreError, View, layout};
+
+/// The limits of one page of a measurement. Requests of the namespace wait meanwhile.
+const PAGE_RECORDS: usize = if cfg!(test) { 2 } else { 2048 };
+const PAGE_BYTES: u64 = 2 << 20;
+
+/// Returns the size that a table has stored last, in bytes. `None` if it has stored none.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn stored_size(view: &dyn View, namespace: NamespaceId) -> Result<Option<u64>, StoreError> {
+    Ok(read_row(view, namespace)?.map(|(_, bytes)| bytes))
+}
+
+#[derive(Debug)]
+pub(super) struct Size {
+    /// The size of the records before `unmeasured`, or of all.
+    bytes: u64,
+    unmeasured: Option<Bytes>,
+    /// Whether the stored row is out of date.
+    changed: bool,
+}
+
+impl Size {
+    pub(super) fn open(view: &dyn View, namespace: NamespaceId, summary: &Summary) -> Result<Size, StoreError> {
+        let (digest, bytes) = read_row(view, namespace)?.unwrap_or((Digest::EMPTY, 0));
+        Ok(if digest == summary.digest { Size { bytes, unmeasured: None, changed: false } } else { Size::unknown() })
+    }
+
+    pub(super) fn unknown() -> Size {
+        Size { bytes: 0, unmeasured: Some(Bytes::new()), changed: true }
+    }
+
+    pub(super) fn bytes(&self) -> Option<u64> {
+        self.unmeasured.is_none().then_some(self.bytes)
+    }
+
+    pub(super) fn unmeasured(&self) -> Option<KeyRange> {
+        self.unmeasured.clone().map(|start| KeyRange { start, end: None })
+    }
+
+    pub(super) fn replace(&mut self, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
+        if self.unmeasured.as_ref().is_none_or(|unmeasured| key < unmeasured) {
+            let (old, new) = (size_of(key, old), size_of(key, new));
+            self.bytes = (self.bytes + new).saturating_sub(old);
+            self.changed |= old + new > 0;
+        }
+    }
+
+    /// Adds the first page of the unmeasured records. Damaged ones do not count.
+    pub(super) fn measure(&mut self, records: Records<'_>) -> Result<(), StoreError> {
+        let (mut page, mut rest) = (0, None);
+        for (number, found) in records.enumerate() {
+            let (key, record) = found?;
+            if number == PAGE_RECORDS || page >= PAGE_BYTES {
+                rest = Some(key);
+                break;
+            }
+            page += size_of(&key, record.as_ref().ok());
+        }
+        (self.bytes, self.unmeasured) = (self.bytes + page, rest);
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, namespace: NamespaceId, summary: &Summary, batch: &mut Batch) {
+        if self.unmeasured.is_some() || !std::mem::take(&mut self.changed) {
+            return;
+        }
+        let key = layout::size_key(namespace);
+        if summary.keys == 0 {
+            return batch.delete(Family::Namespace, key);
+        }
+        let row = layout::guard(&key, &[&summary.digest.0.to_be_bytes()[..], &self.bytes.to_be_bytes()].concat());
+        batch.put(Family::Namespace, key, row);
+    }
+}
+
+fn size_of(key: &[u8], record: Option<&Record>) -> u64 {
+    record.and_then(Record::live).map_or(0, |value| (key.len() + value.len()) as u64)
+}
+
+/// Reads the row. A damaged one counts as missing, because the size can be measured.
+fn read_row(view: &dyn View, namespace: NamespaceId) -> Result<Option<(Digest, u64)>, StoreError> {
+    let key = layout::size_key(namespace);
+    Ok(view.get(Family::Namespace, &key)?.and_then(|row| {
+        let payload = layout::unguard(&key, &row).ok()?;
+        let (digest, bytes) = payload.split_first_chunk()?;
+        Some((Digest(u128::from_be_bytes(*digest)), u64::from_be_bytes(bytes.try_into().ok()?)))
+    }))
+}

@@ -1,0 +1,113 @@
+//! The table beside a map of records.
+
+use std::sync::Arc;
+
+use duet_proto::{Attributes, Body, Expiry, Hlc};
+use proptest::prelude::*;
+
+use super::*;
+use crate::{Store, memory::MemoryStore};
+
+const NS: NamespaceId = NamespaceId(7);
+
+#[derive(Clone, Debug)]
+enum Step {
+    Replace(u8, Option<Body>),
+    /// A change by an earlier release, which does not know the row of the size.
+    ReplaceUnmeasured(u8, Option<Body>),
+    End(u64),
+    Write,
+    Reopen,
+    Measure,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let value = (0usize..9, prop::option::of(0u64..9)).prop_map(|(size, deadline)| {
+        Body::new(vec![0; size].into(), Attributes { expiry: deadline.map(Expiry::At), revisions: None })
+    });
+    let change = (0u8..8, prop::option::weighted(0.9, prop_oneof![3 => value, 1 => Just(Body::Tombstone)]));
+    prop_oneof![
+        8 => change.clone().prop_map(|(key, body)| Step::Replace(key, body)),
+        1 => change.prop_map(|(key, body)| Step::ReplaceUnmeasured(key, body)),
+        1 => (0u64..9).prop_map(Step::End),
+        2 => Just(Step::Write),
+        1 => Just(Step::Reopen),
+        3 => Just(Step::Measure),
+    ]
+}
+
+struct Pair {
+    store: Arc<MemoryStore>,
+    table: Table,
+    summary: Summary,
+    map: BTreeMap<Bytes, Record>,
+}
+
+impl Pair {
+    fn run(&mut self, step: Step, stamp: Stamp) {
+        match step {
+            Step::Replace(key, body) => self.replace(vec![key].into(), body.map(|body| Record { stamp, body })),
+            Step::ReplaceUnmeasured(key, body) => {
+                self.table.forget_size();
+                self.run(Step::Replace(key, body), stamp);
+                self.run(Step::Reopen, stamp);
+            }
+            Step::End(time_ms) => {
+                let due = self.listed(|record| record.deadline().filter(|deadline| *deadline <= time_ms));
+                assert_eq!(self.table.ended(&*self.store, time_ms, 2).unwrap(), due);
+                due.into_iter().for_each(|(_, key)| self.replace(key, None));
+                assert_eq!(self.table.next_deadline(), self.map.values().filter_map(Record::deadline).min());
+            }
+            Step::Write => {
+                let mut batch = Batch::new();
+                self.table.write(&self.summary, &mut batch);
+                self.store.write(batch).unwrap();
+            }
+            Step::Reopen => {
+                self.run(Step::Write, stamp);
+                let known = self.table.size().is_some();
+                self.table = Table::open(&*self.store, NS, &self.summary).unwrap();
+                assert!(self.table.size().is_some() || !known, "a known size is not measured again");
+            }
+            Step::Measure => self.table.measure(&*self.store).unwrap(),
+        }
+    }
+
+    fn replace(&mut self, key: Bytes, new: Option<Record>) {
+        let old = self.table.get(&*self.store, &key).unwrap();
+        assert_eq!(old, self.map.remove(&key));
+        self.map.extend(new.clone().map(|new| (key.clone(), new)));
+        self.table.replace(&mut self.summary, key, old.as_ref(), new);
+    }
+
+    /// Returns the first two rows that a list must have.
+    fn listed<T: Ord>(&self, by: impl Fn(&Record) -> Option<T>) -> Vec<(T, Bytes)> {
+        let all = self.map.iter().filter_map(|(key, record)| Some((by(record)?, key.clone())));
+        all.collect::<BTreeSet<_>>().into_iter().take(2).collect()
+    }
+
+    fn size(&self) -> u64 {
+        self.map.values().filter_map(Record::live).map(|value| 1 + value.len() as u64).sum()
+    }
+}
+
+proptest! {
+    #[test]
+    fn lists_and_size_follow_the_records(steps in prop::collection::vec((step(), any::<u64>()), 0..80)) {
+        let store = MemoryStore::new();
+        let table = Table::open(&*store, NS, &Summary::EMPTY).unwrap();
+        let mut pair = Pair { store, table, summary: Summary::EMPTY, map: BTreeMap::new() };
+        for (step, time) in steps {
+            pair.run(step, Stamp { hlc: Hlc(time), ..Stamp::default() });
+            let tombstones = pair.table.tombstones(&*pair.store, Stamp::default(), 2).unwrap();
+            prop_assert_eq!(tombstones, pair.listed(|record| record.live().is_none().then_some(record.stamp)));
+            prop_assert!(pair.table.size().is_none_or(|size| size == pair.size()));
+            let bound = pair.table.next_deadline().unwrap_or(u64::MAX);
+            prop_assert!(pair.map.values().filter_map(Record::deadline).all(|deadline| bound <= deadline));
+        }
+        for step in [Step::Measure, Step::Measure, Step::Measure, Step::Measure, Step::Write] {
+            pair.run(step, Stamp::default());
+        }
+        prop_assert_eq!(stored_size(&*pair.store, NS).unwrap().unwrap_or(0), pair.size());
+    }
+}
