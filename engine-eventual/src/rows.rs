@@ -3,7 +3,6 @@
 //! | family | key | value |
 //! | --- | --- | --- |
 //! | `namespace` | namespace 8, `0x20`, epoch 4 | guarded postcard of [`Meta`] |
-//! | `namespace` | namespace 8, `0x21`, stamp 16 | the key of the tombstone with that stamp |
 //! | `origin` | namespace 8, epoch 4, origin 4, hlc 8 | the key of the live record with that stamp, unless every member has it |
 
 use bytes::Bytes;
@@ -95,11 +94,6 @@ impl Meta {
 
 pub(crate) fn meta_key(namespace: NamespaceId, epoch: Epoch) -> Bytes {
     layout::namespace_key(namespace, META, &epoch.0.to_be_bytes())
-}
-
-/// Returns the range of a namespace's list of tombstones, in order of stamp.
-pub(crate) fn tombstones(namespace: NamespaceId) -> (Bytes, Bytes) {
-    layout::prefix_range(layout::tombstone_prefix(namespace))
 }
 
 /// The rows of an epoch's index beyond a frontier, in order of origin and time.

@@ -6,10 +6,12 @@ use duet_proto::{
     Action, ActionResult, BatchResult, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome, Record,
     Resource, Stamp, StampWindow, limits,
 };
-use duet_store::{Overlay, StoreError, View, records};
+use duet_store::{Overlay, ReadError, StoreError, View, records};
 
-use super::{Step, write::Value};
-use crate::core::table::ReadError;
+use super::{
+    Step,
+    write::{Value, Writer},
+};
 
 /// Live records, and whether there are more.
 pub(super) type Live = (Vec<(Bytes, Record)>, bool);
@@ -68,72 +70,70 @@ pub(super) fn complete(limit: u32) -> impl Fn(Live) -> Result<Live, Error> {
     }
 }
 
-impl Step<'_> {
-    /// Runs a batch. An inner error means that nothing was done, unless it is `OutcomeUnknown`.
-    pub(super) fn batch(
-        &mut self,
-        actions: Vec<Action>,
-        window: StampWindow,
-    ) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
-        let (node, epoch) = (self.r.config.node, self.r.epoch);
-        let mut stamp = Stamp { epoch, hlc: Hlc::ZERO, node };
-        let mut results = Vec::with_capacity(actions.len());
-        for action in actions {
-            let result = match action {
-                Action::Read { range, limit, keys_only } => {
-                    let found = self.live(&range, room(limit));
-                    found.and_then(complete(limit)).map(|(found, more)| ActionResult::read(found, more, keys_only))
-                }
-                Action::Put { lifetime: Lifetime::Lease(_), .. } => Err(unsupported()),
-                Action::Put { key, value, lifetime } => {
-                    self.stamp_and_merge(key, Some(Value::new(value, lifetime)), window)?.map(|written| {
-                        stamp = written;
-                        ActionResult::Put
-                    })
-                }
-                Action::Delete { range, limit } => {
-                    match self.live(&range, deleted(limit)).and_then(complete(limit)) {
-                        Ok((found, more)) => {
-                            let keys = found.len() as u32;
-                            let mut deleted = Ok(());
-                            for (key, _) in found {
-                                deleted = self.stamp_and_merge(key, None, window)?.map(|written| stamp = written);
-                                if deleted.is_err() {
-                                    break;
-                                }
+/// Runs a batch. An inner error means that nothing was done, unless it is `OutcomeUnknown`.
+pub(super) fn run(
+    writer: &mut Writer<'_, '_>,
+    actions: Vec<Action>,
+    window: StampWindow,
+) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
+    let (node, epoch) = (writer.step.state.config.node, writer.step.state.epoch);
+    let mut stamp = Stamp { epoch, hlc: Hlc::ZERO, node };
+    let mut results = Vec::with_capacity(actions.len());
+    for action in actions {
+        let result = match action {
+            Action::Read { range, limit, keys_only } => {
+                let found = live(writer.step, &range, room(limit));
+                found.and_then(complete(limit)).map(|(found, more)| ActionResult::read(found, more, keys_only))
+            }
+            Action::Put { lifetime: Lifetime::Lease(_), .. } => Err(unsupported()),
+            Action::Put { key, value, lifetime } => {
+                writer.stamp_and_merge(key, Some(Value::new(value, lifetime)), window)?.map(|written| {
+                    stamp = written;
+                    ActionResult::Put
+                })
+            }
+            Action::Delete { range, limit } => {
+                match live(writer.step, &range, deleted(limit)).and_then(complete(limit)) {
+                    Ok((found, more)) => {
+                        let keys = found.len() as u32;
+                        let mut deleted = Ok(());
+                        for (key, _) in found {
+                            deleted = writer.stamp_and_merge(key, None, window)?.map(|written| stamp = written);
+                            if deleted.is_err() {
+                                break;
                             }
-                            deleted.map(|()| ActionResult::Deleted { keys, more })
                         }
-                        Err(error) => Err(error),
+                        deleted.map(|()| ActionResult::Deleted { keys, more })
                     }
+                    Err(error) => Err(error),
                 }
-                Action::If { .. } | Action::Update { .. } => Err(unsupported()),
-            };
-            match result {
-                Ok(result) => results.push(result),
-                // The clock was checked for the first change, so this is very rare.
-                Err(error) if stamp.hlc > Hlc::ZERO => {
-                    let why = format!("a part of the batch was written, and then: {error}");
-                    return Ok(Err(Error::OutcomeUnknown { why }));
-                }
-                Err(error) => return Ok(Err(error)),
             }
+            Action::If { .. } | Action::Update { .. } => Err(unsupported()),
+        };
+        match result {
+            Ok(result) => results.push(result),
+            // The clock was checked for the first change, so this is very rare.
+            Err(error) if stamp.hlc > Hlc::ZERO => {
+                let why = format!("a part of the batch was written, and then: {error}");
+                return Ok(Err(Error::OutcomeUnknown { why }));
+            }
+            Err(error) => return Ok(Err(error)),
         }
-        Ok(Ok((stamp, Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results }))))
     }
+    Ok(Ok((stamp, Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results }))))
+}
 
-    /// Returns the live records of a range within the step.
-    fn live(&mut self, range: &KeyRange, room: (usize, usize)) -> Result<Live, Error> {
-        let id = EpochId { namespace: self.r.namespace, epoch: self.r.epoch };
-        let over = self.table.changes(range);
-        live_records(self.cx.view, id, range, over, room, &mut |_| ()).map_err(|(key, error)| match error {
-            ReadError::Store(error) => error.at(self.r.config.node),
-            ReadError::Record(error) => {
-                self.damaged(&key);
-                corrupt(self.r.config.node, &key, error)
-            }
-        })
-    }
+/// Returns the live records of a range within the step.
+fn live(step: &mut Step<'_>, range: &KeyRange, room: (usize, usize)) -> Result<Live, Error> {
+    let id = EpochId { namespace: step.state.namespace, epoch: step.state.epoch };
+    let over = step.registers.table.changes(range);
+    live_records(step.cx.view, id, range, over, room, &mut |_| ()).map_err(|(key, error)| match error {
+        ReadError::Store(error) => error.at(step.state.config.node),
+        ReadError::Record(error) => {
+            step.damaged(&key);
+            corrupt(step.state.config.node, &key, error)
+        }
+    })
 }
 
 fn corrupt(node: NodeId, key: &Bytes, error: duet_proto::RecordError) -> Error {

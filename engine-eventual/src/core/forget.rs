@@ -1,11 +1,12 @@
 //! Forgetting tombstones and trimming the index. Both depend on the reports of all members, never
 //! on a timer.
 
+use bytes::Bytes;
 use duet_proto::{Body, Stamp};
-use duet_store::{Family, StoreError, layout};
+use duet_store::{ReadError, StoreError};
 
-use super::Step;
-use crate::{Frontier, core::table::ReadError, planted::planted_bug, rows::CopyState};
+use super::{Refused, Step, fence::refused};
+use crate::{Frontier, planted::planted_bug, rows::CopyState};
 
 /// The shortest time between two computations of the horizon for trimming, in milliseconds.
 const TRIM_MS: u64 = 10;
@@ -16,15 +17,32 @@ pub(super) struct Tombstones {
     /// The common frontier of all members when the last search found nothing. A new search is useful
     /// only when this frontier has risen.
     settled: Option<Frontier>,
-    /// A lower bound for the stamps in the list. A search begins here and need not pass the markers
-    /// of removed rows.
-    from: Stamp,
 }
 
 impl Tombstones {
-    /// Notes a new row of the list.
-    pub(super) fn add(&mut self, stamp: Stamp) {
-        self.from = self.from.min(stamp);
+    /// Forgets the tombstones that every member has durably seen, including joining and leaving
+    /// ones. Each member must have confirmed this in a report of exactly this version of the members.
+    pub(super) fn forget(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
+        let Some(horizon) = horizon(step) else { return Ok(()) };
+        if step.state.synced.summary.tombstones == 0 || self.settled.as_ref() == Some(&horizon) {
+            return Ok(());
+        }
+        let mut by_age = false;
+        planted_bug!(step.state.config, ForgetByAge, by_age = true);
+        let mut seen =
+            step.registers.table.tombstones(step.cx.view, Stamp::default(), step.state.config.forget_rows)?;
+        seen.retain(|(stamp, _)| match by_age {
+            true => stamp.hlc.millis() < step.cx.clock.now_ms().saturating_sub(500),
+            false => stamp.epoch < step.state.epoch || horizon.includes(*stamp),
+        });
+        // Later tombstones are beyond this horizon.
+        self.settled = (seen.is_empty() && !by_age).then_some(horizon);
+        for (stamp, key) in seen {
+            if !forget_one(step, stamp, &key)? {
+                step.damaged(&key);
+            }
+        }
+        Ok(())
     }
 
     /// Searches again although the common frontier has not risen: a tombstone was added whose stamp
@@ -32,6 +50,48 @@ impl Tombstones {
     pub(super) fn search_again(&mut self) {
         self.settled = None;
     }
+}
+
+/// Forgets tombstones, one part per step, even if some member has not seen them. If the epoch should
+/// continue unexpectedly, such a member is refused and cannot bring deleted keys back. Returns where the
+/// next part begins.
+pub(super) fn drop_tombstones(
+    step: &mut Step<'_>,
+    from: Stamp,
+) -> Result<Result<Option<Stamp>, Refused>, StoreError> {
+    let most = step.state.config.forget_rows;
+    for (at, (stamp, key)) in step.registers.table.tombstones(step.cx.view, from, most + 1)?.into_iter().enumerate() {
+        if at == most {
+            return Ok(Ok(Some(stamp)));
+        }
+        if !forget_one(step, stamp, &key)? {
+            step.state.counters.damaged += 1;
+        }
+    }
+    Ok(match step.state.meta.summary.tombstones {
+        0 => Ok(None),
+        left => refused(format!("{left} tombstones are damaged or not listed")),
+    })
+}
+
+/// Forgets a listed tombstone. Its stamp is added to the floor, so that this replica merges nothing from a
+/// replica that has not seen it. Returns false if the record is damaged.
+fn forget_one(step: &mut Step<'_>, stamp: Stamp, key: &Bytes) -> Result<bool, StoreError> {
+    match step.registers.get(key) {
+        Ok(Some(record)) if record.stamp == stamp && record.body == Body::Tombstone => {
+            step.registers.replace(&mut step.state.meta, key, Some(&record), None);
+            step.state.counters.forgotten += 1;
+            planted_bug!(step.state.config, ForgetByAge, return Ok(true));
+            if stamp.epoch == step.state.epoch {
+                step.state.meta.floor.raise(stamp.node, stamp.hlc);
+            }
+        }
+        // A repair has replaced the record.
+        Ok(_) => step.registers.unlist_tombstone(stamp, key),
+        Err(ReadError::Record(_)) => return Ok(false),
+        Err(ReadError::Store(error)) => return Err(error),
+    }
+    Ok(true)
 }
 
 /// The rows of the index that are no longer needed.
@@ -47,111 +107,56 @@ pub(super) struct IndexRows {
     trimmed_ms: u64,
 }
 
-impl Step<'_> {
-    /// Forgets the tombstones that every member has durably seen, including joining and leaving
-    /// ones. Each member must have confirmed this in a report of exactly this version of the
-    /// members. The stamps of the forgotten tombstones are added to the floor, so that this replica
-    /// merges nothing from a replica that has not seen them.
-    pub(super) fn forget(&mut self) -> Result<(), StoreError> {
-        self.drop_idle_walks();
-        if self.r.meta.fence.is_some() {
-            return Ok(());
-        }
-        self.adopt_departed()?;
-        self.clear_index()?;
-        let Some(horizon) = self.horizon() else { return Ok(()) };
-        let mut by_age = false;
-        planted_bug!(self.r.config, ForgetByAge, by_age = true);
-        if self.r.synced.summary.tombstones == 0 || self.r.tombstones.settled.as_ref() == Some(&horizon) {
-            return Ok(());
-        }
-        let old = self.cx.clock.now_ms().saturating_sub(500);
-        let (from, to) = layout::tombstones_from(self.r.namespace, self.r.tombstones.from);
-        let (mut forgotten, mut kept) = (Vec::new(), None);
-        for row in self.cx.view.scan(Family::Namespace, &from, Some(&to))?.take(self.r.config.forget_rows) {
-            let (stamp, key) = layout::split_tombstone_key(&row?.0)?;
-            let seen = stamp.epoch < self.r.epoch || horizon.includes(stamp);
-            if if by_age { stamp.hlc.millis() < old } else { seen } {
-                forgotten.push((key, stamp));
-            } else if kept.is_none() {
-                kept = Some(stamp);
-            }
-        }
-        let last = forgotten.last().map(|(_, stamp)| *stamp);
-        self.r.tombstones.from = kept.or(last).unwrap_or(self.r.tombstones.from);
-        // Later tombstones are beyond this horizon.
-        self.r.tombstones.settled = (forgotten.is_empty() && !by_age).then_some(horizon);
-        for (key, stamp) in forgotten {
-            let record = match self.table.get(&key) {
-                Ok(record) => record,
-                Err(ReadError::Record(_)) => {
-                    self.r.tombstones.add(stamp);
-                    self.damaged(&key);
-                    continue;
-                }
-                Err(ReadError::Store(error)) => return Err(error),
-            };
-            // This step, or a repair, may have replaced the record.
-            let Some(record) = record.filter(|r| r.stamp == stamp && r.body == Body::Tombstone) else {
-                self.table.unlist_tombstone(stamp, &key);
-                continue;
-            };
-            self.table.replace(&mut self.r.meta, &key, Some(&record), None);
-            self.r.counters.forgotten += 1;
-            if stamp.epoch == self.r.epoch && !by_age {
-                self.r.meta.floor.raise(stamp.node, stamp.hlc);
-            }
-        }
-        Ok(())
-    }
-
+impl IndexRows {
     /// Trims the index by the data that every member has according to its reports.
-    pub(super) fn trim(&mut self) {
-        if self.r.meta.fence.is_some() || self.cx.now_ms < self.r.index.trimmed_ms + TRIM_MS {
+    pub(super) fn trim(&mut self, step: &mut Step<'_>) {
+        if step.state.meta.fence.is_some() || step.cx.now_ms < self.trimmed_ms + TRIM_MS {
             return;
         }
-        self.r.index.trimmed_ms = self.cx.now_ms;
-        let mut horizon = self.horizon();
-        planted_bug!(self.r.config, TrimByOwnFrontier, horizon = Some(self.r.synced.frontier.clone()));
+        self.trimmed_ms = step.cx.now_ms;
+        let mut horizon = horizon(step);
+        planted_bug!(step.state.config, TrimByOwnFrontier, horizon = Some(step.state.synced.frontier.clone()));
         if let Some(horizon) = horizon {
-            self.r.meta.trimmed.join(&horizon);
+            step.state.meta.trimmed.join(&horizon);
         }
     }
 
     /// Removes trimmed rows from the index, once there may be many of them or some time has passed.
-    fn clear_index(&mut self) -> Result<(), StoreError> {
-        let due = self.cx.now_ms >= self.r.index.cleared_ms + self.r.config.idle_report_ms;
-        if !due && self.r.index.added < self.r.config.clear_rows {
+    pub(super) fn clear(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
+        let due = step.cx.now_ms >= self.cleared_ms + step.state.config.idle_report_ms;
+        if !due && self.added < step.state.config.clear_rows {
             return Ok(());
         }
-        self.trim();
-        let (index, trimmed) = (&mut self.r.index, &self.r.meta.trimmed);
-        if !index.cleared.covers(trimmed) {
+        self.trim(step);
+        let trimmed = &step.state.meta.trimmed;
+        if !self.cleared.covers(trimmed) {
             // A scan would have to pass the markers of deleted rows, so it is avoided here.
-            let few = if index.added > self.r.config.few_rows { 0 } else { self.r.config.few_rows };
-            self.table.clear(&index.cleared, trimmed, few)?;
-            (index.added, index.cleared_ms) = (0, self.cx.now_ms);
-            index.cleared = trimmed.clone();
+            let few = if self.added > step.state.config.few_rows { 0 } else { step.state.config.few_rows };
+            step.registers.clear(&self.cleared, trimmed, few)?;
+            (self.added, self.cleared_ms) = (0, step.cx.now_ms);
+            self.cleared = trimmed.clone();
         }
         Ok(())
     }
+}
 
-    /// Returns the frontier that every member has durably reached, or `None` if a member has not
-    /// reported it in this version of the members.
-    fn horizon(&self) -> Option<Frontier> {
-        let (members, mut horizon) = (&self.r.synced.members, self.r.synced.frontier.clone());
-        if members.keep_tombstones || self.r.synced.copy_state != CopyState::Whole || self.r.meta.members != *members
-        {
-            return None;
-        }
-        let mut any_version = false;
-        planted_bug!(self.r.config, ForgetOnStaleView, any_version = true);
-        for node in members.everyone().filter(|node| *node != self.r.config.node) {
-            match self.r.peers.get(&node) {
-                Some(peer) if peer.version == members.version || any_version => horizon.meet(&peer.frontier),
-                _ => return None,
-            }
-        }
-        Some(horizon)
+/// Returns the frontier that every member has durably reached, or `None` if a member has not
+/// reported it in this version of the members.
+fn horizon(step: &Step<'_>) -> Option<Frontier> {
+    let (members, mut horizon) = (&step.state.synced.members, step.state.synced.frontier.clone());
+    if members.keep_tombstones
+        || step.state.synced.copy_state != CopyState::Whole
+        || step.state.meta.members != *members
+    {
+        return None;
     }
+    let mut any_version = false;
+    planted_bug!(step.state.config, ForgetOnStaleView, any_version = true);
+    for node in members.everyone().filter(|node| *node != step.state.config.node) {
+        match step.state.peers.get(&node) {
+            Some(peer) if peer.version == members.version || any_version => horizon.meet(&peer.frontier),
+            _ => return None,
+        }
+    }
+    Some(horizon)
 }

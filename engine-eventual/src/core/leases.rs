@@ -9,13 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow};
-use duet_store::{Family, StoreError, Update, layout};
+use duet_store::{Family, ReadError, StoreError, Update, layout};
 
-use super::{Step, write::Value};
-use crate::core::table::ReadError;
+use super::{
+    Step,
+    write::{Value, Writer},
+};
 
 /// The keys of the values of each lease.
-pub(super) type Leased = BTreeMap<LeaseId, BTreeSet<Bytes>>;
+#[derive(Debug, Default)]
+pub(super) struct Leased {
+    /// `None` until the first renewal.
+    keys: Option<Keys>,
+}
+
+type Keys = BTreeMap<LeaseId, BTreeSet<Bytes>>;
 
 fn lease(body: Option<&Body>) -> Option<LeaseId> {
     match body?.attributes().expiry? {
@@ -24,8 +32,7 @@ fn lease(body: Option<&Body>) -> Option<LeaseId> {
     }
 }
 
-/// Follows the changes of a step.
-pub(super) fn follow(leased: &mut Leased, updates: &[Update]) {
+fn follow(leased: &mut Keys, updates: &[Update]) {
     for Update { key, old, new, .. } in updates {
         let (old, new) = (lease(old.as_ref()), lease(new.as_ref()));
         if old == new {
@@ -45,58 +52,65 @@ pub(super) fn follow(leased: &mut Leased, updates: &[Update]) {
     }
 }
 
-impl Step<'_> {
-    /// Changes a lease. An inner error means that nothing was done.
-    pub(super) fn change_lease(
-        &mut self,
-        id: LeaseId,
-        change: LeaseChange,
-        window: StampWindow,
-    ) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
-        let mut stamp = Stamp { epoch: self.r.epoch, hlc: Hlc::ZERO, node: self.r.config.node };
-        let mut full_ms = match change {
-            LeaseChange::Grant { ttl_ms } | LeaseChange::Create { ttl_ms } => {
-                return Ok(Ok((stamp, Outcome::Lease { ttl_ms, revision: 0 })));
-            }
-            LeaseChange::Renew | LeaseChange::Revoke => 0,
-        };
-        for key in self.keys_of(id)? {
-            let Ok(Some(record)) = self.table.get(&key) else { continue };
-            let Some(Expiry::Renewable { lease, ttl_ms, .. }) = record.body.attributes().expiry else { continue };
-            if lease != id {
-                continue;
-            }
-            let value = match change {
-                LeaseChange::Renew => {
-                    full_ms = ttl_ms;
-                    // The value stays the same, so it keeps the revisions of an earlier strong epoch.
-                    // Holders of locks are recognized by them.
-                    let revisions = record.body.attributes().revisions;
-                    let written = |value| Value { value, lifetime: Lifetime::Renewable { lease, ttl_ms }, revisions };
-                    record.live().cloned().map(written)
-                }
-                _ => None,
-            };
-            match self.stamp_and_merge(key, value, window)? {
-                Ok(written) => stamp = written,
-                Err(error) if stamp.hlc > Hlc::ZERO => {
-                    let why = format!("some values of the lease were written, and then: {error}");
-                    return Ok(Err(Error::OutcomeUnknown { why }));
-                }
-                Err(error) => return Ok(Err(error)),
-            }
+/// Changes a lease. An inner error means that nothing was done.
+pub(super) fn change(
+    writer: &mut Writer<'_, '_>,
+    id: LeaseId,
+    change: LeaseChange,
+    window: StampWindow,
+) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
+    let mut stamp = Stamp { epoch: writer.step.state.epoch, hlc: Hlc::ZERO, node: writer.step.state.config.node };
+    let mut full_ms = match change {
+        LeaseChange::Grant { ttl_ms } | LeaseChange::Create { ttl_ms } => {
+            return Ok(Ok((stamp, Outcome::Lease { ttl_ms, revision: 0 })));
         }
-        Ok(Ok((stamp, Outcome::Lease { ttl_ms: full_ms, revision: 0 })))
+        LeaseChange::Renew | LeaseChange::Revoke => 0,
+    };
+    for key in writer.own.leased.keys_of(writer.step, id)? {
+        let Ok(Some(record)) = writer.step.registers.get(&key) else { continue };
+        let Some(Expiry::Renewable { lease, ttl_ms, .. }) = record.body.attributes().expiry else { continue };
+        if lease != id {
+            continue;
+        }
+        let value = match change {
+            LeaseChange::Renew => {
+                full_ms = ttl_ms;
+                // The value stays the same, so it keeps the revisions of an earlier strong epoch.
+                // Holders of locks are recognized by them.
+                let revisions = record.body.attributes().revisions;
+                let written = |value| Value { value, lifetime: Lifetime::Renewable { lease, ttl_ms }, revisions };
+                record.live().cloned().map(written)
+            }
+            _ => None,
+        };
+        match writer.stamp_and_merge(key, value, window)? {
+            Ok(written) => stamp = written,
+            Err(error) if stamp.hlc > Hlc::ZERO => {
+                let why = format!("some values of the lease were written, and then: {error}");
+                return Ok(Err(Error::OutcomeUnknown { why }));
+            }
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    Ok(Ok((stamp, Outcome::Lease { ttl_ms: full_ms, revision: 0 })))
+}
+
+impl Leased {
+    /// Follows the changes of a step.
+    pub(super) fn follow(&mut self, updates: &[Update]) {
+        if let Some(keys) = &mut self.keys {
+            follow(keys, updates);
+        }
     }
 
     /// Returns the keys of a lease. The first call reads all values that end.
-    fn keys_of(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, StoreError> {
-        if self.r.leased.is_none() {
-            let mut leased = Leased::new();
-            let (from, to) = layout::prefix_range(layout::expiry_prefix(self.r.namespace));
-            for row in self.cx.view.scan(Family::Namespace, &from, Some(&to))? {
+    fn keys_of(&mut self, step: &Step<'_>, id: LeaseId) -> Result<BTreeSet<Bytes>, StoreError> {
+        if self.keys.is_none() {
+            let mut leased = Keys::new();
+            let (from, to) = layout::prefix_range(layout::expiry_prefix(step.state.namespace));
+            for row in step.cx.view.scan(Family::Namespace, &from, Some(&to))? {
                 let (_, key) = layout::split_expiry_key(&row?.0)?;
-                match self.table.get(&key) {
+                match step.registers.get(&key) {
                     Ok(Some(record)) => {
                         let lease = lease(Some(&record.body));
                         lease.map(|lease| leased.entry(lease).or_default().insert(key));
@@ -106,11 +120,11 @@ impl Step<'_> {
                 }
             }
             // Those of this step are not in the list yet.
-            follow(&mut leased, &self.table.updates);
-            self.r.leased = Some(leased);
+            follow(&mut leased, &step.registers.updates);
+            self.keys = Some(leased);
         }
-        let mut keys = self.r.leased.as_ref().and_then(|leased| leased.get(&id)).cloned().unwrap_or_default();
-        let written = self.table.updates.iter().filter(|update| lease(update.new.as_ref()) == Some(id));
+        let mut keys = self.keys.as_ref().and_then(|leased| leased.get(&id)).cloned().unwrap_or_default();
+        let written = step.registers.updates.iter().filter(|update| lease(update.new.as_ref()) == Some(id));
         keys.extend(written.map(|update| update.key.clone()));
         Ok(keys)
     }

@@ -1,8 +1,26 @@
 //! The pure core of the engine: a replica of one namespace in one epoch. It turns inputs into one
 //! batch, and into effects once that batch is durable.
+//!
+//! A [`Replica`] has a shared state (`state.rs`) and several roles. `roles.rs` gives each input to a role,
+//! together with the current `step.rs`. All changes of records go through `registers.rs`.
+//!
+//! | file | role |
+//! | --- | --- |
+//! | `write.rs` | `OwnWrites`: stamps, pushes and answers the writes of clients |
+//! | `session.rs` | `Sessions`: receives pushes, and fetches missing records |
+//! | `serve.rs` | `Walks`: sends missing records |
+//! | `peers.rs` | `Reports`: tells the peers the durable state |
+//! | `heal.rs`, `recount.rs` | `Heal`: replaces damaged records, and corrects the summary |
+//! | `compare.rs` | `Comparisons`: finds the records in which equal replicas differ |
+//! | `departed.rs` | `Departed`: adopts the records of former members |
+//! | `forget.rs` | `Tombstones`, `IndexRows`: removes the rows that no member needs |
+//! | `converge.rs` | `Convergence`: makes the members equal at the end of the epoch |
 
 mod batch;
 mod clock;
+mod compare;
+mod converge;
+mod departed;
 mod expire;
 mod fence;
 mod forget;
@@ -11,39 +29,35 @@ mod leases;
 mod peers;
 mod read;
 mod recount;
+mod registers;
+mod roles;
 mod serve;
 mod session;
+mod state;
 mod status;
-mod table;
+mod step;
 mod write;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use duet_proto::{
-    Answer, Epoch, Error, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary,
-    Token,
+    Answer, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary, Token,
 };
-use duet_store::{Batch, Family, Snapshot, StoreError, Update, View, layout};
+use duet_store::{Batch, Snapshot, StoreError, Table, Update, View};
 
 use crate::{
     Config, Envelope, Frontier, Members,
-    message::{Message, Nonce, Written},
-    rows::{CopyState, Meta, next_beyond, tombstones},
+    rows::{CopyState, Meta},
 };
 pub(crate) use batch::unsupported;
 pub use clock::Clock;
-use expire::Ends;
-use fence::Converge;
 pub use fence::{Base, Order, Refused};
-use forget::{IndexRows, Tombstones};
-use heal::Heal;
-use leases::Leased;
-use peers::{Peer, Sweep};
 pub(crate) use read::Reader;
-use serve::Serving;
-use session::Sessions;
-use table::Table;
-use write::WaitingWrites;
+use registers::Registers;
+use roles::Roles;
+use state::State;
+use step::Step;
 
 /// Identifies a client's request until it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -169,8 +183,6 @@ pub struct Status {
 /// A replica.
 ///
 /// Invariants:
-/// - `synced` is the durable version of `meta`. Everything that the replica tells others comes from
-///   `synced`.
 /// - At most one step is being written.
 /// - The frontier rises only by own writes, by pushes without a gap, and at the end of sessions and
 ///   copies.
@@ -178,58 +190,16 @@ pub struct Status {
 ///   that fence.
 #[derive(Debug)]
 pub struct Replica {
-    namespace: NamespaceId,
-    epoch: Epoch,
-    config: Config,
-    meta: Meta,
-    synced: Meta,
+    state: State,
+    roles: Roles,
+    /// A new replica opens its table in its first step, when its first batch is written.
+    table: Option<Table>,
     in_flight: bool,
-    nonces: u64,
-    peers: BTreeMap<NodeId, Peer>,
-    /// The latest time that was used or accepted here. It starts with the latest durable time,
-    /// because no other replica has seen a later one.
-    stamps: HlcState,
-    waiting: WaitingWrites,
-    sessions: Sessions,
     /// The time of the first step since the node's start. A new replica has 0, because it has
     /// missed nothing.
     begun_ms: Option<u64>,
-    /// The sessions in which this replica sends, one per peer.
-    serving: BTreeMap<NodeId, Serving>,
-    heal: Heal,
-    tombstones: Tombstones,
-    ends: Ends,
-    /// The keys of leases. `None` until the first renewal.
-    leased: Option<Leased>,
-    /// The time of the last own write. The frontier may have passed it without a write.
-    last_write: Hlc,
-    index: IndexRows,
-    /// Whether the index may have rows beyond the frontier. If not, a search is unnecessary.
-    beyond: bool,
-    /// Origins that are no members but have records beyond the frontier, and the sessions to adopt
-    /// them (rule 7).
-    sweep: Option<Sweep>,
-    /// The sessions with the members of the base, once they were ordered.
-    converge: Option<Converge>,
-    /// The attempt in which all these sessions have finished, durably.
+    /// The attempt in which all sessions with the members of the base have finished, durably.
     converged: Option<u64>,
-    reported: Option<(u64, Meta)>,
-    counters: EventualCounters,
-}
-
-/// A step in progress.
-struct Step<'a> {
-    r: &'a mut Replica,
-    cx: &'a Cx<'a>,
-    table: Table<'a>,
-    effects: Effects,
-    writes: Vec<Written>,
-    /// Whether this step has replaced damaged records, which the view still shows.
-    restored: bool,
-    /// The time of the last own write before this step.
-    previous: Hlc,
-    /// Whether the durable state has values that have ended and are not deleted yet.
-    ended_late: bool,
 }
 
 impl Replica {
@@ -253,11 +223,7 @@ impl Replica {
             Start::Founder => meta.summary = summary,
             Start::Joining => {
                 meta.copy_state = CopyState::Joining { target: None, after: None };
-                let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
-                batch.delete_range(Family::Data, from, to);
-                for (from, to) in [tombstones(namespace), layout::prefix_range(layout::expiry_prefix(namespace))] {
-                    batch.delete_range(Family::Namespace, from, to);
-                }
+                Table::clear(namespace, &mut batch);
             }
         }
         meta.write(&mut batch, namespace, epoch)?;
@@ -276,39 +242,13 @@ impl Replica {
         view: &dyn View,
     ) -> Result<Option<Replica>, StoreError> {
         let Some(meta) = Meta::read(view, namespace, epoch)? else { return Ok(None) };
-        let ends = Ends::open(view, namespace, meta.frontier.last())?;
-        Ok(Some(Replica { ends, ..Replica::from_meta(config, namespace, epoch, meta) }))
+        let table = Some(Table::open(view, namespace, &meta.summary)?);
+        Ok(Some(Replica { table, ..Replica::from_meta(config, namespace, epoch, meta) }))
     }
 
     fn from_meta(config: Config, namespace: NamespaceId, epoch: Epoch, meta: Meta) -> Replica {
-        let (stamps, last_write) = (HlcState::above(meta.frontier.last()), meta.frontier.get(config.node));
-        Replica {
-            namespace,
-            epoch,
-            sessions: Sessions::new(config.node),
-            config,
-            synced: meta.clone(),
-            meta,
-            in_flight: false,
-            nonces: 0,
-            peers: BTreeMap::new(),
-            stamps,
-            waiting: WaitingWrites::default(),
-            begun_ms: None,
-            serving: BTreeMap::new(),
-            heal: Heal::default(),
-            tombstones: Tombstones::default(),
-            ends: Ends::default(),
-            leased: None,
-            last_write,
-            index: IndexRows::default(),
-            beyond: true,
-            sweep: None,
-            converge: None,
-            converged: None,
-            reported: None,
-            counters: EventualCounters::default(),
-        }
+        let state = State::new(config, namespace, epoch, meta);
+        Replica { roles: Roles::new(&state), state, table: None, in_flight: false, begun_ms: None, converged: None }
     }
 
     /// Handles all inputs and returns the batch to write. The next step may begin when this one is
@@ -322,141 +262,84 @@ impl Replica {
             return Err(StoreError::Io { what: "a step began before the one before it was persisted".into() });
         }
         self.begun_ms.get_or_insert(cx.now_ms);
-        let table = Table::new(cx.view, self.id());
-        let previous = self.last_write;
-        let ended_late = self.ends.are_left();
-        let mut step = Step {
-            r: self,
-            cx,
-            table,
-            effects: Effects::default(),
-            writes: Vec::new(),
-            restored: false,
-            previous,
-            ended_late,
+        let state = &mut self.state;
+        let table = match &mut self.table {
+            Some(table) => table,
+            none => none.insert(Table::open(cx.view, state.namespace, &state.meta.summary)?),
         };
+        let ended_late = expire::are_left(table, &state.meta);
+        let registers = Registers::new(cx.view, state.id(), table);
+        let mut step = Step { state, cx, registers, effects: Effects::default(), restored: false, ended_late };
         for input in inputs {
-            match input {
-                Input::Write { ticket, op, token, window, deadline_ms } => {
-                    step.write(ticket, op, token, window, deadline_ms)?;
-                }
-                Input::Peer(from, envelope) => step.peer(from, envelope)?,
-                Input::Members(members) => step.members(members),
-                Input::Order(ticket, order) => step.order(ticket, order)?,
-                Input::Scrub => step.recount(),
-                Input::Tick => {
-                    step.forget()?;
-                    step.continue_recount()?;
-                }
-            }
+            self.roles.take(&mut step, input)?;
         }
-        step.finish()
+        self.roles.finish(&mut step)?;
+
+        let Step { registers: Registers { mut batch, indexed_to, updates, .. }, effects, .. } = step;
+        table.write(&state.meta.summary, &mut batch);
+        if state.meta != state.synced {
+            state.durable_meta().write(&mut batch, state.namespace, state.epoch)?;
+        }
+        state.beyond |= !state.meta.frontier.covers(&indexed_to);
+        self.in_flight = true;
+        // A replica that has converged reports its digest, so the digest must be certain.
+        let certain = !state.meta.miscounted && !expire::are_left(table, &state.meta);
+        let converged = self.roles.convergence.finished().filter(|_| certain);
+        Ok(Unpersisted {
+            batch,
+            effects: Effects { changed: updates, ..effects },
+            meta: state.meta.clone(),
+            converged,
+        })
+    }
+
+    /// Notes a record that a reader or a scrub could not read. The next step requests it from the
+    /// peers, unless the replica is fenced.
+    pub fn report_damage(&mut self, key: Bytes) {
+        self.state.report_damage(key);
+    }
+
+    /// Returns answers for all writes that wait for copies, if the next epoch begins with them.
+    /// That is the case if this replica is a member of the base, because the writes were stamped
+    /// before the fence.
+    pub(crate) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
+        if self.converged.is_some() { self.roles.writes.acknowledge_all() } else { Vec::new() }
     }
 
     /// Returns the durable state and the latest reports of peers.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
-            frontier: self.synced.frontier.clone(),
-            summary: self.synced.summary,
-            whole: self.synced.copy_state == CopyState::Whole,
-            version: self.synced.members.version,
-            moved: self.synced.moved.clone(),
-            peers: self.peers.iter().map(|(node, peer)| (*node, (peer.version, peer.frontier.clone()))).collect(),
+            frontier: self.state.synced.frontier.clone(),
+            summary: self.state.synced.summary,
+            whole: self.state.synced.copy_state == CopyState::Whole,
+            version: self.state.synced.members.version,
+            moved: self.state.synced.moved.clone(),
+            peers: self
+                .state
+                .peers
+                .iter()
+                .map(|(node, peer)| (*node, (peer.version, peer.frontier.clone())))
+                .collect(),
             held_everywhere: self.held_everywhere(),
-            miscounted: self.synced.miscounted,
-            fence: self.synced.fence,
+            miscounted: self.state.synced.miscounted,
+            fence: self.state.synced.fence,
             converged: self.converged,
-            counters: self.counters,
+            counters: self.state.counters,
         }
     }
 
     /// Returns the floor: the stamps of the tombstones that the replica has forgotten.
     #[must_use]
     pub fn floor(&self) -> &Frontier {
-        &self.synced.floor
+        &self.state.synced.floor
     }
 
     /// Returns the frontier by which the index was trimmed. Every member has the data up to it, and
     /// index rows up to it have no meaning.
     #[must_use]
     pub fn trimmed(&self) -> &Frontier {
-        &self.synced.trimmed
-    }
-
-    fn id(&self) -> (NamespaceId, Epoch) {
-        (self.namespace, self.epoch)
-    }
-
-    /// Returns a new unique id for a session or walk.
-    fn next_nonce(&mut self) -> Nonce {
-        self.nonces += 1;
-        Nonce(self.config.boot.0, self.nonces)
-    }
-
-    /// Returns whether the replica has no durable data beyond its durable frontier. During the
-    /// first copy this is never the case, even if the index is empty: the index does not list
-    /// records of earlier epochs.
-    fn clean(&self, view: &dyn View) -> Result<bool, StoreError> {
-        Ok(self.synced.copy_state == CopyState::Whole
-            && next_beyond(view, self.id(), &self.synced.frontier, (NodeId(0), Hlc::ZERO))?.is_none())
-    }
-}
-
-impl Step<'_> {
-    /// Returns [`Replica::clean`] for the state before this step. It reads the index only if the
-    /// answer may have changed.
-    fn is_clean(&mut self) -> Result<bool, StoreError> {
-        if self.r.beyond || cfg!(debug_assertions) {
-            let beyond = !self.r.clean(self.cx.view)?;
-            debug_assert!(
-                self.r.beyond || !beyond || self.r.synced.copy_state != CopyState::Whole,
-                "rows came unnoticed"
-            );
-            self.r.beyond = beyond;
-        }
-        Ok(!self.r.beyond && self.r.synced.copy_state == CopyState::Whole)
-    }
-
-    fn finish(mut self) -> Result<Unpersisted, StoreError> {
-        self.push_writes();
-        self.end_values()?;
-        self.drive_session()?;
-        self.drive_heal();
-        self.report()?;
-        self.answer_writes();
-        if self.r.meta != self.r.synced {
-            self.trim();
-            self.r.durable_meta().write(&mut self.table.batch, self.r.namespace, self.r.epoch)?;
-        }
-        self.r.index.added += self.table.indexed;
-        self.r.beyond |= !self.r.meta.frontier.covers(&self.table.indexed_to);
-        if let Some(listed) = self.table.listed {
-            self.r.tombstones.add(listed);
-        }
-        if let Some(leased) = &mut self.r.leased {
-            leases::follow(leased, &self.table.updates);
-        }
-        self.effects.changed = std::mem::take(&mut self.table.updates);
-        self.r.in_flight = true;
-        let (meta, converged) = (self.r.meta.clone(), self.converged());
-        Ok(Unpersisted { batch: self.table.batch, effects: self.effects, meta, converged })
-    }
-
-    /// Sends a message once the step is durable.
-    fn send(&mut self, to: impl IntoIterator<Item = NodeId>, message: Message) {
-        let envelope = Envelope {
-            namespace: self.r.namespace,
-            epoch: self.r.epoch,
-            version: self.r.meta.members.version,
-            time_ms: self.cx.clock.now_ms(),
-            message,
-        };
-        self.effects.messages.push((to.into_iter().collect(), envelope));
-    }
-
-    fn others(&self) -> Vec<NodeId> {
-        self.r.meta.members.everyone().filter(|node| *node != self.r.config.node).collect()
+        &self.state.synced.trimmed
     }
 }
 
@@ -476,7 +359,7 @@ impl Unpersisted {
             return None;
         }
         let mut early = self.effects.clone();
-        early.messages.retain(|(_, envelope)| matches!(envelope.message, Message::Push(_)) == pushes);
+        early.messages.retain(|(_, envelope)| matches!(envelope.message, crate::Message::Push(_)) == pushes);
         if pushes {
             (early.answers, early.fenced, early.orders) = Default::default();
         }
@@ -492,14 +375,15 @@ impl Persisting {
     }
 
     /// Returns the changes for watchers.
-    pub(crate) fn changed(&self) -> &[Update] {
+    #[must_use]
+    pub fn changed(&self) -> &[Update] {
         &self.effects.changed
     }
 
     /// Marks the step as durable and returns its effects.
     #[must_use]
     pub fn persisted(self, replica: &mut Replica) -> Effects {
-        replica.synced = self.meta;
+        replica.state.synced = self.meta;
         replica.converged = self.converged;
         replica.in_flight = false;
         self.effects

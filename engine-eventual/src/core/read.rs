@@ -5,17 +5,13 @@ use duet_proto::{
     Action, ActionResult, Answer, BatchResult, Cursor, Entry, EpochId, Error, Hlc, KeyRange, LeaseId, LeaseInfo,
     Meta as AnswerMeta, NodeId, Op, Outcome, Record, Resource, ScanLimit, Stamp, Token, limits, next_key,
 };
-use duet_store::{Family, Overlay, StoreError, View, layout};
+use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record};
 
 use super::{
     Replica,
     batch::{complete, live_records, room, unsupported},
 };
-use crate::{
-    Frontier, Planted,
-    core::table::{ReadError, read},
-    rows::CopyState,
-};
+use crate::{Frontier, Planted, rows::CopyState};
 
 /// Adds a write to the writes that a token names.
 pub(super) fn note_seen(token: &mut Token, origin: NodeId, hlc: Hlc) {
@@ -44,24 +40,24 @@ impl Replica {
     /// Returns the current durable state for reads.
     pub(crate) fn reader(&self) -> Reader {
         Reader {
-            id: EpochId { namespace: self.namespace, epoch: self.epoch },
-            node: self.config.node,
-            version: self.synced.members.version,
-            moved: self.synced.moved.clone(),
-            whole: self.synced.copy_state == CopyState::Whole,
-            frontier: self.synced.frontier.clone(),
-            fenced: self.synced.fence.is_some(),
-            forgets_stamps: self.config.has_planted(Planted::TokenWithoutStamps),
+            id: EpochId { namespace: self.state.namespace, epoch: self.state.epoch },
+            node: self.state.config.node,
+            version: self.state.synced.members.version,
+            moved: self.state.synced.moved.clone(),
+            whole: self.state.synced.copy_state == CopyState::Whole,
+            frontier: self.state.synced.frontier.clone(),
+            fenced: self.state.synced.fence.is_some(),
+            forgets_stamps: self.state.config.has_planted(Planted::TokenWithoutStamps),
         }
     }
 
     /// Updates a reader to the result of [`Replica::reader`].
     pub(crate) fn refresh(&self, reader: &mut Reader) {
-        reader.version = self.synced.members.version;
-        reader.moved.copy(&self.synced.moved);
-        reader.whole = self.synced.copy_state == CopyState::Whole;
-        reader.frontier.copy(&self.synced.frontier);
-        reader.fenced = self.synced.fence.is_some();
+        reader.version = self.state.synced.members.version;
+        reader.moved.copy(&self.state.synced.moved);
+        reader.whole = self.state.synced.copy_state == CopyState::Whole;
+        reader.frontier.copy(&self.state.synced.frontier);
+        reader.fenced = self.state.synced.fence.is_some();
     }
 
     /// Answers a read from `view`. The view must show the durable data of the last persisted step,
@@ -105,7 +101,7 @@ impl Reader {
         };
         let outcome = match op {
             Op::Get { key } => {
-                let record = read(view, namespace, key).map_err(|e| self.unreadable(key, &e, damaged))?;
+                let record = read_record(view, namespace, key).map_err(|e| self.unreadable(key, &e, damaged))?;
                 record.iter().try_for_each(|record| self.of_this_epoch(record))?;
                 record.iter().for_each(|record| returned(record.stamp));
                 Outcome::Value(record.and_then(|r| r.live().cloned().map(|value| (r.stamp, value))))
@@ -135,7 +131,8 @@ impl Reader {
         let mut values = Vec::new();
         for row in view.scan(Family::Namespace, &from, Some(&to)).map_err(broken)? {
             let (_, key) = row.and_then(|(row, _)| layout::split_expiry_key(&row)).map_err(broken)?;
-            let record = read(view, self.id.namespace, &key).map_err(|e| self.unreadable(&key, &e, damaged))?;
+            let record =
+                read_record(view, self.id.namespace, &key).map_err(|e| self.unreadable(&key, &e, damaged))?;
             let expiry = record.and_then(|record| record.body.attributes().expiry);
             values.extend(expiry.map(|expiry| (key, expiry)));
         }

@@ -1,7 +1,7 @@
 //! Recount: the digest and the counts are computed again from all records. This is necessary
 //! because a lost record cannot be subtracted from them.
 //!
-//! A namespace may have millions of records, and all replicas of a node share one thread. So the
+//! A namespace may have millions of records, and many replicas share one driver. So the
 //! recount reads a snapshot, one page per tick, while writes continue. The writes change the
 //! claimed sum. At the end, the error of the claimed sum in the snapshot is corrected:
 //!
@@ -14,13 +14,12 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{Record, Summary, next_key};
-use duet_store::{Family, Snapshot, StoreError, layout};
+use duet_store::{Family, ReadError, Snapshot, StoreError, layout};
 
 use super::Step;
-use crate::core::table::ReadError;
 
 /// A recount in progress. Only the fact that one is needed is durable.
-pub(super) struct Count {
+struct Count {
     snapshot: Arc<dyn Snapshot>,
     claimed: Summary,
     counted: Summary,
@@ -37,12 +36,6 @@ impl fmt::Debug for Count {
 }
 
 impl Count {
-    /// Returns whether the recount will not include the record of a damaged key. The record that
-    /// replaces it must then be added.
-    pub(super) fn leaves_out(&self, place: &Bytes, key: &Bytes) -> bool {
-        *place >= self.from || self.left_out.contains(key)
-    }
-
     /// Reads a page. Returns the keys of its unreadable records, and whether it was the last page.
     fn page(&mut self, to: &Bytes, rows: usize) -> Result<(Vec<Bytes>, bool), StoreError> {
         let (mut read, mut damaged) = (0, Vec::new());
@@ -61,43 +54,66 @@ impl Count {
     }
 }
 
-impl Step<'_> {
+/// The recounts of a replica.
+#[derive(Debug, Default)]
+pub(super) struct Recount {
+    count: Option<Count>,
+    /// The damaged keys that the last recount left out.
+    uncounted: BTreeSet<Bytes>,
+}
+
+impl Recount {
     /// Starts a recount, because the digest or the counts may be wrong. It begins with the durable
     /// state after this step.
-    pub(super) fn recount(&mut self) {
-        (self.r.meta.miscounted, self.r.heal.count) = (true, None);
+    pub(super) fn begin(&mut self, step: &mut Step<'_>) {
+        (step.state.meta.miscounted, self.count) = (true, None);
     }
 
     /// Continues the recount, if one is needed.
-    pub(super) fn continue_recount(&mut self) -> Result<(), StoreError> {
-        if !self.r.meta.miscounted || self.restored {
+    pub(super) fn advance(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
+        if !step.state.meta.miscounted || step.restored {
             return Ok(());
         }
-        let (from, to) = layout::prefix_range(layout::namespace_prefix(self.r.namespace));
-        let mut count = self.r.heal.count.take().unwrap_or_else(|| Count {
-            snapshot: (self.cx.snapshot)(),
-            claimed: self.r.synced.summary,
+        let (from, to) = layout::prefix_range(layout::namespace_prefix(step.state.namespace));
+        let mut count = self.count.take().unwrap_or_else(|| Count {
+            snapshot: (step.cx.snapshot)(),
+            claimed: step.state.synced.summary,
             counted: Summary::EMPTY,
             from,
             left_out: BTreeSet::new(),
         });
-        let (damaged, whole) = count.page(&to, self.r.config.count_rows)?;
-        damaged.into_iter().for_each(|key| self.r.report_damage(key));
+        let (damaged, whole) = count.page(&to, step.state.config.count_rows)?;
+        damaged.into_iter().for_each(|key| step.state.report_damage(key));
         if !whole {
-            self.r.heal.count = Some(count);
+            self.count = Some(count);
             return Ok(());
         }
         let Count { claimed, counted, mut left_out, .. } = count;
-        let meta = &mut self.r.meta;
+        let meta = &mut step.state.meta;
         let right = |now: u64, claimed: u64, counted: u64| now.saturating_add(counted).saturating_sub(claimed);
         let now = &mut meta.summary;
         now.digest.0 = now.digest.0.wrapping_sub(claimed.digest.0).wrapping_add(counted.digest.0);
         now.keys = right(now.keys, claimed.keys, counted.keys);
         now.tombstones = right(now.tombstones, claimed.tombstones, counted.tombstones);
         meta.miscounted = false;
+        if claimed != counted {
+            step.registers.table.forget_size();
+        }
         // The other records were replaced in the meantime.
-        left_out.retain(|key| matches!(self.table.get(key), Err(ReadError::Record(_))));
-        self.r.heal.uncounted = left_out;
+        left_out.retain(|key| matches!(step.registers.get(key), Err(ReadError::Record(_))));
+        self.uncounted = left_out;
         Ok(())
+    }
+
+    /// Returns whether the recount in progress will not include the record of a damaged key. The record
+    /// that replaces it must then be added.
+    pub(super) fn leaves_out(&self, step: &Step<'_>, key: &Bytes) -> bool {
+        let place = layout::data_key(step.state.namespace, key);
+        self.count.as_ref().is_some_and(|count| place >= count.from || count.left_out.contains(key))
+    }
+
+    /// Returns whether the last recount has left a damaged key out, and forgets that.
+    pub(super) fn take_uncounted(&mut self, key: &Bytes) -> bool {
+        self.uncounted.remove(key)
     }
 }

@@ -1,21 +1,20 @@
 //! The sending side of sessions and copies. It keeps a snapshot and a position, but no records.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{Digest, Epoch, Hlc, NamespaceId, NodeId, Record, Summary, next_key};
-use duet_store::{Family, Snapshot, StoreError, View, layout};
+use duet_store::{Family, ReadError, Snapshot, StoreError, View, layout, read_record};
 
 use super::Step;
 use crate::{
-    Frontier,
-    core::table::{ReadError, read},
+    Frontier, Members,
     message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal},
     rows::{Beyond, CopyState},
 };
 
 /// A walk through the index for one peer.
-pub(super) struct Serving {
+struct Serving {
     nonce: Nonce,
     walk: Nonce,
     /// The frontier and the index are from the same time, so the receiver may adopt this frontier
@@ -60,62 +59,88 @@ pub(super) fn digest_of(items: &[(Bytes, Record)]) -> Digest {
     digest
 }
 
-impl Step<'_> {
-    pub(super) fn serve(&mut self, from: NodeId, nonce: Nonce, theirs: Frontier) -> Result<(), StoreError> {
+/// The sessions in which this replica sends, one for each peer.
+#[derive(Debug, Default)]
+pub(super) struct Walks {
+    serving: BTreeMap<NodeId, Serving>,
+}
+
+impl Walks {
+    pub(super) fn are_open(&self) -> bool {
+        !self.serving.is_empty()
+    }
+
+    pub(super) fn serves(&self, node: NodeId) -> bool {
+        self.serving.contains_key(&node)
+    }
+
+    /// Ends the walks for nodes that are no members any more.
+    pub(super) fn hear_only(&mut self, members: &Members) {
+        self.serving.retain(|node, _| members.hears(*node));
+    }
+
+    pub(super) fn serve(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        nonce: Nonce,
+        theirs: Frontier,
+    ) -> Result<(), StoreError> {
         // A duplicate or late request must not end the walk in progress.
-        if self.r.serving.get(&from).is_some_and(|serving| nonce <= serving.nonce) {
+        if self.serving.get(&from).is_some_and(|serving| nonce <= serving.nonce) {
             return Ok(());
         }
         // The walk reads the state before this step. If this step adopts new members, that state
         // lacks the last writes of a member that leaves with the change.
-        let moves = self.r.meta.members.version != self.r.synced.members.version;
-        let refusal = if moves || self.r.synced.copy_state != CopyState::Whole {
+        let moves = step.state.meta.members.version != step.state.synced.members.version;
+        let refusal = if moves || step.state.synced.copy_state != CopyState::Whole {
             Some(Refusal::Behind)
-        } else if !(theirs.covers(&self.r.synced.floor) && theirs.covers(&self.r.synced.trimmed)) {
+        } else if !(theirs.covers(&step.state.synced.floor) && theirs.covers(&step.state.synced.trimmed)) {
             Some(Refusal::BelowFloor)
         } else {
             None
         };
         if let Some(why) = refusal {
-            self.send([from], Message::Refused { nonce, why });
+            step.send([from], Message::Refused { nonce, why });
             return Ok(());
         }
         let serving = Serving {
             nonce,
-            walk: self.r.next_nonce(),
-            snapshot: (self.cx.snapshot)(),
-            frontier: self.r.synced.frontier.clone(),
-            summary: self.r.synced.summary,
+            walk: step.state.next_nonce(),
+            snapshot: (step.cx.snapshot)(),
+            frontier: step.state.synced.frontier.clone(),
+            summary: step.state.synced.summary,
             theirs,
             at: (NodeId(0), Hlc::ZERO),
             before: (NodeId(0), Hlc::ZERO),
             sequence: 0,
-            touched_ms: self.cx.now_ms,
+            touched_ms: step.cx.now_ms,
         };
-        self.walk(from, serving)
+        self.walk(step, from, serving)
     }
 
     pub(super) fn serve_more(
         &mut self,
+        step: &mut Step<'_>,
         from: NodeId,
         nonce: Nonce,
         walk: Nonce,
         sequence: u32,
     ) -> Result<(), StoreError> {
-        match self.r.serving.remove(&from) {
-            Some(serving) if (serving.walk, serving.sequence) == (walk, sequence) => self.walk(from, serving),
+        match self.serving.remove(&from) {
+            Some(serving) if (serving.walk, serving.sequence) == (walk, sequence) => self.walk(step, from, serving),
             // The last chunk was lost or is late.
             Some(serving) if serving.walk == walk && sequence.checked_add(1) == Some(serving.sequence) => {
-                self.walk(from, Serving { at: serving.before, sequence, ..serving })
+                self.walk(step, from, Serving { at: serving.before, sequence, ..serving })
             }
             // The request is an old one, so the walk just continues.
             Some(serving) if serving.walk == walk => {
-                self.r.serving.insert(from, serving);
+                self.serving.insert(from, serving);
                 Ok(())
             }
             other => {
-                self.r.serving.extend(other.map(|serving| (from, serving)));
-                self.send([from], Message::Refused { nonce, why: Refusal::Unknown });
+                self.serving.extend(other.map(|serving| (from, serving)));
+                step.send([from], Message::Refused { nonce, why: Refusal::Unknown });
                 Ok(())
             }
         }
@@ -123,19 +148,19 @@ impl Step<'_> {
 
     /// Sends the next chunk. The walk covers all records beyond the receiver's frontier up to the
     /// end of the index, including those beyond this replica's own frontier.
-    fn walk(&mut self, to: NodeId, mut serving: Serving) -> Result<(), StoreError> {
+    fn walk(&mut self, step: &mut Step<'_>, to: NodeId, mut serving: Serving) -> Result<(), StoreError> {
         let (mut items, mut size) = (Vec::new(), 0);
         let mut ended = false;
         serving.before = serving.at;
         let view = &*serving.snapshot;
-        let mut beyond = Beyond::new(view, self.r.id(), &serving.theirs, serving.at)?;
-        while size < self.r.config.chunk_bytes {
+        let mut beyond = Beyond::new(view, step.state.id(), &serving.theirs, serving.at)?;
+        while size < step.state.config.chunk_bytes {
             let Some((origin, hlc, key)) = beyond.next().transpose()? else {
                 ended = true;
                 break;
             };
             serving.at = (origin, hlc.next());
-            match read(view, self.r.namespace, &key) {
+            match read_record(view, step.state.namespace, &key) {
                 Ok(Some(record)) if (record.stamp.node, record.stamp.hlc) == (origin, hlc) => {
                     size += key.len() + record.body.size() + 32;
                     items.push((key, record));
@@ -144,8 +169,8 @@ impl Step<'_> {
                 // The record that this row names is missing. If the walk simply ended, the receiver
                 // would assume that it has the record.
                 Ok(_) | Err(ReadError::Record(_)) => {
-                    self.damaged(&key);
-                    self.send([to], Message::Refused { nonce: serving.nonce, why: Refusal::Damaged });
+                    step.damaged(&key);
+                    step.send([to], Message::Refused { nonce: serving.nonce, why: Refusal::Damaged });
                     return Ok(());
                 }
             }
@@ -159,135 +184,135 @@ impl Step<'_> {
             items,
             last: ended.then_some(serving.summary),
         };
-        self.send([to], Message::Chunk(chunk));
+        step.send([to], Message::Chunk(chunk));
         serving.sequence += 1;
-        serving.touched_ms = self.cx.now_ms;
+        serving.touched_ms = step.cx.now_ms;
         // The last chunk of a long walk may be requested again too.
         if !ended || serving.sequence > 1 {
-            self.r.serving.insert(to, serving);
+            self.serving.insert(to, serving);
         }
         Ok(())
     }
 
     /// Drops walks that were not continued for a while, with their snapshots.
-    pub(super) fn drop_idle_walks(&mut self) {
-        let oldest = self.cx.now_ms.saturating_sub(4 * self.r.config.stall_ms);
-        self.r.serving.retain(|_, serving| serving.touched_ms >= oldest);
+    pub(super) fn drop_idle(&mut self, step: &Step<'_>) {
+        let oldest = step.cx.now_ms.saturating_sub(4 * step.state.config.stall_ms);
+        self.serving.retain(|_, serving| serving.touched_ms >= oldest);
     }
+}
 
-    /// Returns the records after one key and up to another, or `None` if one of them is damaged.
-    fn read_range(
-        &mut self,
-        after: Option<&Bytes>,
-        to: Option<&Bytes>,
-        bytes: usize,
-    ) -> Result<Option<Part>, StoreError> {
-        let namespace = self.r.namespace;
-        let from = match after {
-            Some(after) => next_key(&layout::data_key(namespace, after)),
-            None => layout::data_key(namespace, &[]),
+/// Returns the records after one key and up to another, or `None` if one of them is damaged.
+fn read_range(
+    step: &mut Step<'_>,
+    after: Option<&Bytes>,
+    to: Option<&Bytes>,
+    bytes: usize,
+) -> Result<Option<Part>, StoreError> {
+    let namespace = step.state.namespace;
+    let from = match after {
+        Some(after) => next_key(&layout::data_key(namespace, after)),
+        None => layout::data_key(namespace, &[]),
+    };
+    let end = match to {
+        Some(to) => next_key(&layout::data_key(namespace, to)),
+        None => layout::after_prefix(&layout::namespace_prefix(namespace)),
+    };
+    let (mut items, mut size) = (Vec::new(), 0);
+    for row in step.cx.view.scan(Family::Data, &from, Some(&end))? {
+        if size >= bytes {
+            return Ok(Some((items, false)));
+        }
+        let (place, value) = row?;
+        let (_, key) = layout::split_data_key(&place)?;
+        size += key.len() + value.len();
+        let Ok(record) = Record::decode(&key, value) else {
+            step.damaged(&key);
+            return Ok(None);
         };
-        let end = match to {
-            Some(to) => next_key(&layout::data_key(namespace, to)),
-            None => layout::after_prefix(&layout::namespace_prefix(namespace)),
-        };
-        let (mut items, mut size) = (Vec::new(), 0);
-        for row in self.cx.view.scan(Family::Data, &from, Some(&end))? {
-            if size >= bytes {
-                return Ok(Some((items, false)));
-            }
-            let (place, value) = row?;
-            let (_, key) = layout::split_data_key(&place)?;
-            size += key.len() + value.len();
-            let Ok(record) = Record::decode(&key, value) else {
-                self.damaged(&key);
-                return Ok(None);
-            };
-            items.push((key, record));
-        }
-        Ok(Some((items, true)))
+        items.push((key, record));
     }
+    Ok(Some((items, true)))
+}
 
-    /// Sends a part of a copy, read from the current durable data. At any time, this data has every
-    /// record up to the target, or a later one that supersedes it. If the target was set by another
-    /// sender, this replica lowers it to its own frontier, because that sender may be lost,
-    /// together with writes that no other member has.
-    pub(super) fn serve_copy(
-        &mut self,
-        from: NodeId,
-        nonce: Nonce,
-        target: Option<Frontier>,
-        after: Option<Bytes>,
-    ) -> Result<(), StoreError> {
-        if self.r.synced.copy_state != CopyState::Whole {
-            self.send([from], Message::Refused { nonce, why: Refusal::Behind });
-            return Ok(());
-        }
-        let mine = self.r.synced.frontier.clone();
-        let mut target = target.unwrap_or_else(|| mine.clone());
-        target.meet(&mine);
-        let message = match self.read_range(after.as_ref(), None, self.r.config.chunk_bytes)? {
-            Some((items, last)) => {
-                let (floor, begin) = (self.r.synced.floor.clone(), self.r.synced.begin);
-                Message::Copied(Copied { nonce, frontier: mine, floor, target, begin, after, items, last })
-            }
-            None => Message::Refused { nonce, why: Refusal::Damaged },
-        };
-        self.send([from], message);
-        Ok(())
+/// Sends a part of a copy, read from the current durable data. At any time, this data has every
+/// record up to the target, or a later one that supersedes it. If the target was set by another
+/// sender, this replica lowers it to its own frontier, because that sender may be lost,
+/// together with writes that no other member has.
+pub(super) fn serve_copy(
+    step: &mut Step<'_>,
+    from: NodeId,
+    nonce: Nonce,
+    target: Option<Frontier>,
+    after: Option<Bytes>,
+) -> Result<(), StoreError> {
+    if step.state.synced.copy_state != CopyState::Whole {
+        step.send([from], Message::Refused { nonce, why: Refusal::Behind });
+        return Ok(());
     }
+    let mine = step.state.synced.frontier.clone();
+    let mut target = target.unwrap_or_else(|| mine.clone());
+    target.meet(&mine);
+    let message = match read_range(step, after.as_ref(), None, step.state.config.chunk_bytes)? {
+        Some((items, last)) => {
+            let (floor, begin) = (step.state.synced.floor.clone(), step.state.synced.begin);
+            Message::Copied(Copied { nonce, frontier: mine, floor, target, begin, after, items, last })
+        }
+        None => Message::Refused { nonce, why: Refusal::Damaged },
+    };
+    step.send([from], message);
+    Ok(())
+}
 
-    /// Sends the requested records, as many as fit into a chunk; the receiver requests the rest
-    /// again. During its own first copy, a replica does not answer. In an epoch without writes, it
-    /// would lack records although its frontier equals that of the others.
-    pub(super) fn serve_fetch(&mut self, from: NodeId, keys: &[Bytes]) -> Result<(), StoreError> {
-        if self.r.synced.copy_state != CopyState::Whole {
-            return Ok(());
+/// Sends the requested records, as many as fit into a chunk; the receiver requests the rest
+/// again. During its own first copy, a replica does not answer. In an epoch without writes, it
+/// would lack records although its frontier equals that of the others.
+pub(super) fn serve_fetch(step: &mut Step<'_>, from: NodeId, keys: &[Bytes]) -> Result<(), StoreError> {
+    if step.state.synced.copy_state != CopyState::Whole {
+        return Ok(());
+    }
+    let (mut items, mut size) = (Vec::new(), 0);
+    for key in keys {
+        if size >= step.state.config.chunk_bytes {
+            break;
         }
-        let (mut items, mut size) = (Vec::new(), 0);
-        for key in keys {
-            if size >= self.r.config.chunk_bytes {
-                break;
+        match read_record(step.cx.view, step.state.namespace, key) {
+            Ok(record) => {
+                size += key.len() + record.as_ref().map_or(0, |record| record.body.size()) + 32;
+                items.push((key.clone(), record));
             }
-            match read(self.cx.view, self.r.namespace, key) {
-                Ok(record) => {
-                    size += key.len() + record.as_ref().map_or(0, |record| record.body.size()) + 32;
-                    items.push((key.clone(), record));
-                }
-                Err(ReadError::Record(_)) => self.damaged(key),
-                Err(ReadError::Store(error)) => return Err(error),
-            }
+            Err(ReadError::Record(_)) => step.damaged(key),
+            Err(ReadError::Store(error)) => return Err(error),
         }
-        let frontier = self.r.synced.frontier.clone();
-        self.send([from], Message::Fetched { frontier, items });
-        Ok(())
     }
+    let frontier = step.state.synced.frontier.clone();
+    step.send([from], Message::Fetched { frontier, items });
+    Ok(())
+}
 
-    /// Answers a comparison with the records of the range, if both replicas have equal frontiers
-    /// but different records.
-    pub(super) fn serve_compare(&mut self, from: NodeId, theirs: Compare) -> Result<(), StoreError> {
-        if theirs.frontier != self.r.synced.frontier {
-            return Ok(());
-        }
-        let Compare { after, to, .. } = &theirs;
-        // The range may have many more records here than at the other replica. The rest is left for
-        // the next comparison.
-        let most = 4 * self.r.config.chunk_bytes;
-        let Some((items, whole)) = self.read_range(after.as_ref(), to.as_ref(), most)? else { return Ok(()) };
-        let to = if whole { to.clone() } else { items.last().map(|(key, _)| key.clone()) };
-        let items = (!whole || digest_of(&items) != theirs.digest).then_some(items);
-        let differs = Differs { frontier: theirs.frontier, after: theirs.after, to, items };
-        self.send([from], Message::Differs(differs));
-        Ok(())
+/// Answers a comparison with the records of the range, if both replicas have equal frontiers
+/// but different records.
+pub(super) fn serve_compare(step: &mut Step<'_>, from: NodeId, theirs: Compare) -> Result<(), StoreError> {
+    if theirs.frontier != step.state.synced.frontier {
+        return Ok(());
     }
+    let Compare { after, to, .. } = &theirs;
+    // The range may have many more records here than at the other replica. The rest is left for
+    // the next comparison.
+    let most = 4 * step.state.config.chunk_bytes;
+    let Some((items, whole)) = read_range(step, after.as_ref(), to.as_ref(), most)? else { return Ok(()) };
+    let to = if whole { to.clone() } else { items.last().map(|(key, _)| key.clone()) };
+    let items = (!whole || digest_of(&items) != theirs.digest).then_some(items);
+    let differs = Differs { frontier: theirs.frontier, after: theirs.after, to, items };
+    step.send([from], Message::Differs(differs));
+    Ok(())
+}
 
-    /// Returns a range for a comparison, with as many records as fit into a chunk.
-    pub(super) fn range(&mut self, after: Option<&Bytes>) -> Result<Option<Compare>, StoreError> {
-        let found = self.read_range(after, None, self.r.config.chunk_bytes)?;
-        Ok(found.map(|(items, last)| {
-            let to = items.last().map(|(key, _)| key.clone()).filter(|_| !last);
-            let (frontier, digest) = (self.r.synced.frontier.clone(), digest_of(&items));
-            Compare { frontier, after: after.cloned(), to, digest }
-        }))
-    }
+/// Returns a range for a comparison, with as many records as fit into a chunk.
+pub(super) fn range(step: &mut Step<'_>, after: Option<&Bytes>) -> Result<Option<Compare>, StoreError> {
+    let found = read_range(step, after, None, step.state.config.chunk_bytes)?;
+    Ok(found.map(|(items, last)| {
+        let to = items.last().map(|(key, _)| key.clone()).filter(|_| !last);
+        let (frontier, digest) = (step.state.synced.frontier.clone(), digest_of(&items));
+        Compare { frontier, after: after.cloned(), to, digest }
+    }))
 }

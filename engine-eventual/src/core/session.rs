@@ -1,13 +1,12 @@
-//! The receiving side of sessions and copies. There is only one at a time, so that missing records
-//! arrive only once.
+//! The receiving side of pushes, sessions and copies. There is only one session at a time, so that
+//! missing records arrive only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use duet_proto::{Hlc, NodeId, Record};
+use duet_proto::{NodeId, Record, Stamp};
 use duet_store::StoreError;
 
-use super::Step;
+use super::{Step, converge::Convergence};
 use crate::{
     Frontier, Members,
     message::{Chunk, Copied, Message, Nonce, Push, Refusal},
@@ -46,6 +45,15 @@ pub(super) struct Pull {
     repeats: u32,
     /// The frontier of the records received so far, from which a planted bug resumes.
     walked: Frontier,
+}
+
+/// A complete session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Finished {
+    pub(super) from: NodeId,
+    /// The sender's version of the members when the session began.
+    pub(super) version: u64,
+    pub(super) nonce: Nonce,
 }
 
 /// The data that this replica lacks: who has it, and the session that fetches it.
@@ -94,10 +102,6 @@ impl Sessions {
         self.silent.clone_from(silent);
     }
 
-    pub(super) fn last(&self) -> NodeId {
-        self.last
-    }
-
     pub(super) fn are_open(&self) -> bool {
         self.pull.is_some() || !self.wanted.is_empty() || !self.early.is_empty()
     }
@@ -132,7 +136,7 @@ impl Sessions {
 
     /// Keeps a push until the session that fills the gap has finished. Pushes beyond the size limit
     /// are dropped, which leaves another gap.
-    pub(super) fn keep_for_later(&mut self, from: NodeId, push: Push, most_bytes: usize) {
+    fn keep_for_later(&mut self, from: NodeId, push: Push, most_bytes: usize) {
         let bytes = push.writes.iter().map(|w| w.key.len() + w.body.size() + 32).sum::<usize>();
         let early = self.early.entry(from).or_default();
         if early.bytes + bytes <= most_bytes {
@@ -142,12 +146,266 @@ impl Sessions {
     }
 
     /// Takes the early pushes, those of each origin in order.
-    pub(super) fn take_early(&mut self) -> Vec<(NodeId, Push)> {
+    fn take_early(&mut self) -> Vec<(NodeId, Push)> {
         let in_order = |(from, EarlyPushes { mut pushes, .. })| {
             pushes.sort_by_key(|push: &Push| push.previous);
             pushes.into_iter().map(move |push| (from, push))
         };
         std::mem::take(&mut self.early).into_iter().flat_map(in_order).collect()
+    }
+
+    /// Gives up a session without progress, and begins the next one.
+    pub(super) fn drive(&mut self, step: &mut Step<'_>, convergence: &Convergence) {
+        let now_ms = step.cx.now_ms;
+        let moves = self.pull.as_ref().is_some_and(|pull| now_ms < pull.moved_ms + step.stall_limit_ms(pull.from));
+        if moves || self.repeat_request(step) {
+            return;
+        }
+        let mut resumed = None;
+        if let Some(pull) = self.pull.take() {
+            step.state.counters.interrupted += 1;
+            let peer = step.state.peers.entry(pull.from).or_default();
+            if peer.heard_ms > pull.began_ms {
+                // The response may still be on its way. A repeated request would only delay the
+                // next one.
+                peer.slow = (peer.slow + 1).min(MAX_SLOW);
+            }
+            planted_bug!(step.state.config, ResumeWithAnother, {
+                let others = step.others();
+                self.want(others.into_iter().filter(|node| *node != pull.from));
+                resumed = Some(pull.walked);
+            });
+        }
+        if step.is_fenced() {
+            if let Some(from) = convergence.next(step, self.last) {
+                self.begin_session(step, from, None);
+            }
+            return;
+        }
+        let joining = step.state.meta.copy_state != CopyState::Whole;
+        if joining {
+            let others = step.others();
+            self.want(others);
+        }
+        let ready = |node: &&NodeId| step.state.peers.get(node).is_none_or(|peer| peer.paused_until_ms <= now_ms);
+        let Some(from) = self.next(ready) else {
+            // No peer has reported missing data, so no session will fill the gaps before the early
+            // pushes.
+            if self.wanted.is_empty() {
+                self.early.clear();
+            }
+            return;
+        };
+        self.wanted.remove(&from);
+        self.begin_session(step, from, resumed);
+    }
+
+    /// Requests a missing chunk again. Returns whether that is possible.
+    fn repeat_request(&mut self, step: &mut Step<'_>) -> bool {
+        let Some(pull) = &mut self.pull else { return false };
+        let Some(request) = pull.repeat(step.cx.now_ms) else { return false };
+        let from = pull.from;
+        step.send([from], request);
+        true
+    }
+
+    /// Notes that the last request was answered.
+    fn note_progress(&mut self, step: &mut Step<'_>) {
+        let (now_ms, quick_ms) = (step.cx.now_ms, step.state.config.stall_ms / 4);
+        let Some(pull) = &mut self.pull else { return };
+        if let Some(peer) = step.state.peers.get_mut(&pull.from).filter(|_| now_ms - pull.moved_ms < quick_ms) {
+            peer.slow = 0;
+        }
+        pull.moved_ms = now_ms;
+    }
+
+    fn begin_session(&mut self, step: &mut Step<'_>, from: NodeId, resumed: Option<Frontier>) {
+        self.last = from;
+        let (nonce, now_ms) = (step.state.next_nonce(), step.cx.now_ms);
+        let mut frontier = step.state.meta.frontier.clone();
+        if let Some(walked) = &resumed {
+            frontier.join(walked);
+        }
+        let walked = resumed.unwrap_or_default();
+        self.pull = Some(Pull::new(from, nonce, now_ms, walked));
+        let message = match &step.state.meta.copy_state {
+            CopyState::Whole => Message::Pull { nonce, frontier },
+            CopyState::Joining { target, after } => {
+                Message::Copy { nonce, target: target.clone(), after: after.clone() }
+            }
+        };
+        step.send([from], message);
+    }
+
+    /// Merges a chunk. Returns the session if this was its last one.
+    pub(super) fn chunk(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        version: u64,
+        chunk: Chunk,
+    ) -> Result<Option<Finished>, StoreError> {
+        let now_ms = step.cx.now_ms;
+        let Some(pull) = &mut self.pull else { return Ok(None) };
+        if !pull.accepts(from, version, &chunk) {
+            return Ok(None);
+        }
+        let (nonce, walk, version) = (pull.nonce, chunk.walk, pull.version);
+        let sequence = chunk.sequence + 1;
+        if !step.is_mergeable(&chunk.frontier, &chunk.items) {
+            self.give_up(step, from);
+            return Ok(None);
+        }
+        let mut merged = true;
+        for (key, record) in chunk.items {
+            let stamp = record.stamp;
+            merged &= step.merge(&key, record)?;
+            if let Some(pull) = &mut self.pull {
+                pull.walked.raise(stamp.node, stamp.hlc);
+            }
+            planted_bug!(
+                step.state.config,
+                FrontierPerChunk,
+                if stamp.epoch == step.state.epoch {
+                    step.state.meta.frontier.raise(stamp.node, stamp.hlc);
+                }
+            );
+        }
+        if !merged {
+            // The chunk counts as lost. When it is sent again, the damaged record may be repaired.
+            return Ok(None);
+        }
+        self.note_progress(step);
+        if let Some(pull) = &mut self.pull {
+            (pull.sequence, pull.repeats) = (sequence, 0);
+        }
+        let Some(summary) = chunk.last else {
+            step.send([from], Message::More { nonce, walk, sequence });
+            return Ok(None);
+        };
+        // The walk is complete. So every record up to the sender's frontier at its beginning is
+        // here, or a later one that supersedes it.
+        step.state.meta.frontier.join(&chunk.frontier);
+        planted_bug!(
+            step.state.config,
+            ResumeWithAnother,
+            if let Some(pull) = &self.pull {
+                step.state.meta.frontier.join(&pull.walked);
+            }
+        );
+        let took_ms = self.pull.take().map_or(0, |pull| now_ms - pull.began_ms);
+        step.state.counters.sessions += 1;
+        let peer = step.state.peers.entry(from).or_default();
+        peer.pulled = Some((chunk.frontier, summary));
+        peer.extras_paused_until_ms = now_ms + (took_ms * EXTRAS_PAUSE_FACTOR).min(MAX_EXTRAS_PAUSE_MS);
+        self.replay_early(step)?;
+        Ok(Some(Finished { from, version, nonce }))
+    }
+
+    pub(super) fn copied(&mut self, step: &mut Step<'_>, from: NodeId, copied: Copied) -> Result<(), StoreError> {
+        let CopyState::Joining { target, after } = step.state.meta.copy_state.clone() else { return Ok(()) };
+        let expected = self.expects(from, copied.nonce);
+        let follows = after == copied.after && target.as_ref().is_none_or(|target| target.covers(&copied.target));
+        // The sender must have reached the target. Otherwise the finished copy would claim records
+        // that were never sent.
+        let reaches = copied.frontier.covers(&copied.target);
+        if !expected || !follows || !reaches {
+            return Ok(());
+        }
+        if !step.is_mergeable(&copied.frontier, &copied.items) {
+            self.give_up(step, from);
+            return Ok(());
+        }
+        step.state.meta.floor.join(&copied.floor);
+        step.state.meta.begin = step.state.meta.begin.max(copied.begin);
+        let last_key = copied.items.last().map(|(key, _)| key.clone()).or(after);
+        for (key, record) in copied.items {
+            // These keys have no records yet, so no damaged record can be in the way.
+            step.merge(&key, record)?;
+        }
+        if copied.last {
+            step.state.meta.frontier.join(&copied.target);
+            step.state.meta.copy_state = CopyState::Whole;
+            self.pull = None;
+            step.state.counters.sessions += 1;
+            // The next session fetches the writes made since the copy began.
+            self.want([from]);
+            return Ok(());
+        }
+        let target = Some(copied.target);
+        step.state.meta.copy_state = CopyState::Joining { target: target.clone(), after: last_key.clone() };
+        self.note_progress(step);
+        step.send([from], Message::Copy { nonce: copied.nonce, target, after: last_key });
+        Ok(())
+    }
+
+    pub(super) fn refused(&mut self, step: &mut Step<'_>, from: NodeId, nonce: Nonce, why: Refusal) {
+        if self.expects(from, nonce) {
+            if why == Refusal::Unknown {
+                self.pull = None;
+                step.state.counters.interrupted += 1;
+                self.want([from]);
+            } else {
+                self.give_up(step, from);
+            }
+        }
+    }
+
+    /// Ends a session that cannot continue now, and pauses sessions with this sender. Either side
+    /// may need time to catch up or to correct its clock.
+    fn give_up(&mut self, step: &mut Step<'_>, from: NodeId) {
+        self.pull = None;
+        step.state.counters.interrupted += 1;
+        let pause_ms = if step.is_fenced() { step.state.config.stall_ms / 10 } else { step.state.config.stall_ms };
+        step.state.peers.entry(from).or_default().paused_until_ms = step.cx.now_ms + pause_ms;
+    }
+
+    /// Merges a push if it follows its predecessor without a gap (rule 2).
+    pub(super) fn pushed(&mut self, step: &mut Step<'_>, from: NodeId, push: Push) -> Result<(), StoreError> {
+        let mut ordered = push.writes.is_sorted_by(|a, b| a.hlc < b.hlc)
+            && push.writes.first().is_some_and(|first| push.previous < first.hlc);
+        planted_bug!(step.state.config, MarkerTwice, ordered = true);
+        let Some(last) = push.writes.last().map(|w| w.hlc).filter(|_| ordered) else { return Ok(()) };
+        if step.state.meta.copy_state != CopyState::Whole
+            || !step.above_floor(&push.frontier)
+            || !step.accepts_time(last)
+        {
+            return Ok(());
+        }
+        let mut has_gap = push.previous > step.state.meta.frontier.get(from);
+        planted_bug!(step.state.config, PushWithGap, has_gap = false);
+        if has_gap {
+            step.state.counters.gaps += 1;
+            self.want([from]);
+            self.keep_for_later(from, push, step.state.config.early_bytes);
+            return Ok(());
+        }
+        let (epoch, mut merged) = (step.state.epoch, true);
+        for write in push.writes {
+            let stamp = Stamp { epoch, hlc: write.hlc, node: from };
+            merged &= step.merge(&write.key, Record { stamp, body: write.body })?;
+        }
+        if !merged {
+            // A session will bring the push again.
+            self.want([from]);
+            return Ok(());
+        }
+        step.state.meta.frontier.raise(from, last);
+        if push.ack {
+            let held = step.state.meta.frontier.get(from);
+            step.send([from], Message::Ack(held));
+        }
+        Ok(())
+    }
+
+    /// After a session: applies the early pushes that now have their predecessor.
+    fn replay_early(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
+        for (from, push) in self.take_early() {
+            if step.state.meta.members.hears(from) && push.previous <= step.state.meta.frontier.get(from) {
+                self.pushed(step, from, push)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -175,217 +433,5 @@ impl Pull {
         let walk = self.walk.filter(|_| self.repeats < REPEATS)?;
         (self.repeats, self.moved_ms) = (self.repeats + 1, now_ms);
         Some(Message::More { nonce: self.nonce, walk, sequence: self.sequence })
-    }
-}
-
-impl Step<'_> {
-    /// Gives up a session without progress, and begins the next one.
-    pub(super) fn drive_session(&mut self) -> Result<(), StoreError> {
-        let now_ms = self.cx.now_ms;
-        let moves =
-            self.r.sessions.pull.as_ref().is_some_and(|pull| now_ms < pull.moved_ms + self.stall_limit_ms(pull.from));
-        if moves || self.repeat_request() {
-            return Ok(());
-        }
-        let mut resumed = None;
-        if let Some(pull) = self.r.sessions.pull.take() {
-            self.r.counters.interrupted += 1;
-            let peer = self.r.peers.entry(pull.from).or_default();
-            if peer.heard_ms > pull.began_ms {
-                // The response may still be on its way. A repeated request would only delay the
-                // next one.
-                peer.slow = (peer.slow + 1).min(MAX_SLOW);
-            }
-            planted_bug!(self.r.config, ResumeWithAnother, {
-                let others = self.others();
-                self.r.sessions.want(others.into_iter().filter(|node| *node != pull.from));
-                resumed = Some(pull.walked);
-            });
-        }
-        if self.is_fenced() {
-            if let Some(from) = self.next_to_converge_with() {
-                self.begin_session(from, None);
-            }
-            return Ok(());
-        }
-        let joining = self.r.meta.copy_state != CopyState::Whole;
-        if joining {
-            let others = self.others();
-            self.r.sessions.want(others);
-        }
-        let ready = |node: &&NodeId| self.r.peers.get(node).is_none_or(|peer| peer.paused_until_ms <= now_ms);
-        let Some(from) = self.r.sessions.next(ready) else {
-            // No peer has reported missing data, so no session will fill the gaps before the early
-            // pushes.
-            if self.r.sessions.wanted.is_empty() {
-                self.r.sessions.early.clear();
-            }
-            return Ok(());
-        };
-        self.r.sessions.wanted.remove(&from);
-        self.begin_session(from, resumed);
-        Ok(())
-    }
-
-    /// Requests a missing chunk again. Returns whether that is possible.
-    fn repeat_request(&mut self) -> bool {
-        let Some(pull) = &mut self.r.sessions.pull else { return false };
-        let Some(request) = pull.repeat(self.cx.now_ms) else { return false };
-        let from = pull.from;
-        self.send([from], request);
-        true
-    }
-
-    /// Notes that the last request was answered.
-    fn note_progress(&mut self) {
-        let (now_ms, quick_ms) = (self.cx.now_ms, self.r.config.stall_ms / 4);
-        let Some(pull) = &mut self.r.sessions.pull else { return };
-        if let Some(peer) = self.r.peers.get_mut(&pull.from).filter(|_| now_ms - pull.moved_ms < quick_ms) {
-            peer.slow = 0;
-        }
-        pull.moved_ms = now_ms;
-    }
-
-    fn begin_session(&mut self, from: NodeId, resumed: Option<Frontier>) {
-        self.r.sessions.last = from;
-        let (nonce, now_ms) = (self.r.next_nonce(), self.cx.now_ms);
-        let mut frontier = self.r.meta.frontier.clone();
-        if let Some(walked) = &resumed {
-            frontier.join(walked);
-        }
-        let walked = resumed.unwrap_or_default();
-        self.r.sessions.pull = Some(Pull::new(from, nonce, now_ms, walked));
-        let message = match &self.r.meta.copy_state {
-            CopyState::Whole => Message::Pull { nonce, frontier },
-            CopyState::Joining { target, after } => {
-                Message::Copy { nonce, target: target.clone(), after: after.clone() }
-            }
-        };
-        self.send([from], message);
-    }
-
-    pub(super) fn chunk(&mut self, from: NodeId, version: u64, chunk: Chunk) -> Result<(), StoreError> {
-        let now_ms = self.cx.now_ms;
-        let Some(pull) = &mut self.r.sessions.pull else { return Ok(()) };
-        if !pull.accepts(from, version, &chunk) {
-            return Ok(());
-        }
-        let (nonce, walk, version) = (pull.nonce, chunk.walk, pull.version);
-        let sequence = chunk.sequence + 1;
-        if !self.is_mergeable(&chunk.frontier, &chunk.items) {
-            self.give_up(from);
-            return Ok(());
-        }
-        let mut merged = true;
-        for (key, record) in chunk.items {
-            let stamp = record.stamp;
-            merged &= self.merge(&key, record)?;
-            if let Some(pull) = &mut self.r.sessions.pull {
-                pull.walked.raise(stamp.node, stamp.hlc);
-            }
-            planted_bug!(
-                self.r.config,
-                FrontierPerChunk,
-                if stamp.epoch == self.r.epoch {
-                    self.r.meta.frontier.raise(stamp.node, stamp.hlc);
-                }
-            );
-        }
-        if !merged {
-            // The chunk counts as lost. When it is sent again, the damaged record may be repaired.
-            return Ok(());
-        }
-        self.note_progress();
-        if let Some(pull) = &mut self.r.sessions.pull {
-            (pull.sequence, pull.repeats) = (sequence, 0);
-        }
-        let Some(summary) = chunk.last else {
-            self.send([from], Message::More { nonce, walk, sequence });
-            return Ok(());
-        };
-        // The walk is complete. So every record up to the sender's frontier at its beginning is
-        // here, or a later one that supersedes it.
-        self.r.meta.frontier.join(&chunk.frontier);
-        planted_bug!(
-            self.r.config,
-            ResumeWithAnother,
-            if let Some(pull) = &self.r.sessions.pull {
-                self.r.meta.frontier.join(&pull.walked);
-            }
-        );
-        let took_ms = self.r.sessions.pull.take().map_or(0, |pull| now_ms - pull.began_ms);
-        self.r.counters.sessions += 1;
-        let peer = self.r.peers.entry(from).or_default();
-        peer.pulled = Some((chunk.frontier, summary));
-        peer.extras_paused_until_ms = now_ms + (took_ms * EXTRAS_PAUSE_FACTOR).min(MAX_EXTRAS_PAUSE_MS);
-        self.note_sweep(from, version, nonce);
-        if let Some(converge) = &mut self.r.converge {
-            converge.finish(from);
-        }
-        self.replay_early()
-    }
-
-    pub(super) fn copied(&mut self, from: NodeId, copied: Copied) -> Result<(), StoreError> {
-        let CopyState::Joining { target, after } = self.r.meta.copy_state.clone() else { return Ok(()) };
-        let expected = self.r.sessions.expects(from, copied.nonce);
-        let follows = after == copied.after && target.as_ref().is_none_or(|target| target.covers(&copied.target));
-        // The sender must have reached the target. Otherwise the finished copy would claim records
-        // that were never sent.
-        let reaches = copied.frontier.covers(&copied.target);
-        if !expected || !follows || !reaches {
-            return Ok(());
-        }
-        if !self.is_mergeable(&copied.frontier, &copied.items) {
-            self.give_up(from);
-            return Ok(());
-        }
-        self.r.meta.floor.join(&copied.floor);
-        self.r.meta.begin = self.r.meta.begin.max(copied.begin);
-        let last_key = copied.items.last().map(|(key, _)| key.clone()).or(after);
-        for (key, record) in copied.items {
-            // These keys have no records yet, so no damaged record can be in the way.
-            self.merge(&key, record)?;
-        }
-        if copied.last {
-            self.r.meta.frontier.join(&copied.target);
-            self.r.meta.copy_state = CopyState::Whole;
-            self.r.sessions.pull = None;
-            self.r.counters.sessions += 1;
-            // The next session fetches the writes made since the copy began.
-            self.r.sessions.want([from]);
-            return Ok(());
-        }
-        let target = Some(copied.target);
-        self.r.meta.copy_state = CopyState::Joining { target: target.clone(), after: last_key.clone() };
-        self.note_progress();
-        self.send([from], Message::Copy { nonce: copied.nonce, target, after: last_key });
-        Ok(())
-    }
-
-    pub(super) fn refused(&mut self, from: NodeId, nonce: Nonce, why: Refusal) {
-        if self.r.sessions.expects(from, nonce) {
-            if why == Refusal::Unknown {
-                self.r.sessions.pull = None;
-                self.r.counters.interrupted += 1;
-                self.r.sessions.want([from]);
-            } else {
-                self.give_up(from);
-            }
-        }
-    }
-
-    /// Ends a session that cannot continue now, and pauses sessions with this sender. Either side
-    /// may need time to catch up or to correct its clock.
-    fn give_up(&mut self, from: NodeId) {
-        self.r.sessions.pull = None;
-        self.r.counters.interrupted += 1;
-        let pause_ms = if self.is_fenced() { self.r.config.stall_ms / 10 } else { self.r.config.stall_ms };
-        self.r.peers.entry(from).or_default().paused_until_ms = self.cx.now_ms + pause_ms;
-    }
-
-    fn is_mergeable(&mut self, frontier: &Frontier, items: &[(Bytes, Record)]) -> bool {
-        let epoch = self.r.epoch;
-        let last = items.iter().filter(|(_, r)| r.stamp.epoch == epoch).map(|(_, r)| r.stamp.hlc).max();
-        self.above_floor(frontier) && self.accepts_time(last.unwrap_or(Hlc::ZERO).max(frontier.last()))
     }
 }

@@ -8,11 +8,17 @@ use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, Lifetime,
     Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token,
 };
-use duet_store::{Standing, StoreError};
+use duet_store::{ReadError, Standing, StoreError};
 
-use super::{Replica, Step, Ticket, batch::unsupported, read::note_seen};
+use super::{
+    Step, Ticket,
+    batch::{self, unsupported},
+    heal::{Heal, lost},
+    leases::{self, Leased},
+    read::note_seen,
+};
 use crate::{
-    core::table::{Merge, ReadError},
+    core::registers::Merge,
     message::{Message, Push, Written},
     planted::planted_bug,
     rows::CopyState,
@@ -23,7 +29,7 @@ type Ran = Result<(Stamp, Outcome), Error>;
 
 /// A write that waits for copies.
 #[derive(Debug)]
-pub(super) struct Waiting {
+struct Waiting {
     ticket: Ticket,
     stamp: Stamp,
     outcome: Outcome,
@@ -33,7 +39,7 @@ pub(super) struct Waiting {
 
 /// The writes that wait for copies.
 #[derive(Debug)]
-pub(super) struct WaitingWrites {
+struct WaitingWrites {
     /// By the time of their stamp.
     writes: BTreeMap<Hlc, Waiting>,
     /// None of them times out before this time.
@@ -52,7 +58,7 @@ impl WaitingWrites {
         self.writes.insert(write.stamp.hlc, write);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
@@ -95,19 +101,99 @@ impl Waiting {
     }
 }
 
-impl Replica {
-    /// Returns answers for all writes that wait for copies, if the next epoch begins with them.
-    /// That is the case if this replica is a member of the base, because the writes were stamped
-    /// before the fence.
-    pub(crate) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
-        if self.converged.is_none() {
-            return Vec::new();
-        }
+/// The writes of this replica's clients, from their stamp to their answer.
+#[derive(Debug, Default)]
+pub(super) struct OwnWrites {
+    /// The writes of the current step.
+    unpushed: Vec<Written>,
+    /// The time of the last write before them. The frontier may have passed it without a write.
+    pushed: Hlc,
+    waiting: WaitingWrites,
+    pub(super) leased: Leased,
+}
+
+impl OwnWrites {
+    /// Continues after the time of the last write.
+    pub(super) fn after(pushed: Hlc) -> OwnWrites {
+        OwnWrites { pushed, ..OwnWrites::default() }
+    }
+
+    pub(super) fn are_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns answers for all writes that wait for copies.
+    pub(super) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
         std::mem::take(&mut self.waiting).writes.into_values().map(Waiting::answer).collect()
+    }
+
+    /// Pushes the writes of this step, in messages of limited size. Each message has the time of
+    /// the write before it.
+    ///
+    /// The messages carry the frontier from before the step. The frontier after the step could
+    /// cover a tombstone that was merged after one of these writes and supersedes it. A receiver
+    /// that has already forgotten that tombstone would then accept the write.
+    pub(super) fn push(&mut self, step: &mut Step<'_>) {
+        let Some(latest) = self.unpushed.last() else { return };
+        let to = step.others();
+        let ack = step.state.meta.members.copies > 1;
+        let mut previous = std::mem::replace(&mut self.pushed, latest.hlc);
+        let mut writes = std::mem::take(&mut self.unpushed).into_iter().peekable();
+        while writes.peek().is_some() && !to.is_empty() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while bytes < step.state.config.chunk_bytes
+                && let Some(write) = writes.next()
+            {
+                bytes += write.key.len() + write.body.size();
+                batch.push(write);
+            }
+            let last = batch.last().map_or(previous, |write| write.hlc);
+            let push = Push { previous, frontier: step.state.synced.frontier.clone(), ack, writes: batch };
+            previous = last;
+            step.send(to.clone(), Message::Push(push));
+        }
+    }
+
+    /// Answers the writes that enough members have synced, and those that have timed out.
+    pub(super) fn answer(&mut self, step: &mut Step<'_>) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let me = step.state.config.node;
+        let members = &step.state.meta.members;
+        let mut any_version = false;
+        planted_bug!(step.state.config, CopiesOfAnyVersion, any_version = true);
+        // The time up to which each other member of the same version has this node's writes, the
+        // latest first.
+        let mut held: Vec<Hlc> = (step.state.peers.iter())
+            .filter(|(node, peer)| {
+                any_version || **node != me && members.nodes.contains(node) && peer.version == members.version
+            })
+            .map(|(_, peer)| peer.frontier.get(me))
+            .collect();
+        held.sort_unstable_by(|a, b| b.cmp(a));
+        let counts = members.nodes.contains(&me);
+        let copies = |hlc: Hlc| u32::from(counts) + held.iter().filter(|held| **held >= hlc).count() as u32;
+        let need = members.copies.max(1);
+        while let Some(write) = self.waiting.next_held(|hlc| copies(hlc) >= need) {
+            let (ticket, answer) = write.answer();
+            step.effects.answers.push((ticket, Ok(answer)));
+        }
+        for write in self.waiting.overdue(step.cx.now_ms) {
+            let have = copies(write.stamp.hlc);
+            step.effects.answers.push((write.ticket, Err(Error::NotEnoughCopies { have, need })));
+        }
     }
 }
 
-impl Step<'_> {
+/// The execution of one request of a client.
+pub(super) struct Writer<'w, 's> {
+    pub(super) step: &'w mut Step<'s>,
+    pub(super) own: &'w mut OwnWrites,
+    pub(super) heal: &'w mut Heal,
+}
+
+impl Writer<'_, '_> {
     pub(super) fn write(
         &mut self,
         ticket: Ticket,
@@ -118,35 +204,35 @@ impl Step<'_> {
     ) -> Result<(), StoreError> {
         // The fence is checked in the same step that stamps writes, so that no write can get
         // between the sealed frontier and the fence.
-        if self.r.meta.fence.is_some() {
-            self.effects.fenced.push(ticket);
+        if self.step.state.meta.fence.is_some() {
+            self.step.effects.fenced.push(ticket);
             return Ok(());
         }
         let seen = token.iter().flat_map(|t| t.seen.iter()).map(|(_, hlc)| *hlc).max().unwrap_or(Hlc::ZERO);
         let window = StampWindow { after: window.after.max(seen), ..window };
-        let earlier = self.writes.len();
-        let outcome = match self.admit() {
+        let earlier = self.own.unpushed.len();
+        let outcome = match admit(self.step) {
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),
         };
         match outcome {
             Ok((stamp, outcome)) => {
-                let mut token = token.filter(|t| t.epoch == self.r.epoch).unwrap_or_default();
-                token.epoch = self.r.epoch;
+                let mut token = token.filter(|t| t.epoch == self.step.state.epoch).unwrap_or_default();
+                token.epoch = self.step.state.epoch;
                 let mut names_write = true;
-                planted_bug!(self.r.config, TokenWithoutStamps, names_write = false);
+                planted_bug!(self.step.state.config, TokenWithoutStamps, names_write = false);
                 if names_write {
                     note_seen(&mut token, stamp.node, stamp.hlc);
                 }
-                if self.writes.len() == earlier {
+                if self.own.unpushed.len() == earlier {
                     // Nothing was written, so there is nothing to wait for.
                     let answer = Waiting { ticket, stamp, outcome, token, deadline_ms }.answer();
-                    self.effects.answers.push((answer.0, Ok(answer.1)));
+                    self.step.effects.answers.push((answer.0, Ok(answer.1)));
                     return Ok(());
                 }
-                self.r.waiting.add(Waiting { ticket, stamp, outcome, token, deadline_ms });
+                self.own.waiting.add(Waiting { ticket, stamp, outcome, token, deadline_ms });
             }
-            Err(error) => self.effects.answers.push((ticket, Err(error))),
+            Err(error) => self.step.effects.answers.push((ticket, Err(error))),
         }
         Ok(())
     }
@@ -154,7 +240,7 @@ impl Step<'_> {
     /// Runs a write.
     fn run(&mut self, op: Op, window: StampWindow) -> Result<Ran, StoreError> {
         if window.since < Hlc::MAX
-            && let Some(answer) = self.overwritten(&op, window.since)?
+            && let Some(answer) = overwritten(self.step, &op, window.since)?
         {
             return Ok(Ok(answer));
         }
@@ -165,55 +251,12 @@ impl Step<'_> {
                 let written = self.stamp_and_merge(key, value, window)?;
                 Ok(written.map(|stamp| (stamp, Outcome::Written(stamp))))
             }
-            Op::Batch { actions } => self.batch(actions, window),
-            Op::Lease { id, change } => self.change_lease(id, change, window),
+            Op::Batch { actions } => batch::run(self, actions, window),
+            Op::Lease { id, change } => leases::change(self, id, change, window),
             Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Compact { .. } => Ok(Err(unsupported())),
             Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Watch(_) => {
                 Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() }))
             }
-        }
-    }
-
-    /// Returns the answer to a later copy of a write, if the key has a newer record than the first copy found:
-    /// the first copy itself, or a write that has overwritten it.
-    fn overwritten(&mut self, op: &Op, since: Hlc) -> Result<Option<(Stamp, Outcome)>, StoreError> {
-        planted_bug!(self.r.config, RepeatUndoes, return Ok(None));
-        // This node counts the copies of its own writes only.
-        if self.r.meta.members.copies > 1 {
-            return Ok(None);
-        }
-        let Some(key) = op.keys().next() else { return Ok(None) };
-        let stamp = match self.table.get(key) {
-            Ok(Some(record)) if record.stamp.epoch == self.r.epoch && record.stamp.hlc > since => record.stamp,
-            Ok(_) | Err(ReadError::Record(_)) => return Ok(None),
-            Err(ReadError::Store(error)) => return Err(error),
-        };
-        let outcome = match op {
-            Op::Batch { .. } => {
-                Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results: vec![ActionResult::Put] })
-            }
-            _ => Outcome::Written(stamp),
-        };
-        Ok(Some((stamp, outcome)))
-    }
-
-    /// Checks that the replica may accept writes now.
-    fn admit(&mut self) -> Result<(), Error> {
-        let node = self.r.config.node;
-        let unavailable = |why: &str| Err(Error::Unavailable { node, why: why.into() });
-        if !self.r.meta.members.nodes.contains(&node) {
-            return unavailable("it is not a member of this namespace");
-        }
-        if self.r.meta.copy_state != CopyState::Whole {
-            return unavailable("it is still receiving its first copy of the data");
-        }
-        match self.cx.clock.standing() {
-            _ if self.others().is_empty() => Ok(()),
-            Standing::Confirmed | Standing::Silent => Ok(()),
-            Standing::Comparing => {
-                unavailable("it has just started, and compares its clock with those of the other nodes")
-            }
-            Standing::Disputed(fault) => Err(Error::ClockSkew(fault)),
         }
     }
 
@@ -226,37 +269,40 @@ impl Step<'_> {
         value: Option<Value>,
         window: StampWindow,
     ) -> Result<Result<Stamp, Error>, StoreError> {
-        let node = self.r.config.node;
-        let held = self.r.meta.frontier.get(node);
+        let node = self.step.state.config.node;
+        let held = self.step.state.meta.frontier.get(node);
         // Of an unreadable record, only its stamps in the index are known.
-        let (old, lost) = match self.table.get(&key) {
+        let (old, lost) = match self.step.registers.get(&key) {
             Ok(old) => (old, None),
-            Err(ReadError::Record(_)) => (None, Some(self.lost(&key)?)),
+            Err(ReadError::Record(_)) => (None, Some(lost(self.step, &key)?)),
             Err(ReadError::Store(error)) => return Err(error),
         };
         // Records of peers beyond the frontier may have stamps that are higher than all stamps
         // given here. Records of earlier epochs are below every stamp of this one.
         let stamps = old.iter().map(|old| old.stamp).chain(lost.iter().flatten().copied());
-        let known =
-            stamps.filter(|stamp| stamp.epoch == self.r.epoch).map(|stamp| stamp.hlc).max().unwrap_or_default();
-        let mut stamps = HlcState::above(self.r.stamps.last().max(known).max(window.after));
+        let known = stamps
+            .filter(|stamp| stamp.epoch == self.step.state.epoch)
+            .map(|stamp| stamp.hlc)
+            .max()
+            .unwrap_or_default();
+        let mut stamps = HlcState::above(self.step.state.stamps.last().max(known).max(window.after));
         let mut used = None;
         planted_bug!(
-            self.r.config,
+            self.step.state.config,
             MarkerTwice,
             used = Some(held).filter(|held| held.0 > 0 && held.0.is_multiple_of(3))
         );
-        let hlc = used.unwrap_or_else(|| stamps.tick(self.cx.clock.now_ms()));
+        let hlc = used.unwrap_or_else(|| stamps.tick(self.step.cx.clock.now_ms()));
         let mut late = hlc >= window.before;
-        planted_bug!(self.r.config, StampTooLate, late = false);
+        planted_bug!(self.step.state.config, StampTooLate, late = false);
         if late {
             return Ok(Err(Error::Late { now_ms: hlc.millis() }));
         }
-        if let Err(fault) = self.r.reaches(hlc, self.cx.clock) {
+        if let Err(fault) = self.step.state.reaches(hlc, self.step.cx.clock) {
             return Ok(Err(Error::ClockSkew(fault)));
         }
-        self.r.stamps = stamps;
-        let stamp = Stamp { epoch: self.r.epoch, hlc, node };
+        self.step.state.stamps = stamps;
+        let stamp = Stamp { epoch: self.step.state.epoch, hlc, node };
         let after = |ms| hlc.millis().saturating_add(ms);
         let expiry = |lifetime| match lifetime {
             Lifetime::Millis(ms) => Some(Expiry::At(after(ms))),
@@ -271,80 +317,62 @@ impl Step<'_> {
         };
         let record = duet_proto::Record { stamp, body: body.clone() };
         let merge = match lost {
-            None => self.table.merge_with(&mut self.r.meta, &key, old, record),
-            Some(lost) => self.overwrite_damaged(&key, record, lost)?,
+            None => self.step.registers.merge_with(&mut self.step.state.meta, &key, old, record),
+            Some(lost) => self.heal.overwrite_damaged(self.step, &key, record, lost)?,
         };
         match merge {
             Merge::Won | Merge::Same => {}
-            Merge::Conflict => self.r.counters.conflicting_markers += 1,
+            Merge::Conflict => self.step.state.counters.conflicting_markers += 1,
             // The new stamp is higher than that of the record, so this cannot happen.
             Merge::Lost | Merge::Damaged => {
                 return Ok(Err(Error::Internal { node, why: "the clock went backwards".into() }));
             }
         }
-        self.r.meta.frontier.raise(node, hlc);
-        self.r.last_write = hlc;
-        self.writes.push(Written { hlc, key, body });
+        self.step.state.meta.frontier.raise(node, hlc);
+        self.own.unpushed.push(Written { hlc, key, body });
         Ok(Ok(stamp))
     }
+}
 
-    /// Pushes the writes of this step, in messages of limited size. Each message has the time of
-    /// the write before it.
-    ///
-    /// The messages carry the frontier from before the step. The frontier after the step could
-    /// cover a tombstone that was merged after one of these writes and supersedes it. A receiver
-    /// that has already forgotten that tombstone would then accept the write.
-    pub(super) fn push_writes(&mut self) {
-        if self.writes.is_empty() {
-            return;
-        }
-        let to = self.others();
-        let ack = self.r.meta.members.copies > 1;
-        let mut previous = self.previous;
-        let mut writes = std::mem::take(&mut self.writes).into_iter().peekable();
-        while writes.peek().is_some() && !to.is_empty() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while bytes < self.r.config.chunk_bytes
-                && let Some(write) = writes.next()
-            {
-                bytes += write.key.len() + write.body.size();
-                batch.push(write);
-            }
-            let last = batch.last().map_or(previous, |write| write.hlc);
-            let push = Push { previous, frontier: self.r.synced.frontier.clone(), ack, writes: batch };
-            previous = last;
-            self.send(to.clone(), Message::Push(push));
-        }
+/// Returns the answer to a later copy of a write, if the key has a newer record than the first copy found:
+/// the first copy itself, or a write that has overwritten it.
+fn overwritten(step: &Step<'_>, op: &Op, since: Hlc) -> Result<Option<(Stamp, Outcome)>, StoreError> {
+    planted_bug!(step.state.config, RepeatUndoes, return Ok(None));
+    // This node counts the copies of its own writes only.
+    if step.state.meta.members.copies > 1 {
+        return Ok(None);
     }
+    let Some(key) = op.keys().next() else { return Ok(None) };
+    let stamp = match step.registers.get(key) {
+        Ok(Some(record)) if record.stamp.epoch == step.state.epoch && record.stamp.hlc > since => record.stamp,
+        Ok(_) | Err(ReadError::Record(_)) => return Ok(None),
+        Err(ReadError::Store(error)) => return Err(error),
+    };
+    let outcome = match op {
+        Op::Batch { .. } => {
+            Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results: vec![ActionResult::Put] })
+        }
+        _ => Outcome::Written(stamp),
+    };
+    Ok(Some((stamp, outcome)))
+}
 
-    /// Answers the writes that enough members have synced, and those that have timed out.
-    pub(super) fn answer_writes(&mut self) {
-        if self.r.waiting.is_empty() {
-            return;
+/// Checks that the replica may accept writes now.
+fn admit(step: &Step<'_>) -> Result<(), Error> {
+    let node = step.state.config.node;
+    let unavailable = |why: &str| Err(Error::Unavailable { node, why: why.into() });
+    if !step.state.meta.members.nodes.contains(&node) {
+        return unavailable("it is not a member of this namespace");
+    }
+    if step.state.meta.copy_state != CopyState::Whole {
+        return unavailable("it is still receiving its first copy of the data");
+    }
+    match step.cx.clock.standing() {
+        _ if step.others().is_empty() => Ok(()),
+        Standing::Confirmed | Standing::Silent => Ok(()),
+        Standing::Comparing => {
+            unavailable("it has just started, and compares its clock with those of the other nodes")
         }
-        let me = self.r.config.node;
-        let members = &self.r.meta.members;
-        let mut any_version = false;
-        planted_bug!(self.r.config, CopiesOfAnyVersion, any_version = true);
-        // The time up to which each other member of the same version has this node's writes, the
-        // latest first.
-        let mut held: Vec<Hlc> = (self.r.peers.iter())
-            .filter(|(node, peer)| {
-                any_version || **node != me && members.nodes.contains(node) && peer.version == members.version
-            })
-            .map(|(_, peer)| peer.frontier.get(me))
-            .collect();
-        held.sort_unstable_by(|a, b| b.cmp(a));
-        let counts = members.nodes.contains(&me);
-        let copies = |hlc: Hlc| u32::from(counts) + held.iter().filter(|held| **held >= hlc).count() as u32;
-        let need = members.copies.max(1);
-        while let Some(write) = self.r.waiting.next_held(|hlc| copies(hlc) >= need) {
-            let (ticket, answer) = write.answer();
-            self.effects.answers.push((ticket, Ok(answer)));
-        }
-        for write in self.r.waiting.overdue(self.cx.now_ms) {
-            let have = copies(write.stamp.hlc);
-            self.effects.answers.push((write.ticket, Err(Error::NotEnoughCopies { have, need })));
-        }
+        Standing::Disputed(fault) => Err(Error::ClockSkew(fault)),
     }
 }

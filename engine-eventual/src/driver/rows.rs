@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use duet_proto::{Epoch, EpochId, NamespaceId, NamespaceName};
-use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_store::{Batch, Family, StoreError, Table, View, layout};
 
-use crate::rows::{meta_key, tombstones};
+use crate::rows::meta_key;
 
 const REPLICA: u8 = 0x22;
 
@@ -56,11 +56,7 @@ fn name(key: &[u8], value: &Bytes) -> Result<NamespaceName, StoreError> {
 /// Removes a replica with all its data. The batch has a few ranges for any amount of data, so it is
 /// atomic.
 pub(crate) fn destroy(batch: &mut Batch, id: EpochId) {
-    let (from, to) = layout::prefix_range(layout::namespace_prefix(id.namespace));
-    batch.delete_range(Family::Data, from, to);
-    for (from, to) in [tombstones(id.namespace), layout::prefix_range(layout::expiry_prefix(id.namespace))] {
-        batch.delete_range(Family::Namespace, from, to);
-    }
+    Table::clear(id.namespace, batch);
     retire(batch, id);
 }
 

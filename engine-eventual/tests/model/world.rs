@@ -386,11 +386,9 @@ impl World {
         let early: Option<Effects> = None;
         let (batch, persisting) = unpersisted.take_batch();
         let (mut stamps, ends_ms) = (Vec::new(), START_MS + self.now + REACH_MS);
-        for edit in batch.edits() {
-            self.ranges += usize::from(matches!(edit, Edit::DeleteRange(Family::Origin, ..)));
-            let Edit::Put(Family::Data, place, value) = edit else { continue };
-            let (_, key) = layout::split_data_key(place).unwrap();
-            let record = Record::decode(&key, value.clone()).unwrap();
+        self.ranges +=
+            batch.edits().iter().filter(|edit| matches!(edit, Edit::DeleteRange(Family::Origin, ..))).count();
+        for (key, record) in records_of(&batch, &persisting) {
             if record.stamp.node != id {
                 continue;
             }
@@ -472,4 +470,24 @@ pub(crate) fn held(view: &dyn duet_store::View, key: &Bytes) -> Option<Record> {
 /// time.
 pub(crate) fn superseded_by_delete(writes: &BTreeMap<Stamp, Write>, key: &Bytes, stamp: Stamp, time_ms: u64) -> bool {
     writes.range(stamp..).any(|(_, write)| write.key == *key && write.deletes(time_ms))
+}
+
+/// Returns all records that a step has merged. If the step has replaced one again, its batch only lists it in
+/// the index.
+fn records_of(batch: &Batch, step: &Persisting) -> Vec<(Bytes, Record)> {
+    let record = |edit: &Edit| match edit {
+        Edit::Put(Family::Data, place, value) => {
+            let (_, key) = layout::split_data_key(place).unwrap();
+            Some((key.clone(), Record::decode(&key, value.clone()).unwrap()))
+        }
+        Edit::Put(Family::Origin, row, key) => {
+            let (_, epoch, node, hlc) = layout::split_origin_key(row).unwrap();
+            let stamp = Stamp { epoch, hlc, node };
+            let update = step.changed().iter().find(|update| (update.stamp, &update.key) == (stamp, key));
+            let body = update.and_then(|update| update.new.clone()).unwrap_or(Body::Tombstone);
+            Some((key.clone(), Record { stamp, body }))
+        }
+        _ => None,
+    };
+    batch.edits().iter().filter_map(record).collect()
 }

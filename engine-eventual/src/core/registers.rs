@@ -1,35 +1,30 @@
-//! The records as one step sees them: the durable records, and the changes in the step's batch.
+//! The records as last-writer-wins registers.
 //!
-//! Every change of a record goes through [`Table::replace`]. It updates the index, the lists of
-//! tombstones and deadlines, and the summary in the same batch.
-
-use std::collections::BTreeMap;
+//! Every change of a record goes through [`Registers::replace`]. It changes the table that both engines
+//! share, and the index of this engine in the same batch.
 
 use bytes::Bytes;
 use crdts::{CvRDT, LWWReg};
-use duet_proto::{Epoch, Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp};
-use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout};
+use duet_proto::{Epoch, Hlc, NamespaceId, Record, Stamp};
+use duet_store::{Batch, Family, ReadError, StoreError, Table, Update, View, layout};
 
 use crate::{Frontier, rows::Meta};
 
 /// The records of a namespace within a step.
-pub(crate) struct Table<'a> {
-    pub(crate) view: &'a dyn View,
-    pub(crate) namespace: NamespaceId,
+pub(crate) struct Registers<'a> {
+    view: &'a dyn View,
+    namespace: NamespaceId,
     /// The epoch of the index. It does not list records of earlier epochs.
     epoch: Epoch,
+    pub(crate) table: &'a mut Table,
+    /// The rows of the step beside those of the table.
     pub(crate) batch: Batch,
-    over: Overlay,
-    /// The lowest stamp that the step has added to the list of tombstones.
-    pub(crate) listed: Option<Stamp>,
     /// The number of rows that the step has added to the index.
     pub(crate) indexed: usize,
     /// The last such row of each origin.
     pub(crate) indexed_to: Frontier,
     /// The changes of values, for watchers.
     pub(crate) updates: Vec<Update>,
-    /// The earliest deadline that the step has added.
-    pub(crate) next_deadline: Option<u64>,
 }
 
 /// The result of a merge.
@@ -47,54 +42,27 @@ pub(crate) enum Merge {
     Damaged,
 }
 
-/// An error while reading a record, from the store or the record itself.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ReadError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error(transparent)]
-    Record(#[from] RecordError),
-}
-
-/// Returns the durable record of a key.
-pub(crate) fn read(view: &dyn View, namespace: NamespaceId, key: &[u8]) -> Result<Option<Record>, ReadError> {
-    let Some(bytes) = view.get(Family::Data, &layout::data_key(namespace, key))? else { return Ok(None) };
-    Ok(Some(Record::decode(key, bytes)?))
-}
-
-impl<'a> Table<'a> {
-    pub(crate) fn new(view: &'a dyn View, (namespace, epoch): (NamespaceId, Epoch)) -> Table<'a> {
-        Table {
+impl<'a> Registers<'a> {
+    pub(crate) fn new(
+        view: &'a dyn View,
+        (namespace, epoch): (NamespaceId, Epoch),
+        table: &'a mut Table,
+    ) -> Registers<'a> {
+        Registers {
             view,
             namespace,
             epoch,
             batch: Batch::new(),
-            over: BTreeMap::new(),
-            listed: None,
+            table,
             indexed: 0,
             indexed_to: Frontier::default(),
             updates: Vec::new(),
-            next_deadline: None,
         }
     }
 
     /// Returns the record of a key within the step.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Record>, ReadError> {
-        match self.over.get(key) {
-            Some(record) => Ok(record.clone()),
-            None => read(self.view, self.namespace, key),
-        }
-    }
-
-    /// Returns the changes of the step in a range.
-    pub(crate) fn changes(&self, range: &KeyRange) -> Overlay {
-        let changes = self.over.range(range.start.clone()..).take_while(|(key, _)| range.contains(key));
-        changes.map(|(key, record)| (key.clone(), record.clone())).collect()
-    }
-
-    /// Returns whether the step has changed a key.
-    pub(crate) fn touches(&self, key: &[u8]) -> bool {
-        self.over.contains_key(key)
+        self.table.get(self.view, key)
     }
 
     /// Merges a record. The later stamp wins, in any order of arrival.
@@ -140,35 +108,15 @@ impl<'a> Table<'a> {
         let new = new.map(|new| as_of(meta, new));
         let stamp = old.map_or_else(Stamp::default, |old| old.stamp);
         self.updates.extend(Update::between(key, old, new.as_ref(), stamp));
-        meta.summary.replace(key, old, new.as_ref());
-        if let Some(old) = old {
-            layout::lists(self.namespace, key, old).for_each(|row| self.batch.delete(Family::Namespace, row));
-            if self.indexes(meta, old.stamp) {
-                self.batch.delete(Family::Origin, self.index_key(old.stamp));
-            }
+        if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
+            self.batch.delete(Family::Origin, self.index_key(old.stamp));
         }
-        let place = layout::data_key(self.namespace, key);
-        match &new {
-            Some(record) => {
-                self.batch.put(Family::Data, place, record.encode(key));
-                for row in layout::lists(self.namespace, key, record) {
-                    self.batch.put(Family::Namespace, row, Bytes::new());
-                }
-                if let Some(deadline_ms) = record.deadline() {
-                    self.next_deadline = Some(self.next_deadline.map_or(deadline_ms, |next| next.min(deadline_ms)));
-                }
-                if record.live().is_none() {
-                    self.listed = Some(self.listed.map_or(record.stamp, |lowest| lowest.min(record.stamp)));
-                }
-                if self.indexes(meta, record.stamp) {
-                    self.indexed += 1;
-                    self.indexed_to.raise(record.stamp.node, record.stamp.hlc);
-                    self.batch.put(Family::Origin, self.index_key(record.stamp), key.clone());
-                }
-            }
-            None => self.batch.delete(Family::Data, place),
+        if let Some(stamp) = new.as_ref().map(|new| new.stamp).filter(|stamp| self.indexes(meta, *stamp)) {
+            self.indexed += 1;
+            self.indexed_to.raise(stamp.node, stamp.hlc);
+            self.batch.put(Family::Origin, self.index_key(stamp), key.clone());
         }
-        self.over.insert(key.clone(), new);
+        self.table.replace(&mut meta.summary, key.clone(), old, new);
     }
 
     /// Removes a key's stamp from the index and the list of tombstones.
@@ -205,7 +153,7 @@ impl<'a> Table<'a> {
 
     /// Removes a key's stamp from the list of tombstones.
     pub(crate) fn unlist_tombstone(&mut self, stamp: Stamp, key: &[u8]) {
-        self.batch.delete(Family::Namespace, layout::tombstone_key(self.namespace, stamp, key));
+        self.table.set_row(layout::tombstone_key(self.namespace, stamp, key), false);
     }
 
     fn index_key(&self, stamp: Stamp) -> Bytes {
@@ -233,7 +181,7 @@ mod tests {
     use std::{collections::BTreeMap, sync::Arc};
 
     use duet_proto::{Body, Hlc, NodeId};
-    use duet_store::{Store, memory::MemoryStore};
+    use duet_store::{Store, memory::MemoryStore, read_record};
     use proptest::prelude::*;
 
     use super::*;
@@ -264,13 +212,20 @@ mod tests {
         vec![key].into()
     }
 
+    fn merge(store: &MemoryStore, meta: &mut Meta, at: u8, record: Record) -> Merge {
+        let mut table = Table::open(store, SPACE, &meta.summary).unwrap();
+        let mut registers = Registers::new(store, (SPACE, EPOCH), &mut table);
+        let merge = registers.merge(meta, &key(at), record).unwrap();
+        let mut batch = registers.batch;
+        table.write(&meta.summary, &mut batch);
+        store.write(batch).unwrap();
+        merge
+    }
+
     fn merged(writes: impl IntoIterator<Item = Write>) -> (Arc<MemoryStore>, Meta) {
         let (store, mut meta) = (MemoryStore::new(), Meta::new(CopyState::Whole, Members::default()));
         for (at, record) in writes {
-            let mut table = Table::new(&*store, (SPACE, EPOCH));
-            table.merge(&mut meta, &key(at), record).unwrap();
-            let batch = table.batch;
-            store.write(batch).unwrap();
+            merge(&store, &mut meta, at, record);
         }
         (store, meta)
     }
@@ -321,7 +276,7 @@ mod tests {
             // A replica with the log up to the frontier must have the result of the whole log after
             // this walk.
             let known = log.iter().filter(|(_, r)| frontier.includes(r.stamp)).cloned();
-            let sent = walked.iter().map(|(_, _, k)| (*k, read(&*store, SPACE, &key(*k)).unwrap().unwrap()));
+            let sent = walked.iter().map(|(_, _, k)| (*k, read_record(&*store, SPACE, &key(*k)).unwrap().unwrap()));
             let (caught_up, theirs) = merged(known.chain(sent));
             prop_assert_eq!(rows(&caught_up), rows(&store));
             prop_assert_eq!(theirs.summary, meta.summary);
@@ -339,10 +294,7 @@ mod tests {
             let (store, mut meta) = merged(log);
             let (before, summary) = (rows(&store), meta.summary);
             record.body = Body::Value("another".into());
-            let mut table = Table::new(&*store, (SPACE, EPOCH));
-            prop_assert_eq!(table.merge(&mut meta, &key(place), record).unwrap(), Merge::Conflict);
-            let batch = table.batch;
-            store.write(batch).unwrap();
+            prop_assert_eq!(merge(&store, &mut meta, place, record), Merge::Conflict);
             prop_assert_eq!((rows(&store), meta.summary), (before, summary));
         }
     }

@@ -1,0 +1,132 @@
+//! A step in progress: the context in which each role of a replica does its work.
+
+use bytes::Bytes;
+use duet_proto::{Hlc, HlcState, NodeId, Record};
+use duet_store::StoreError;
+
+use super::{
+    Cx, Effects, State,
+    registers::{Merge, Registers},
+};
+use crate::{Envelope, Frontier, message::Message, planted::planted_bug, rows::CopyState};
+
+/// The shared state of a replica, and the output of the current step.
+pub(super) struct Step<'a> {
+    pub(super) state: &'a mut State,
+    pub(super) cx: &'a Cx<'a>,
+    pub(super) registers: Registers<'a>,
+    pub(super) effects: Effects,
+    /// Whether this step has replaced damaged records, which the view still shows.
+    pub(super) restored: bool,
+    /// Whether the durable state has values that have ended and are not deleted yet.
+    pub(super) ended_late: bool,
+}
+
+impl Step<'_> {
+    /// Returns [`State::clean`] for the state before this step. It reads the index only if the
+    /// answer may have changed.
+    pub(super) fn is_clean(&mut self) -> Result<bool, StoreError> {
+        if self.state.beyond || cfg!(debug_assertions) {
+            let beyond = !self.state.clean(self.cx.view)?;
+            debug_assert!(
+                self.state.beyond || !beyond || self.state.synced.copy_state != CopyState::Whole,
+                "rows came unnoticed"
+            );
+            self.state.beyond = beyond;
+        }
+        Ok(!self.state.beyond && self.state.synced.copy_state == CopyState::Whole)
+    }
+
+    /// Sends a message once the step is durable.
+    pub(super) fn send(&mut self, to: impl IntoIterator<Item = NodeId>, message: Message) {
+        let envelope = Envelope {
+            namespace: self.state.namespace,
+            epoch: self.state.epoch,
+            version: self.state.meta.members.version,
+            time_ms: self.cx.clock.now_ms(),
+            message,
+        };
+        self.effects.messages.push((to.into_iter().collect(), envelope));
+    }
+
+    pub(super) fn others(&self) -> Vec<NodeId> {
+        self.state.meta.members.everyone().filter(|node| *node != self.state.config.node).collect()
+    }
+
+    pub(super) fn damaged(&mut self, key: &Bytes) {
+        self.state.report_damage(key.clone());
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.state.meta.fence.is_some()
+    }
+
+    /// Returns whether unrequested data of other members is ignored. It must not be acknowledged
+    /// either, because it would then count as a copy.
+    pub(super) fn ignores_unrequested_data(&self) -> bool {
+        planted_bug!(self.state.config, MergeWhileFenced, return false);
+        self.is_fenced()
+    }
+
+    /// Returns how long a session with a peer may make no progress. Behind a fence, clients wait
+    /// for the end of the epoch, so the time is shorter.
+    pub(super) fn stall_limit_ms(&self, from: NodeId) -> u64 {
+        let first = if self.is_fenced() { self.state.config.stall_ms / 2 } else { self.state.config.stall_ms };
+        first << self.state.peers.get(&from).map_or(0, |peer| peer.slow)
+    }
+
+    /// Returns whether records of a replica with this frontier may be merged. It must have seen
+    /// every tombstone that was forgotten here. Otherwise it may still have keys that those
+    /// tombstones deleted.
+    pub(super) fn above_floor(&mut self, frontier: &Frontier) -> bool {
+        let mut above = frontier.covers(&self.state.meta.floor);
+        planted_bug!(self.state.config, FloorIgnored, above = true);
+        self.state.counters.below_floor += u64::from(!above);
+        above
+    }
+
+    /// Returns whether a peer's stamps are not too far ahead, and notes the latest one if so.
+    pub(super) fn accepts_time(&mut self, last: Hlc) -> bool {
+        let taken = self.state.reaches(last, self.cx.clock).is_ok();
+        if taken {
+            self.state.stamps = HlcState::above(self.state.stamps.last().max(last));
+        }
+        self.state.counters.clock_refused += u64::from(!taken);
+        taken
+    }
+
+    /// Merges a peer's record unless it is already covered. A record up to the frontier is present,
+    /// superseded, or deleted by a forgotten tombstone. Returns whether the frontier may cover the
+    /// record now, which is not the case if the existing record cannot be read.
+    pub(super) fn merge(&mut self, key: &Bytes, record: Record) -> Result<bool, StoreError> {
+        let stamp = record.stamp;
+        let mut covered = match stamp.epoch.cmp(&self.state.epoch) {
+            std::cmp::Ordering::Less => self.state.meta.copy_state == CopyState::Whole,
+            std::cmp::Ordering::Equal => self.state.meta.frontier.includes(stamp),
+            std::cmp::Ordering::Greater => true,
+        };
+        planted_bug!(self.state.config, CoveredMergedAgain, covered = false);
+        if covered {
+            return Ok(true);
+        }
+        match self.registers.merge(&mut self.state.meta, key, record)? {
+            Merge::Won => {
+                self.state.counters.conflicts_won += 1;
+            }
+            Merge::Lost => self.state.counters.conflicts_lost += 1,
+            Merge::Same => {}
+            Merge::Conflict => self.state.counters.conflicting_markers += 1,
+            Merge::Damaged => {
+                self.damaged(key);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn is_mergeable(&mut self, frontier: &Frontier, items: &[(Bytes, Record)]) -> bool {
+        let epoch = self.state.epoch;
+        let last = items.iter().filter(|(_, r)| r.stamp.epoch == epoch).map(|(_, r)| r.stamp.hlc).max();
+        self.above_floor(frontier) && self.accepts_time(last.unwrap_or(Hlc::ZERO).max(frontier.last()))
+    }
+}
