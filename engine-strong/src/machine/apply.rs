@@ -1,21 +1,19 @@
 //! Applies committed entries to the state machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{
-    BatchResult, Change, Compare, Epoch, Error, Expect, History, Hlc, LeaseId, Mutation, NodeId, Op, Outcome, Record,
-    Resource, Stamp, Try, TxnResult, limits,
-};
-use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout};
+use duet_proto::{BatchResult, Epoch, Error, History, Hlc, LeaseId, NodeId, Op, Outcome, Record, Stamp, Try};
+use duet_store::{Batch, Family, StoreError, Table, Update, View};
 
 use super::{
     Applied, Changeset, Command, Committed, Machine, MachineContext, MachineError, Position, Seal, State, Timeline,
     Write,
-    batch::BatchRun,
+    batch::{Abort, BatchRun, record_of},
     history::Replaced,
     leases::{Lease, Leases, ending},
     put,
+    read::load,
     rows::{answer_key, drop_history, lease_key, leased_row, note_answers, timeline_key},
     sessions::{self, Bounds, Remembered, Sessions, Verdict},
     state_key,
@@ -42,10 +40,9 @@ impl Machine {
             state: &mut self.state,
             sessions: &mut self.sessions,
             bounds: self.bounds,
-            listed_from: &mut self.listed_from,
+            table: &mut self.table,
             timeline: &mut self.timeline,
             leases: &mut self.leases,
-            next_deadline: &mut self.next_deadline,
             expirations: &mut self.expirations,
             updates: Vec::new(),
             replaced: Vec::new(),
@@ -65,27 +62,14 @@ impl Machine {
     /// contains a record or the end of the epoch.
     pub fn write(&mut self, batch: &mut Batch) -> bool {
         let (namespace, changes) = (self.group.namespace, std::mem::take(&mut self.changes));
-        let visible = changes.ends || !changes.records.is_empty();
-        for (key, record) in changes.records {
-            let row = layout::data_key(namespace, &key);
-            match record {
-                Some(record) => batch.put(Family::Data, row, record.encode(&key)),
-                None => batch.delete(Family::Data, row),
-            }
-        }
+        let visible = changes.ends || self.table.has_changes();
         if changes.ends_history {
             drop_history(batch, namespace);
         }
         for ((revision, key), replaced) in changes.history {
             replaced.put(batch, namespace, revision, &key);
         }
-        for (row, exists) in changes.listed {
-            if exists {
-                batch.put(Family::Namespace, row, Bytes::new());
-            } else {
-                batch.delete(Family::Namespace, row);
-            }
-        }
+        self.table.write(&self.state.summary, batch);
         for (position, row) in changes.answers {
             put(batch, answer_key(namespace, &position.to_bytes()), &row);
         }
@@ -120,14 +104,9 @@ impl Machine {
     }
 }
 
-/// The changes of applied entries that are not written yet.
+/// The changes of applied entries that are not written yet, beside those of the records.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// The latest records of changed keys.
-    pub(super) records: Overlay,
-    /// Changed rows of the lists of tombstones, deadlines and values of leases, and whether they
-    /// exist now.
-    listed: BTreeMap<Bytes, bool>,
     /// Replaced records of the history, by revision and key.
     pub(super) history: BTreeMap<(u64, Bytes), Replaced>,
     /// Whether the stored history must be deleted.
@@ -142,37 +121,6 @@ pub(super) struct Changes {
     ends: bool,
 }
 
-impl Changes {
-    pub(super) fn delete_row(&mut self, row: Bytes) {
-        self.listed.insert(row, false);
-    }
-
-    /// Returns the first rows of a list, as the applied entries have left it. Rows that are not
-    /// written yet count, too: the result must not depend on how entries are divided into batches.
-    pub(super) fn listed(
-        &self,
-        view: &dyn View,
-        from: &Bytes,
-        to: &Bytes,
-        most: usize,
-    ) -> Result<Vec<Bytes>, MachineError> {
-        let unwritten = self.listed.range(from.clone()..to.clone()).filter(|(_, exists)| **exists);
-        let (mut rows, mut found) = (unwritten.map(|(row, _)| row.clone()).collect::<BTreeSet<_>>(), 0);
-        for row in view.scan(Family::Namespace, from, Some(to))? {
-            let (row, _) = row?;
-            // Skip rows that an earlier entry has deleted.
-            if self.listed.get(&row) != Some(&false) {
-                rows.insert(row);
-                found += 1;
-            }
-            if found == most {
-                break;
-            }
-        }
-        Ok(rows.into_iter().take(most).collect())
-    }
-}
-
 /// One call of [`Machine::apply`].
 pub(super) struct ApplyRun<'a> {
     pub(super) view: &'a dyn View,
@@ -180,10 +128,9 @@ pub(super) struct ApplyRun<'a> {
     pub(super) state: &'a mut State,
     sessions: &'a mut Sessions,
     bounds: Bounds,
-    listed_from: &'a mut Stamp,
+    pub(super) table: &'a mut Table,
     pub(super) timeline: &'a mut Option<Timeline>,
     pub(super) leases: &'a mut Leases,
-    next_deadline: &'a mut Option<u64>,
     expirations: &'a mut u64,
     /// The changes of the current command.
     pub(super) updates: Vec<Update>,
@@ -324,20 +271,17 @@ impl ApplyRun<'_> {
             return Ok(Err(error));
         }
         self.state.keep_tombstones = false;
-        let (from, to) = layout::tombstones_from(self.group.namespace, *self.listed_from);
-        for row in self.listed(&from, &to, DELETED_ROWS)? {
-            let (stamp, key) = layout::split_tombstone_key(&row)?;
+        for (_, key) in self.table.tombstones(self.view, Stamp::default(), DELETED_ROWS)? {
             let old = self.load(&key)?;
             if old.as_ref().is_some_and(|old| old.live().is_none()) {
                 self.replace(key, old, None);
             }
-            *self.listed_from = stamp;
         }
         Ok(Ok(Outcome::Written(self.state.last)))
     }
 
     pub(super) fn listed(&self, from: &Bytes, to: &Bytes, most: usize) -> Result<Vec<Bytes>, MachineError> {
-        self.changes.listed(self.view, from, to, most)
+        Ok(self.table.rows(self.view, from, to, most)?)
     }
 
     /// Deletes the values whose deadline has passed at the proposer's time, the oldest first. Until
@@ -348,20 +292,14 @@ impl ApplyRun<'_> {
         if let Err(error) = self.sealed() {
             return Ok(Err(error));
         }
-        let (from, end) = layout::prefix_range(layout::expiry_prefix(self.group.namespace));
-        let to = layout::expiry_key(self.group.namespace, proposed.millis() + 1, &[]);
         let stamp = self.next_stamp(self.state.last.hlc, node);
         self.state.last = stamp;
-        for row in self.listed(&from, &to, DELETED_ROWS)? {
-            let (deadline_ms, key) = layout::split_expiry_key(&row)?;
+        for (deadline_ms, key) in self.table.ended(self.view, proposed.millis(), DELETED_ROWS)? {
             let old = self.load(&key)?;
             if old.as_ref().and_then(Record::deadline) == Some(deadline_ms) {
                 self.delete(key, old, stamp, true);
             }
         }
-        let next = self.listed(&from, &end, 1)?.pop();
-        *self.next_deadline =
-            next.map(|row| layout::split_expiry_key(&row)).transpose()?.map(|(deadline, _)| deadline);
         Ok(Ok(Outcome::Written(stamp)))
     }
 
@@ -398,34 +336,18 @@ impl ApplyRun<'_> {
     fn run(&mut self, op: Op, proposed: Hlc, node: NodeId) -> Result<Result<Outcome, Error>, MachineError> {
         let stamp = self.next_stamp(proposed, node);
         match op {
-            Op::Write { mutation } => {
-                let old = self.load(&mutation.key)?;
-                self.change(mutation, old, stamp);
-            }
+            Op::Write { mutation } => self.change(mutation.key, record_of(mutation.change, stamp), stamp)?,
             Op::CompareAndSet { expect, mutation } => {
-                let old = self.load(&mutation.key)?;
-                if let Err(found) = holds(expect, old.as_ref()) {
-                    return Ok(Err(Error::CompareFailed { found }));
-                }
-                self.change(mutation, old, stamp);
+                return self.batch(stamp, |run| run.compare_and_set(expect, mutation));
             }
             Op::Transaction { compares, then, otherwise, reads } => {
-                return self.transaction(&compares, then, otherwise, &reads, stamp);
+                return self.batch(stamp, |run| run.transaction(&compares, then, otherwise, &reads));
             }
             Op::Batch { actions } => {
-                let mut run = BatchRun::new(self.view, self, stamp);
-                if let Err(error) = run.run(&actions)? {
-                    return Ok(Err(error));
-                }
-                let BatchRun { over, results, .. } = run;
-                for (key, new) in over {
-                    let old = self.load(&key)?;
-                    match new.filter(|new| new.live().is_some()) {
-                        Some(new) => self.replace(key, old, Some(new)),
-                        None => self.delete(key, old, stamp, false),
-                    }
-                }
-                self.state.last = stamp;
+                let results = match self.batch(stamp, |run| run.actions(&actions))? {
+                    Ok(results) => results,
+                    Err(error) => return Ok(Err(error)),
+                };
                 return Ok(Ok(Outcome::Batch(BatchResult {
                     stamp,
                     revision: self.next_revision(),
@@ -465,65 +387,38 @@ impl ApplyRun<'_> {
         Stamp { epoch: self.group.epoch, hlc: proposed.max(self.state.last.hlc.next()), node }
     }
 
-    /// Runs a transaction of the first release. It is not run as a batch: members with earlier builds apply the same
-    /// entry, and limits of another kind would make them differ.
-    fn transaction(
+    /// Runs a batch, and applies its changes unless it is refused.
+    fn batch<T>(
         &mut self,
-        compares: &[Compare],
-        then: Vec<Mutation>,
-        otherwise: Vec<Mutation>,
-        reads: &[Bytes],
         stamp: Stamp,
-    ) -> Result<Result<Outcome, Error>, MachineError> {
-        let mut held = true;
-        for compare in compares {
-            held = held && holds(compare.expect, self.load(&compare.key)?.as_ref()).is_ok();
-        }
-        let mutations = if held { then } else { otherwise };
-        // Build the answer first. If it is too large, the transaction must change nothing.
-        let reads = match self.read_after(&mutations, reads, stamp)? {
-            Ok(reads) => reads,
-            Err(error) => return Ok(Err(error)),
+        work: impl FnOnce(&mut BatchRun<'_>) -> Result<T, Abort>,
+    ) -> Result<Result<T, Error>, MachineError> {
+        let mut run = BatchRun::new(self, stamp);
+        let result = match work(&mut run) {
+            Ok(result) => result,
+            Err(Abort::Refused(error)) => return Ok(Err(error)),
+            Err(Abort::Failed(error)) => return Err(error),
         };
-        for mutation in mutations {
-            let old = self.load(&mutation.key)?;
-            self.change(mutation, old, stamp);
+        for (key, new) in run.into_changes() {
+            self.change(key, new, stamp)?;
         }
         self.state.last = stamp;
-        Ok(Ok(Outcome::Transaction(TxnResult { held, stamp, reads })))
-    }
-
-    /// Returns the values of `keys` after `mutations`.
-    fn read_after(&self, mutations: &[Mutation], keys: &[Bytes], stamp: Stamp) -> Result<Reads, MachineError> {
-        let changes: BTreeMap<&Bytes, &Change> = mutations.iter().map(|m| (&m.key, &m.change)).collect();
-        let (mut reads, mut size) = (Vec::with_capacity(keys.len()), 0);
-        for key in keys {
-            let read = match changes.get(key) {
-                Some(Change::Put(value)) => Some((stamp, value.clone())),
-                Some(Change::Delete) => None,
-                None => self.load(key)?.and_then(|record| Some((record.stamp, record.live()?.clone()))),
-            };
-            size += read.as_ref().map_or(0, |(_, value)| value.len());
-            if size > limits::TXN_BYTES {
-                let (what, limit) = (Resource::TransactionBytes, limits::TXN_BYTES as u64);
-                return Ok(Err(Error::TooLarge { what, size: size as u64, limit }));
-            }
-            reads.push(read);
-        }
-        Ok(Ok(reads))
+        Ok(Ok(result))
     }
 
     pub(super) fn load(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
-        let record = self.changes.load(self.view, self.group.namespace, key)?;
+        let record = load(self.table, self.view, key)?;
         Ok(record.map(|record| self.timeline.map_or(record.clone(), |timeline| timeline.complete(record))))
     }
 
-    /// Changes a key whose current record is `old`.
-    fn change(&mut self, mutation: Mutation, old: Option<Record>, stamp: Stamp) {
-        match mutation.change {
-            Change::Put(value) => self.replace(mutation.key, old, Some(Record::value(stamp, value))),
-            Change::Delete => self.delete(mutation.key, old, stamp, false),
+    /// Writes the value of a key, or deletes the key.
+    fn change(&mut self, key: Bytes, new: Option<Record>, stamp: Stamp) -> Result<(), MachineError> {
+        let old = self.load(&key)?;
+        match new {
+            Some(new) => self.replace(key, old, Some(new)),
+            None => self.delete(key, old, stamp, false),
         }
+        Ok(())
     }
 
     /// Deletes a key whose current record is `old`.
@@ -559,22 +454,14 @@ impl ApplyRun<'_> {
         }
         let namespace = self.group.namespace;
         for (record, exists) in [(&old, false), (&new, true)] {
-            let rows = record
-                .iter()
-                .flat_map(|record| layout::lists(namespace, &key, record).chain(leased_row(namespace, &key, record)));
-            self.changes.listed.extend(rows.map(|row| (row, exists)));
+            if let Some(row) = record.as_ref().and_then(|record| leased_row(namespace, &key, record)) {
+                self.table.set_row(row, exists);
+            }
         }
         if let Some(new) = &new {
             self.leases.note(new.body.attributes().expiry);
-            if let Some(deadline_ms) = new.deadline() {
-                *self.next_deadline = Some(self.next_deadline.map_or(deadline_ms, |next| next.min(deadline_ms)));
-            }
-            if new.live().is_none() {
-                *self.listed_from = new.stamp.min(*self.listed_from);
-            }
         }
-        self.state.summary.replace(&key, old.as_ref(), new.as_ref());
-        self.changes.records.insert(key, new);
+        self.table.replace(&mut self.state.summary, key, old.as_ref(), new);
     }
 
     fn remember(&mut self, attempt: &Try, answer: Result<Outcome, Error>) {
@@ -601,17 +488,4 @@ impl ApplyRun<'_> {
             }
         }
     }
-}
-
-type Reads = Result<Vec<Option<(Stamp, Bytes)>>, Error>;
-
-/// Checks the condition of a compare. The error is the current version of the key.
-pub(super) fn holds(expect: Expect, record: Option<&Record>) -> Result<(), Option<Stamp>> {
-    let found = record.filter(|record| record.live().is_some()).map(|record| record.stamp);
-    let held = match expect {
-        Expect::Stamp(stamp) => found == Some(stamp),
-        Expect::Absent => found.is_none(),
-        Expect::Present => found.is_some(),
-    };
-    if held { Ok(()) } else { Err(found) }
 }

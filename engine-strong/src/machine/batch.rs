@@ -1,44 +1,57 @@
 //! Batches: the actions run on top of the current records, and their changes are applied together at
 //! the end. If one fails, nothing has changed.
+//!
+//! Compare-and-set and transactions run as batches, too. They keep their own answers and limits, because
+//! members of earlier releases apply the same entries.
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, Body, Comparison, Condition, Error, Expiry, KeyRange, Lifetime, NamespaceId,
-    Record, Resource, Revisions, Stamp, Test, limits, parts,
+    Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Error, Expect, Expiry, KeyRange,
+    Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult, limits, parts,
 };
-use duet_store::{Overlay, View, records};
+use duet_store::{Overlay, Table, View, records};
 
-use super::{
-    Machine, MachineError, Timeline,
-    apply::{ApplyRun, Changes, holds},
-    leases::Leases,
-};
+use super::{Machine, MachineError, Timeline, apply::ApplyRun, leases::Leases, read::load};
+
+/// The reason why a batch ends without changes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Abort {
+    /// The client gets this answer.
+    #[error(transparent)]
+    Refused(#[from] Error),
+    /// The records cannot be read.
+    #[error(transparent)]
+    Failed(#[from] MachineError),
+}
 
 /// A batch that is running.
 pub(super) struct BatchRun<'a> {
     view: &'a dyn View,
     namespace: NamespaceId,
-    changes: &'a Changes,
+    table: &'a Table,
     leases: &'a Leases,
     timeline: Option<Timeline>,
     stamp: Stamp,
     /// The changes of the batch.
-    pub(super) over: Overlay,
-    pub(super) results: Vec<ActionResult>,
+    over: Overlay,
+    /// The keys of a transaction. Watchers get its changes in this order, those of other batches by key.
+    order: Vec<Bytes>,
+    results: Vec<ActionResult>,
     /// The size of the entries in the results.
     size: usize,
 }
 
 impl<'a> BatchRun<'a> {
-    pub(super) fn new(view: &'a dyn View, run: &'a ApplyRun<'_>, stamp: Stamp) -> BatchRun<'a> {
+    pub(super) fn new(run: &'a ApplyRun<'_>, stamp: Stamp) -> BatchRun<'a> {
         BatchRun {
-            view,
+            view: run.view,
             namespace: run.group.namespace,
-            changes: run.changes,
+            table: run.table,
             leases: run.leases,
             timeline: *run.timeline,
             stamp,
             over: Overlay::new(),
+            order: Vec::new(),
             results: Vec::new(),
             size: 0,
         }
@@ -49,57 +62,83 @@ impl<'a> BatchRun<'a> {
         BatchRun {
             view,
             namespace: machine.group.namespace,
-            changes: &machine.changes,
+            table: &machine.table,
             leases: &machine.leases,
             timeline: machine.timeline,
             stamp: machine.state.last,
             over: Overlay::new(),
+            order: Vec::new(),
             results: Vec::new(),
             size: 0,
         }
     }
 
-    /// Runs actions in order. An inner error refuses the batch.
-    pub(super) fn run(&mut self, mut actions: &[Action]) -> Result<Result<(), Error>, MachineError> {
+    /// Runs actions in order, and returns their results.
+    pub(super) fn actions(&mut self, actions: &[Action]) -> Result<Vec<ActionResult>, Abort> {
+        self.run(actions)?;
+        Ok(std::mem::take(&mut self.results))
+    }
+
+    /// Changes a key if it has the expected state.
+    pub(super) fn compare_and_set(&mut self, expect: Expect, mutation: Mutation) -> Result<Outcome, Abort> {
+        holds(expect, self.get(&mutation.key)?.as_ref()).map_err(|found| Error::CompareFailed { found })?;
+        self.over.insert(mutation.key, record_of(mutation.change, self.stamp));
+        Ok(Outcome::Written(self.stamp))
+    }
+
+    /// Compares keys, makes one of two lists of changes, and then reads keys.
+    pub(super) fn transaction(
+        &mut self,
+        compares: &[Compare],
+        then: Vec<Mutation>,
+        otherwise: Vec<Mutation>,
+        keys: &[Bytes],
+    ) -> Result<Outcome, Abort> {
+        let mut held = true;
+        for Compare { key, expect } in compares {
+            held = held && holds(*expect, self.get(key)?.as_ref()).is_ok();
+        }
+        for Mutation { key, change } in if held { then } else { otherwise } {
+            self.order.push(key.clone());
+            self.over.insert(key, record_of(change, self.stamp));
+        }
+        let mut reads = Vec::with_capacity(keys.len());
+        for key in keys {
+            let record = self.get(key)?;
+            self.size += record.as_ref().map_or(0, |record| record.body.size());
+            self.check_size()?;
+            reads.push(record.and_then(|record| Some((record.stamp, record.live()?.clone()))));
+        }
+        Ok(Outcome::Transaction(TxnResult { held, stamp: self.stamp, reads }))
+    }
+
+    /// Returns the new value of each changed key, or `None` if it is deleted.
+    pub(super) fn into_changes(mut self) -> impl Iterator<Item = (Bytes, Option<Record>)> + use<> {
+        let ordered: Vec<_> = self.order.iter().filter_map(|key| self.over.remove_entry(key)).collect();
+        ordered.into_iter().chain(self.over)
+    }
+
+    fn run(&mut self, mut actions: &[Action]) -> Result<(), Abort> {
         while let Some((action, rest)) = actions.split_first() {
             actions = rest;
             match action {
-                Action::Read { range, limit, keys_only } => {
-                    if let Err(error) = self.read(range, *limit, *keys_only)? {
-                        return Ok(Err(error));
-                    }
-                }
-                Action::Put { key, value, lifetime } => {
-                    let expiry = match self.expiry(lifetime) {
-                        Ok(expiry) => expiry,
-                        Err(error) => return Ok(Err(error)),
-                    };
-                    self.put(key, value.clone(), expiry)?;
-                }
+                Action::Read { range, limit, keys_only } => self.read(range, *limit, *keys_only)?,
+                Action::Put { key, value, lifetime } => self.put(key, value.clone(), self.expiry(lifetime)?)?,
                 Action::Update { key, value, lifetime } => {
-                    let Some(old) = self.get(key)?.filter(|old| old.live().is_some()) else {
-                        return Ok(Err(Error::CompareFailed { found: None }));
-                    };
-                    let expiry = match lifetime.as_ref().map(|lifetime| self.expiry(lifetime)).transpose() {
-                        Ok(expiry) => expiry.unwrap_or(old.body.attributes().expiry),
-                        Err(error) => return Ok(Err(error)),
+                    let old = self.get(key)?.filter(|old| old.live().is_some());
+                    let old = old.ok_or(Error::CompareFailed { found: None })?;
+                    let expiry = match lifetime {
+                        Some(lifetime) => self.expiry(lifetime)?,
+                        None => old.body.attributes().expiry,
                     };
                     self.put(key, value.clone().or_else(|| old.live().cloned()).unwrap_or_default(), expiry)?;
                 }
-                Action::Delete { range, limit } => {
-                    if let Err(error) = self.delete(range, *limit)? {
-                        return Ok(Err(error));
-                    }
-                }
+                Action::Delete { range, limit } => self.delete(range, *limit)?,
                 Action::If { conditions, at_start, then, otherwise } => {
                     let changes = if *at_start { std::mem::take(&mut self.over) } else { Overlay::new() };
                     let mut held = true;
                     for condition in conditions {
-                        held = held
-                            && match self.holds(condition)? {
-                                Ok(holds) => holds,
-                                Err(error) => return Ok(Err(error)),
-                            };
+                        held = held && self.holds(condition)?;
                     }
                     if *at_start {
                         self.over = changes;
@@ -107,20 +146,18 @@ impl<'a> BatchRun<'a> {
                     self.results.push(ActionResult::If { held });
                     // The proposer has validated the parts.
                     let Some(parts) = parts(rest, *then, *otherwise) else { break };
-                    if let Err(error) = self.run(if held { parts.then } else { parts.otherwise })? {
-                        return Ok(Err(error));
-                    }
+                    self.run(if held { parts.then } else { parts.otherwise })?;
                     actions = parts.after;
                 }
             }
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     fn get(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
         match self.over.get(key) {
             Some(record) => Ok(record.clone()),
-            None => Ok(self.changes.load(self.view, self.namespace, key)?.map(|record| self.complete(record))),
+            None => Ok(load(self.table, self.view, key)?.map(|record| self.complete(record))),
         }
     }
 
@@ -136,7 +173,7 @@ impl<'a> BatchRun<'a> {
         let mut record = Record { stamp: self.stamp, body };
         if let Some(timeline) = self.timeline.filter(|timeline| timeline.history.is_some()) {
             // All changes of a key in one batch are one write.
-            let before = self.changes.load(self.view, self.namespace, key)?;
+            let before = load(self.table, self.view, key)?;
             record = timeline.revise(before.map(|before| timeline.complete(before)).as_ref(), record);
         }
         self.over.insert(key.clone(), Some(record));
@@ -157,21 +194,21 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    /// Checks a condition. An inner error refuses the batch.
-    fn holds(&self, condition: &Condition) -> Result<Result<bool, Error>, MachineError> {
+    /// Checks a condition.
+    fn holds(&self, condition: &Condition) -> Result<bool, Abort> {
         let Condition { range, test } = condition;
         if let Some(key) = range.only_key() {
-            return Ok(self.test(test, self.get(key)?.as_ref()));
+            return Ok(self.test(test, self.get(key)?.as_ref())?);
         }
         let (found, more) = self.entries(range, limits::DELETED_KEYS, |_, _| true)?;
         if more {
             let why = format!("a condition compares more than {} keys", limits::DELETED_KEYS);
-            return Ok(Err(Error::InvalidRequest { why }));
+            return Err(Error::InvalidRequest { why }.into());
         }
         if found.is_empty() {
-            return Ok(self.test(test, None));
+            return Ok(self.test(test, None)?);
         }
-        Ok(found.iter().try_fold(true, |held, (_, record)| Ok(held && self.test(test, Some(record))?)))
+        found.iter().try_fold(true, |held, (_, record)| Ok(held && self.test(test, Some(record))?))
     }
 
     fn test(&self, test: &Test, record: Option<&Record>) -> Result<bool, Error> {
@@ -211,9 +248,9 @@ impl<'a> BatchRun<'a> {
             return Ok((record.into_iter().map(|record| (key.clone(), record)).collect(), false));
         }
         let in_range = |(key, _): &(&Bytes, &Option<Record>)| range.contains(key);
-        let over = self.changes.records.range(range.start.clone()..).take_while(in_range);
-        let over = over.chain(self.over.range(range.start.clone()..).take_while(in_range));
-        let over = over.map(|(key, record)| (key.clone(), record.clone())).collect();
+        let own = self.over.range(range.start.clone()..).take_while(in_range);
+        let mut over = self.table.changes(range);
+        over.extend(own.map(|(key, record)| (key.clone(), record.clone())));
         let mut entries = Vec::new();
         for found in records(self.view, self.namespace, range, over)? {
             let (key, record) = found?;
@@ -228,7 +265,7 @@ impl<'a> BatchRun<'a> {
         Ok((entries, false))
     }
 
-    fn read(&mut self, range: &KeyRange, limit: u32, keys_only: bool) -> Result<Result<(), Error>, MachineError> {
+    fn read(&mut self, range: &KeyRange, limit: u32, keys_only: bool) -> Result<(), Abort> {
         let (most, bytes) = match limit {
             0 => (limits::SCAN_ENTRIES, limits::TXN_BYTES),
             limit => (limit.min(limits::SCAN_ENTRIES), limits::SCAN_BYTES as usize),
@@ -239,30 +276,34 @@ impl<'a> BatchRun<'a> {
             size <= bytes
         })?;
         if limit == 0 && more {
-            return Ok(Err(too_many(found.len())));
+            return Err(too_many(found.len()).into());
         }
         let before = self.size;
         self.size += size;
-        if before > 0 && self.size > limits::TXN_BYTES {
-            let (what, limit) = (Resource::TransactionBytes, limits::TXN_BYTES as u64);
-            return Ok(Err(Error::TooLarge { what, size: self.size as u64, limit }));
+        if before > 0 {
+            self.check_size()?;
         }
         self.results.push(ActionResult::read(found, more, keys_only));
-        Ok(Ok(()))
+        Ok(())
     }
 
-    fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<Result<(), Error>, MachineError> {
+    fn check_size(&self) -> Result<(), Error> {
+        let (what, size, limit) = (Resource::TransactionBytes, self.size as u64, limits::TXN_BYTES as u64);
+        if size > limit { Err(Error::TooLarge { what, size, limit }) } else { Ok(()) }
+    }
+
+    fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<(), Abort> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
         let (found, more) = self.entries(range, most, |_, _| true)?;
         if limit == 0 && more {
-            return Ok(Err(too_many(found.len())));
+            return Err(too_many(found.len()).into());
         }
         let keys = found.len() as u32;
         for (key, _) in found {
             self.over.insert(key, None);
         }
         self.results.push(ActionResult::Deleted { keys, more });
-        Ok(Ok(()))
+        Ok(())
     }
 }
 
@@ -270,4 +311,23 @@ impl<'a> BatchRun<'a> {
 fn too_many(found: usize) -> Error {
     let (what, limit) = (Resource::TransactionOps, found as u64);
     Error::TooLarge { what, size: limit + 1, limit }
+}
+
+/// Returns the record after a change, or `None` after a delete.
+pub(super) fn record_of(change: Change, stamp: Stamp) -> Option<Record> {
+    match change {
+        Change::Put(value) => Some(Record::value(stamp, value)),
+        Change::Delete => None,
+    }
+}
+
+/// Checks the condition of a compare. The error is the current version of the key.
+fn holds(expect: Expect, record: Option<&Record>) -> Result<(), Option<Stamp>> {
+    let found = record.filter(|record| record.live().is_some()).map(|record| record.stamp);
+    let held = match expect {
+        Expect::Stamp(stamp) => found == Some(stamp),
+        Expect::Absent => found.is_none(),
+        Expect::Present => found.is_some(),
+    };
+    if held { Ok(()) } else { Err(found) }
 }

@@ -94,8 +94,8 @@ impl ApplyRun<'_> {
         for row in self.view.scan(Family::Namespace, &from, Some(&revision_key(namespace, upto, &[])))? {
             let (row, _) = row?;
             let (revision, key) = split_revision_key(&row)?;
-            self.changes.delete_row(history_key(namespace, &key, revision));
-            self.changes.delete_row(row);
+            self.table.set_row(history_key(namespace, &key, revision), false);
+            self.table.set_row(row, false);
         }
         Ok(())
     }

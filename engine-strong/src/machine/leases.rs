@@ -94,17 +94,7 @@ impl Leases {
 
     /// Returns whether an operation needs a lease that may have to be inherited first.
     pub(super) fn lacks(&self, op: &Op) -> bool {
-        let unknown = |lifetime: &Lifetime| matches!(lifetime, Lifetime::Lease(id) if !self.contains(*id));
-        self.may_inherit
-            && match op {
-                Op::Lease { id, change: LeaseChange::Create { .. } } => !self.contains(*id),
-                Op::Batch { actions } => actions.iter().any(|action| match action {
-                    Action::Put { lifetime, .. } => unknown(lifetime),
-                    Action::Update { lifetime, .. } => lifetime.as_ref().is_some_and(unknown),
-                    _ => false,
-                }),
-                _ => false,
-            }
+        self.may_inherit && needed_leases(op).any(|id| !self.contains(id))
     }
 
     pub(super) fn contains(&self, id: LeaseId) -> bool {
@@ -233,4 +223,18 @@ impl ApplyRun<'_> {
 pub(super) fn ending(record: &Record, expiry: Expiry) -> Record {
     let attributes = Attributes { expiry: Some(expiry), ..record.body.attributes() };
     Record { stamp: record.stamp, body: record.body.clone().with(attributes) }
+}
+
+/// Returns the leases of which an operation must know whether they exist.
+pub(crate) fn needed_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
+    let (created, actions): (_, &[Action]) = match op {
+        Op::Lease { id, change: LeaseChange::Create { .. } } => (Some(*id), &[]),
+        Op::Batch { actions } => (None, actions),
+        _ => (None, &[]),
+    };
+    created.into_iter().chain(actions.iter().filter_map(|action| match action {
+        Action::Put { lifetime: Lifetime::Lease(id), .. }
+        | Action::Update { lifetime: Some(Lifetime::Lease(id)), .. } => Some(*id),
+        _ => None,
+    }))
 }

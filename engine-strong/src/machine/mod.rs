@@ -35,7 +35,7 @@ mod timeline;
 use duet_proto::{
     Epoch, Error, LeaseId, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, RecordError, Stamp, Summary,
 };
-use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_store::{Batch, Family, StoreError, Table, View};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Installer, Phase};
@@ -50,6 +50,7 @@ pub use self::{
 };
 pub(crate) use self::{
     history::{changes_after, compaction, page_at},
+    leases::needed_leases,
     rows::{
         answer_key, answer_position, answers, clear, decode, drop_answers, extra_range, get, install_key, leased_row,
         put, staging, state_key, timeline_key,
@@ -231,14 +232,10 @@ pub struct Machine {
     state: State,
     sessions: Sessions,
     bounds: Bounds,
-    /// The list of tombstones is empty below this stamp. A search for the oldest one begins here,
-    /// so that it skips deleted rows.
-    listed_from: Stamp,
+    table: Table,
     /// The revisions, if the namespace counts them.
     timeline: Option<Timeline>,
     leases: Leases,
-    /// No value ends before this time, in milliseconds since 1970.
-    next_deadline: Option<u64>,
     /// The number of applied [`Command::Expire`] since the machine was opened.
     expirations: u64,
     /// The changes of applied entries that nobody has taken yet.
@@ -270,17 +267,16 @@ impl Machine {
         };
         put(batch, state_key(group.namespace), &base);
         clear_leases(batch, group.namespace);
-        let next_deadline = first_deadline(view, group.namespace)?;
+        let table = Table::open(view, group.namespace, &base.summary)?;
         Ok(Machine {
-            next_deadline,
             expirations: 0,
             group,
             state: base,
             sessions,
             bounds: Bounds::default(),
-            listed_from: Stamp::default(),
             timeline: None,
-            leases: Leases::new(next_deadline.is_some()),
+            leases: Leases::new(table.next_deadline().is_some()),
+            table,
             commits: Vec::new(),
             changes: Changes::default(),
         })
@@ -310,17 +306,16 @@ impl Machine {
             return Err(MachineError::Epoch { expected: group.epoch, found: state.applied.epoch });
         }
         let sessions = Sessions::open(view, group.namespace)?;
-        let next_deadline = first_deadline(view, group.namespace)?;
+        let table = Table::open(view, group.namespace, &state.summary)?;
         Ok(Some(Machine {
             timeline: get(view, &timeline_key(group.namespace))?,
-            leases: Leases::open(view, group.namespace, next_deadline.is_some())?,
-            next_deadline,
+            leases: Leases::open(view, group.namespace, table.next_deadline().is_some())?,
             expirations: 0,
             group,
             state,
             sessions,
             bounds: Bounds::default(),
-            listed_from: Stamp::default(),
+            table,
             commits: Vec::new(),
             changes: Changes::default(),
         }))
@@ -369,13 +364,36 @@ impl Machine {
     /// Returns a time before which no value ends, in milliseconds since 1970.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        self.next_deadline
+        self.table.next_deadline()
+    }
+
+    /// Returns whether the size of the records must still be measured. After the seal, the records belong to
+    /// the next epoch.
+    pub(crate) fn is_measuring(&self) -> bool {
+        self.table.size().is_none() && self.state.sealed.is_none()
+    }
+
+    /// Measures a further page of the records, and adds their size to `batch` after the last one. All changes
+    /// must be [written](Machine::write).
+    pub(crate) fn measure(&mut self, view: &dyn View, batch: &mut Batch) -> Result<(), StoreError> {
+        self.table.measure(view)?;
+        self.table.write(&self.state.summary, batch);
+        Ok(())
     }
 
     /// Returns whether an operation needs a lease of an earlier epoch that the machine does not know as
     /// one yet. A renewal of any lease makes all of them known.
     pub(crate) fn lacks_lease(&self, op: &Op) -> bool {
         self.leases.lacks(op)
+    }
+
+    /// Returns whether values may belong to such leases.
+    pub(crate) fn may_inherit_leases(&self) -> bool {
+        self.leases.may_inherit()
+    }
+
+    pub(crate) fn has_leases(&self) -> bool {
+        self.leases().next().is_some()
     }
 
     /// Returns how many commands that delete ended values were applied since the machine was opened.
@@ -404,11 +422,4 @@ impl Machine {
     pub fn remembered(&self) -> (usize, usize) {
         self.sessions.len()
     }
-}
-
-/// Returns the first deadline in the list of a namespace.
-fn first_deadline(view: &dyn View, namespace: NamespaceId) -> Result<Option<u64>, StoreError> {
-    let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
-    let first = view.scan(Family::Namespace, &from, Some(&to))?.next().transpose()?;
-    Ok(first.map(|(row, _)| layout::split_expiry_key(&row)).transpose()?.map(|(deadline, _)| deadline))
 }

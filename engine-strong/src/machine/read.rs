@@ -2,12 +2,16 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, BatchResult, Cursor, Entry, Error, KeyRange, LeaseId, LeaseInfo, Mode, NamespaceId, Op, Outcome, Record,
-    ScanLimit, limits, next_key,
+    Action, BatchResult, Cursor, Entry, Error, KeyRange, LeaseId, LeaseInfo, Mode, Op, Outcome, Record, ScanLimit,
+    limits, next_key,
 };
-use duet_store::{Family, View, layout};
+use duet_store::{Family, ReadError, Table, View, layout};
 
-use super::{Machine, MachineError, apply::Changes, batch::BatchRun, rows::leased_key};
+use super::{
+    Machine, MachineError,
+    batch::{Abort, BatchRun},
+    rows::leased_key,
+};
 
 impl Machine {
     /// Answers a get or one page of a scan. Scans see only [written](Machine::write) changes.
@@ -17,9 +21,7 @@ impl Machine {
     /// record, [`Error::InvalidRequest`] for a write.
     pub fn read(&self, view: &dyn View, op: &Op) -> Result<Outcome, Error> {
         let outcome = match op {
-            Op::Get { key } => self
-                .changes
-                .load(view, self.group.namespace, key)
+            Op::Get { key } => load(&self.table, view, key)
                 .map(|record| Outcome::Value(record.and_then(|record| Some((record.stamp, record.live()?.clone()))))),
             Op::Scan { range, limit, cursor } => {
                 let epoch = self.group.epoch;
@@ -39,11 +41,13 @@ impl Machine {
     /// Answers a batch that changes nothing.
     fn read_batch(&self, view: &dyn View, actions: &[Action]) -> Result<Outcome, Error> {
         let stamp = self.state.last;
-        let mut run = BatchRun::reading(view, self);
-        run.run(actions).map_err(|error| error.at(self.group.node))??;
+        let results = BatchRun::reading(view, self).actions(actions).map_err(|abort| match abort {
+            Abort::Refused(error) => error,
+            Abort::Failed(error) => error.at(self.group.node),
+        })?;
         let revision = self.timeline.map_or(0, |timeline| timeline.revision);
         let compacted = self.timeline.map_or(0, |timeline| timeline.first());
-        Ok(Outcome::Batch(BatchResult { stamp, revision, compacted, results: run.results }))
+        Ok(Outcome::Batch(BatchResult { stamp, revision, compacted, results }))
     }
 
     /// Returns leases, and the keys of a single one.
@@ -53,9 +57,9 @@ impl Machine {
             // The values are those of leases of an earlier epoch, which nobody has renewed yet.
             let (from, to) = layout::prefix_range(layout::expiry_prefix(self.group.namespace));
             let mut values = Vec::new();
-            for row in self.changes.listed(view, &from, &to, usize::MAX)? {
+            for row in self.table.rows(view, &from, &to, usize::MAX)? {
                 let (_, key) = layout::split_expiry_key(&row)?;
-                let record = self.changes.load(view, self.group.namespace, &key)?;
+                let record = load(&self.table, view, &key)?;
                 let expiry = record.and_then(|record| record.body.attributes().expiry);
                 values.extend(expiry.map(|expiry| (key, expiry)));
             }
@@ -65,7 +69,7 @@ impl Machine {
         } else if id.is_some() {
             for lease in &mut leases {
                 let (from, to) = layout::prefix_range(leased_key(self.group.namespace, lease.id, &[]));
-                let rows = self.changes.listed(view, &from, &to, usize::MAX)?;
+                let rows = self.table.rows(view, &from, &to, usize::MAX)?;
                 lease.keys = rows.into_iter().map(|row| row.slice(from.len()..)).collect();
             }
         }
@@ -118,22 +122,12 @@ impl Machine {
     }
 }
 
-impl Changes {
-    /// Returns the latest record of a key.
-    pub(super) fn load(
-        &self,
-        view: &dyn View,
-        namespace: NamespaceId,
-        key: &Bytes,
-    ) -> Result<Option<Record>, MachineError> {
-        if let Some(record) = self.records.get(key) {
-            return Ok(record.clone());
-        }
-        match view.get(Family::Data, &layout::data_key(namespace, key))? {
-            Some(bytes) => decode(key, bytes).map(Some),
-            None => Ok(None),
-        }
-    }
+/// Returns the latest record of a key.
+pub(super) fn load(table: &Table, view: &dyn View, key: &Bytes) -> Result<Option<Record>, MachineError> {
+    table.get(view, key).map_err(|error| match error {
+        ReadError::Store(error) => error.into(),
+        ReadError::Record(error) => MachineError::Record { key: key.clone(), error },
+    })
 }
 
 fn decode(key: &Bytes, bytes: Bytes) -> Result<Record, MachineError> {

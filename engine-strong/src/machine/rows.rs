@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use duet_proto::{Epoch, Expiry, LeaseId, NamespaceId, Record};
-use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_store::{Batch, Family, StoreError, Table, View, layout};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::State;
@@ -271,12 +271,7 @@ pub(crate) fn clear_leases(batch: &mut Batch, namespace: NamespaceId) {
 
 /// Deletes all records, the lists of them, and all answers, revisions and leases of a namespace.
 pub(crate) fn clear(batch: &mut Batch, namespace: NamespaceId) {
-    let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
-    batch.delete_range(Family::Data, from, to);
-    for list in [layout::tombstone_prefix(namespace), layout::expiry_prefix(namespace)] {
-        let (from, to) = layout::prefix_range(list);
-        batch.delete_range(Family::Namespace, from, to);
-    }
+    Table::clear(namespace, batch);
     clear_leases(batch, namespace);
     drop_answers(batch, namespace);
 }

@@ -162,6 +162,10 @@ proptest! {
                 _ => {}
             }
         }
+        // The size of the records is no part of a snapshot.
+        let mut batch = Batch::new();
+        open(&receiver.store).measure(&*receiver.store, &mut batch).unwrap();
+        receiver.store.write(batch).unwrap();
         prop_assert_eq!(dump(&*receiver.store), expected);
         prop_assert_eq!(*open(&receiver.store).state(), *open(&source).state());
     }
