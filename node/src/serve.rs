@@ -1,7 +1,7 @@
 //! Serving clients: a frame in, a check of the client's rights, the router, a frame out.
 //!
 //! One task per connection holds the futures of all its requests, so that requests overlap without a task for each,
-//! and everything of a connection goes when it does. The transport reads no further from a connection that has too
+//! and they end with the connection. The transport reads no further from a connection that has too
 //! many requests waiting: the client feels QUIC's flow control instead of a growing queue.
 
 use bytes::Bytes;
@@ -21,11 +21,11 @@ use tokio::{
 
 use crate::node::Node;
 
-/// The engines keep to a request's deadline themselves. This much later the node answers for them: whatever goes
-/// wrong behind the router, a client is not left waiting.
+/// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault
+/// behind the router leaves no client waiting.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Takes in client connections until the endpoint closes.
+/// Accepts client connections until the endpoint closes.
 pub(crate) async fn accept(node: Node) {
     let mut connections = JoinSet::new();
     loop {
@@ -58,11 +58,11 @@ async fn serve(node: Node, mut connection: ClientConnection) {
             },
         }
     }
-    // The client is gone or has said all it will; what it still waits for is answered.
+    // The client sends no more requests. Answer the open ones.
     while waiting.next().await.is_some() {}
 }
 
-/// Says of a request whose rest will not come that nothing was done.
+/// Refuses a request that its client has withdrawn before it was complete.
 fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
     if let Some(id) = frame::id_of(beginning) {
         let error = Error::TimedOut { after_ms: 0, why: "the client has taken the request back".into() };
@@ -73,7 +73,7 @@ fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
 async fn answer(node: &Node, requester: &Requester, body: Bytes, mut reply: ReplySender) {
     let arrived = Instant::now();
     let requests = &node.counters().requests;
-    // Borrowed from here on: whatever is handed on by value lies twice in each future that it goes through.
+    // Borrow the request: futures would store a moved value twice.
     let (id, asked, response) = match &frame::decode::<RequestFrame>(&body) {
         Ok(RequestFrame { id, timeout_ms, request }) => {
             let asked = requests.asked(request, |name| node.router().view().namespace(name).is_some());
@@ -133,7 +133,7 @@ pub(crate) async fn answer_within(node: &Node, request: &Request, timeout: Durat
     response
 }
 
-/// How long a request asks to be held until there is something to answer.
+/// Returns how long a request may wait for changes.
 fn held(request: &Request) -> Option<Duration> {
     let (Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. })) = request else { return None };
     let Op::Watch(watch) = &data.op else { return None };

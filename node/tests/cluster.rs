@@ -70,7 +70,7 @@ fn three_nodes_lose_their_leader_and_nothing_else() {
         }
         check(&orders, 100).await;
 
-        // Writes go on while the leader dies.
+        // Writes continue while the leader dies.
         let leading = leader(&client, "orders").await;
         let writing = tokio::spawn({
             let orders = orders.clone();
@@ -84,7 +84,7 @@ fn three_nodes_lose_their_leader_and_nothing_else() {
         writing.await.unwrap();
         check(&orders, 300).await;
 
-        // The dead one returns and catches up; then the others can go.
+        // The killed node returns and catches up. Then the others are killed.
         let mut back = site.start(leading, &[]);
         back.wait_ready();
         daemons.insert(leading, back);
@@ -165,7 +165,7 @@ fn what_a_client_may_not_do() {
         assert_eq!(code(data.put("k", vec![0; 1001]).await.unwrap_err()), "too_large");
         assert_eq!(code(app.namespace("nowhere").unwrap().get("k").await.unwrap_err()), "namespace_not_found");
 
-        // Bytes that are no request are refused by id, and the connection goes on.
+        // A malformed request is refused by its id, and the connection stays open.
         let line = Connector::new(site.tls("app"), Arc::new(Udp));
         let line = line.connect(&site.address(1).to_string(), Some(NodeId(1))).await.unwrap();
         let mut answers = line.incoming().unwrap();

@@ -126,7 +126,7 @@ fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() {
         let refused = Direct::to(&site, 1).await.call("carts", cas).await;
         assert!(matches!(refused, Err(Error::Unsupported { .. })), "{refused:?}");
 
-        // One is killed under load, comes back under load, and catches up.
+        // One node is killed under load, comes back under load, and catches up.
         let loads = [Load::on(&site, 1).await, Load::on(&site, 2).await];
         loads[0].more(50).await;
         daemons.remove(&3).unwrap().kill();
@@ -142,7 +142,7 @@ fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() {
             holds(&site, node, &expected).await;
         }
 
-        // One stands still: the others go on, and say who lacks what until it has it.
+        // One node is paused. The others continue, and report its lag until it has caught up.
         daemons[&2].signal("STOP");
         let load = Load::on(&site, 1).await;
         load.more(50).await;
@@ -169,7 +169,7 @@ fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() {
             assert_eq!(value, Some(0.0), "{alarm}");
         }
     }
-    // Nodes 1 and 2 have written since their start; every write became known to be everywhere.
+    // Nodes 1 and 2 have written since their start; all members have confirmed each write.
     daemons[&1].wait_metric("duet_eventual_convergence_seconds_count{namespace=\"carts\"}", |count| count > 250.0);
     daemons[&1].wait_metric("duet_gossip_peer_alive{peer=\"2\"}", |alive| alive == 1.0);
 }
@@ -188,7 +188,7 @@ fn a_node_that_starts_alone_takes_eventual_writes_and_refuses_strong_ones() {
     });
     drop(daemons);
 
-    // Each in turn is alone from its start.
+    // Each node in turn starts without its peers.
     let mut expected: BTreeMap<_, _> = (1..=3).map(|node| (format!("together/{node}"), "x".to_owned())).collect();
     for node in [1, 2] {
         let mut daemon = site.start(node, &[]);
@@ -219,7 +219,7 @@ fn a_node_that_starts_alone_takes_eventual_writes_and_refuses_strong_ones() {
     }
 }
 
-/// Bytes that look random, the same each time.
+/// Returns reproducible random bytes.
 fn noise(seed: u64, length: usize) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = || {
@@ -231,7 +231,7 @@ fn noise(seed: u64, length: usize) -> Bytes {
     std::iter::repeat_with(next).take(length).collect()
 }
 
-/// Whether the daemon has refused garbage on both lanes of the eventual engine.
+/// Returns whether the daemon has refused garbage on both lanes of the eventual engine.
 fn refused_garbage(daemon: &Daemon) -> bool {
     ["frames_malformed", "gossip_malformed"].iter().all(|event| {
         let line = format!("duet_eventual_events_total{{event=\"{event}\"}}");
@@ -245,7 +245,7 @@ fn garbage_from_a_peer_harms_nobody() {
     let mut daemons = start(&site, &[1, 2, 3]);
     runtime().block_on(async {
         create(&site, "carts", NewNamespace::eventual()).await;
-        // In the third one's place, with its certificate: one with nothing good to say.
+        // A peer with the address and certificate of node 3 sends garbage.
         daemons.remove(&3).unwrap().kill();
         let mut config = Config {
             me: Identity::node(site.cluster.clone(), NodeId(3)),
@@ -266,14 +266,14 @@ fn garbage_from_a_peer_harms_nobody() {
             assert!(Instant::now() < until, "no connection");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // Again and again: what was on its way when a connection took the place of another is lost.
+        // Repeat the frames, because they are lost if a new connection replaces the old one.
         while !refused_garbage(&daemons[&1]) {
             assert!(Instant::now() < until, "{}", daemons[&1].get("/metrics").1);
             for lane in Lane::ALL {
                 for i in 0..200 {
                     let mut frame = noise(i, (i * i) as usize % 3000).to_vec();
                     if let Some(first) = frame.first_mut().filter(|_| i % 2 == 0) {
-                        // The version, so that what follows is looked at.
+                        // A valid version, so that the node parses the rest.
                         *first = 1;
                     }
                     let _ = bad.peers().send(NodeId(1), lane, frame.into()).await;

@@ -19,7 +19,7 @@ use duet_transport::Validity;
 /// A user without files.
 const NOBODY: u32 = 65534;
 
-/// It ends with `code`, and one line of what it says holds `text`.
+/// Checks that the daemon ends with `code`, and that one line of its output contains `text`.
 #[track_caller]
 fn refuses(site: &Site, node: u32, flags: &[&str], code: i32, text: &str) {
     let (found, said) = site.refused(node, flags);
@@ -62,7 +62,7 @@ fn certificates_that_are_not_this_nodes() {
         2,
         "client/admin?role=admin, but this is node 1",
     );
-    // These may pass: files are replaced one after the other.
+    // These errors may be temporary: files are replaced one after the other.
     refuses(&site, 1, &["--tls-key", "node2.key"], 1, "the private key does not belong to the certificate");
     refuses(&site, 1, &["--tls-cert", "nowhere.pem"], 2, "nowhere.pem");
     refuses(&site, 1, &["--cluster", "d"], 2, "the certificate belongs to cluster c, but this is cluster d");
@@ -76,7 +76,7 @@ fn certificates_that_are_not_this_nodes() {
     refuses(&site, 1, &["--check-config"], 2, "the certificate expired at 2001-09-09T01:46:40Z");
 }
 
-/// Root can read what the daemon cannot. The daemon's user is the owner of its data.
+/// Root can read files that the daemon cannot. The daemon's user is the owner of its data.
 #[test]
 fn a_key_that_only_root_can_read() {
     if fs::metadata("/proc/self").unwrap().uid() != 0 {
@@ -130,13 +130,13 @@ fn a_directory_of_another_node_or_cluster() {
     refuses(&elsewhere, 1, &["--data-dir", data.to_str().unwrap()], 2, text);
     site.certify(1, &site.cluster.clone(), 1, Validity::days(1));
 
-    // Nothing was harmed by the visits.
+    // The refused starts have not damaged the data.
     let mut node = site.start(1, &[]);
     node.wait_for("/healthz", "200");
     assert_eq!(node.stop(), Some(0));
 }
 
-/// It is refused by the others first, and then by its own disk, for good.
+/// The peers refuse the node first. Its disk then keeps the refusal.
 #[test]
 fn another_disk_than_before() {
     let site = Site::new("c", 3);
@@ -158,7 +158,7 @@ fn a_second_daemon_and_ports_in_use() {
     let listen = format!("127.0.0.1:{port}");
     refuses(&site, 1, &["--listen", &listen, "--http", "off"], 1, "is in use by another process");
     refuses(&site, 1, &["--listen", &listen, "--data-dir", "fresh"], 1, "cannot listen on the `http` address");
-    assert_eq!(node.get("/healthz").0, "200", "the first one goes on");
+    assert_eq!(node.get("/healthz").0, "200", "the first one continues");
     assert_eq!(node.stop(), Some(0));
 
     let _udp = UdpSocket::bind(&listen).unwrap();
@@ -196,7 +196,7 @@ fn version_and_check() {
     let output = run(&["--version"]);
     assert!(output.status.success());
     let told = String::from_utf8_lossy(&output.stdout);
-    // The commit stands behind it where it is known.
+    // If the commit is known, it follows the version.
     assert!(told.starts_with(concat!("duetd ", env!("CARGO_PKG_VERSION"))), "{told}");
 
     let site = Site::new("c", 1);

@@ -22,7 +22,7 @@ use duet_proto::NodeId;
 use duet_transport::{ConnectError, Connector, Refusal, Udp, Validity};
 use tokio::task::JoinHandle;
 
-/// How old connections become here.
+/// The greatest age of a connection in these tests.
 const AGE: Duration = Duration::from_secs(6);
 
 fn start(site: &Site) -> BTreeMap<u32, Daemon> {
@@ -65,7 +65,7 @@ impl Load {
         Load { stop, done, tasks: tasks.into() }
     }
 
-    /// Waits until it has gone on for so long.
+    /// Waits until the load has continued for this long.
     async fn go_on(&self, time: Duration) {
         let began = Instant::now();
         while began.elapsed() < time {
@@ -95,7 +95,7 @@ fn wait_used(daemons: &BTreeMap<u32, Daemon>, times: f64) {
 #[test]
 fn every_certificate_is_replaced_and_nobody_notices() {
     let mut site = Site::new("rotate", 3);
-    fs::write(site.path("revoked"), "# nobody yet\n").unwrap();
+    fs::write(site.path("revoked"), "# no entries yet\n").unwrap();
     let mut daemons = start(&site);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
@@ -107,7 +107,7 @@ fn every_certificate_is_replaced_and_nobody_notices() {
         let load = Load::begin(&client);
         load.go_on(Duration::from_millis(100)).await;
 
-        // Everyone trusts both authorities.
+        // All nodes and clients trust both authorities.
         let old = site.change_authority();
         fs::write(site.path("ca.pem"), format!("{old}{}", site.authority())).unwrap();
         client.renew(site.tls("app")).unwrap();
@@ -145,7 +145,7 @@ fn every_certificate_is_replaced_and_nobody_notices() {
     }
 }
 
-/// A client and a node lose their certificates to someone.
+/// The certificates of a client and a node are stolen.
 async fn revoke(site: &mut Site, daemons: &BTreeMap<u32, Daemon>, load: &Load) {
     site.client("lost");
     let stolen = Connector::new(site.tls("lost"), Arc::new(Udp));
@@ -162,7 +162,7 @@ async fn revoke(site: &mut Site, daemons: &BTreeMap<u32, Daemon>, load: &Load) {
     let again = stolen.connect(&site.address(2).to_string(), Some(NodeId(2))).await;
     assert!(matches!(again, Err(ConnectError::Refused { refusal: Refusal::Revoked, .. })), "{again:?}");
     daemons[&3].wait_metric("duet_peers_connected", |peers| peers == 0.0);
-    // The others go on.
+    // The other certificates still work.
     load.go_on(AGE).await;
     daemons[&1].wait_metric("duet_peers_connected", |peers| peers == 1.0);
 }

@@ -1,4 +1,4 @@
-//! Signals and systemd: what a service manager sees of a real `duetd`.
+//! Signals and systemd: a real `duetd` under a service manager.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -45,7 +45,7 @@ fn systemd_is_told_of_start_life_and_stop() {
     assert_eq!(stopped.join().unwrap(), Some(0));
 }
 
-/// The journal is told how grave a line is, and writes the time itself.
+/// Lines for the journal have a priority, but no time.
 #[test]
 fn lines_for_the_journal_begin_with_their_priority() {
     let site = Site::new("c", 1);

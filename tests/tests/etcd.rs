@@ -176,7 +176,7 @@ fn the_listener_the_host_name_or_the_user_selects_the_namespace() -> Result<()> 
     Ok(())
 }
 
-/// Service discovery goes on while two of three members are gone, and the others learn of it afterwards.
+/// Service discovery continues while two of three members are gone, and the others learn of it afterwards.
 #[test]
 fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()> {
     let (mut cluster, _ports, urls) = serving("services")?;

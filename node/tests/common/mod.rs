@@ -1,4 +1,4 @@
-//! A place with certificates and configurations in which real `duetd` processes run.
+//! A folder with certificates and configurations in which real `duetd` processes run.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
@@ -22,7 +22,7 @@ use duet_proto::{
 };
 use duet_transport::{CertificateAuthority, Connection, Connector, Identity, Tls, Udp, Validity};
 
-/// Nothing takes this long, on however slow a machine.
+/// The deadline of each wait. Only a hang reaches it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Certificates, configurations and data of a cluster on loopback.
@@ -34,7 +34,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// A cluster of `nodes` founders, none of which runs yet.
+    /// Prepares a cluster of `nodes` founders, none of which runs yet.
     pub fn new(cluster: &str, nodes: u32) -> Site {
         let cluster = ClusterName::new(cluster).unwrap();
         let authority = CertificateAuthority::generate(&cluster, Validity::days(10)).unwrap();
@@ -65,12 +65,12 @@ impl Site {
         std::mem::replace(&mut self.authority, authority).cert().to_owned()
     }
 
-    /// The certificate of the authority that issues now.
+    /// Returns the certificate of the current authority.
     pub fn authority(&self) -> &str {
         self.authority.cert()
     }
 
-    /// A certificate for a client, where [`Site::tls`] finds it.
+    /// Writes a certificate for a client, where [`Site::tls`] finds it.
     pub fn client(&mut self, name: &str) {
         let identity = Identity::client(self.cluster.clone(), name, Role::Client).unwrap();
         self.issue(name, &identity, Validity::days(10));
@@ -103,18 +103,18 @@ impl Site {
         self.dir.path().join(name)
     }
 
-    /// The certificate of `admin`, `app` or `nodeN`.
+    /// Returns the certificate of `admin`, `app` or `nodeN`.
     pub fn tls(&self, name: &str) -> Tls {
         let file = |suffix| self.path(&format!("{name}.{suffix}"));
         Tls::load(&self.path("ca.pem"), &file("pem"), &file("key")).unwrap()
     }
 
-    /// Every node's address.
+    /// Returns the addresses of all nodes.
     pub fn endpoints(&self) -> Vec<String> {
         self.ports.keys().map(|node| self.address(*node).to_string()).collect()
     }
 
-    /// Where peers and clients reach a node.
+    /// Returns the address of a node for peers and clients.
     pub fn address(&self, node: u32) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[&node].0).into()
     }
@@ -128,7 +128,7 @@ impl Site {
         self.start_with(node, flags, &[])
     }
 
-    /// The same, with variables.
+    /// Starts a node with environment variables.
     pub fn start_with(&self, node: u32, flags: &[&str], variables: &[(&str, &str)]) -> Daemon {
         let log = self.path(&format!("log{node}"));
         let child = duetd(&self.config(node), flags)
@@ -139,7 +139,7 @@ impl Site {
         Daemon { child, log, http: self.http(node) }
     }
 
-    /// Runs a node that is expected to end by itself, and returns its exit code and what it said.
+    /// Runs a node that is expected to end by itself, and returns its exit code and output.
     pub fn refused(&self, node: u32, flags: &[&str]) -> (Option<i32>, String) {
         let mut child = duetd(&self.config(node), flags).stderr(Stdio::piped()).spawn().unwrap();
         let mut stderr = child.stderr.take().unwrap();
@@ -161,7 +161,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Waits until `/readyz` says so.
+    /// Waits until `/readyz` answers 200.
     pub fn wait_ready(&mut self) {
         self.wait_for("/readyz", "200");
     }
@@ -189,13 +189,13 @@ impl Daemon {
         get(self.http, path).unwrap()
     }
 
-    /// The value of one line of `/metrics`, if it is there.
+    /// Returns the value of one line of `/metrics`, if the line exists.
     pub fn metric(&self, line: &str) -> Option<f64> {
         let text = self.get("/metrics").1;
         text.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(' ')?.parse().ok())
     }
 
-    /// Waits until a metric is as `wanted` says.
+    /// Waits until a metric satisfies `wanted`.
     pub fn wait_metric(&self, line: &str, wanted: impl Fn(f64) -> bool) {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -213,20 +213,20 @@ impl Daemon {
         assert!(status.success());
     }
 
-    /// SIGTERM, and the exit code.
+    /// Sends SIGTERM, and returns the exit code.
     pub fn stop(mut self) -> Option<i32> {
         self.signal("TERM");
         let status = wait(&mut self.child);
         status.unwrap_or_else(|| panic!("it did not stop\n{}", self.log())).code()
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Waits until the log holds `text`.
+    /// Waits until the log contains `text`.
     pub fn wait_log(&self, text: &str) {
         let until = Instant::now() + PATIENCE;
         while !self.log().contains(text) {
@@ -261,7 +261,7 @@ fn duetd(config: &Path, flags: &[&str]) -> Command {
     command
 }
 
-/// Output of `duetd` with these arguments alone.
+/// Returns the output of `duetd` with these arguments alone.
 pub fn run(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_duetd")).args(args).output().unwrap()
 }
@@ -281,7 +281,7 @@ fn wait(child: &mut Child) -> Option<ExitStatus> {
     }
 }
 
-/// The status code and the body.
+/// Returns the status code and the body.
 fn get(address: SocketAddr, path: &str) -> std::io::Result<(String, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -292,7 +292,7 @@ fn get(address: SocketAddr, path: &str) -> std::io::Result<(String, String)> {
     Ok((head.split(' ').nth(1).unwrap_or("").into(), body.into()))
 }
 
-/// A port that was free a moment ago, for UDP and for TCP.
+/// Returns a port that was free a moment ago, for UDP and for TCP.
 pub fn free_port() -> u16 {
     loop {
         let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -311,7 +311,7 @@ pub struct Direct {
 }
 
 impl Direct {
-    /// Connects; the node may be on its way up.
+    /// Connects; the node may still be starting.
     pub async fn to(site: &Site, node: u32) -> Direct {
         let connector = Connector::new(site.tls("app"), Arc::new(Udp));
         let until = Instant::now() + PATIENCE;
@@ -327,7 +327,7 @@ impl Direct {
         }
     }
 
-    /// One operation, tried once.
+    /// Runs an operation without retries.
     pub async fn call(&mut self, namespace: &str, op: Op) -> Result<Outcome, Error> {
         self.next += 1;
         let data = DataRequest {
@@ -355,7 +355,7 @@ impl Direct {
         self.call(namespace, Op::Write { mutation }).await.map(drop)
     }
 
-    /// Puts until it is taken; for the time in which the node learns of the namespace.
+    /// Repeats a put until the node knows the namespace and accepts it.
     pub async fn put_soon(&mut self, namespace: &str, key: &str, value: &str) {
         let until = Instant::now() + PATIENCE;
         while let Err(error) = self.put(namespace, key, value).await {
@@ -371,7 +371,7 @@ impl Direct {
         }
     }
 
-    /// Everything in a namespace.
+    /// Returns all entries of a namespace.
     pub async fn all(&mut self, namespace: &str) -> Result<BTreeMap<String, String>, Error> {
         let (mut all, mut cursor) = (BTreeMap::new(), None);
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();

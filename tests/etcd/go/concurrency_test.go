@@ -72,7 +72,7 @@ func TestLockOfALostSessionBecomesFree(t *testing.T) {
 	first, second := concurrency.NewMutex(lost, s.key("lock")), concurrency.NewMutex(other, s.key("lock"))
 	s.must(first.Lock(s.ctx))
 	s.fails(second.TryLock(s.ctx), concurrency.ErrLocked)
-	// Nobody renews its lease any more, as after a crash.
+	// The holder no longer renews its lease, as after a crash.
 	lost.Orphan()
 	s.must(second.Lock(s.ctx))
 	stale, err := s.Txn(s.ctx).If(first.IsOwner()).Then(clientv3.OpPut(s.key("x"), "stale")).Commit()

@@ -180,7 +180,7 @@ func TestWatchFromACompactedRevisionFails(t *testing.T) {
 	s.fails(answer.Err(), rpctypes.ErrCompacted)
 	s.equal(answer.CompactRevision >= now, true)
 	ends(s, refused)
-	// A watch that had seen these revisions goes on.
+	// A watch that had seen these revisions continues.
 	s.put("a", "4")
 	s.equal(s.events(next(s, following)), []string{"a=4"})
 }

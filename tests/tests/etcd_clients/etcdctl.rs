@@ -184,7 +184,7 @@ fn leases(ctl: &Etcdctl<'_>) -> Result<()> {
 }
 
 fn locks_and_elections(ctl: &Etcdctl<'_>) -> Result<()> {
-    // The command under the lock goes on as long as this file is there. It has no input.
+    // The command under the lock continues as long as this file is there. It has no input.
     let busy = tempfile::NamedTempFile::new()?;
     let script = "echo first; while [ -e \"$0\" ]; do sleep 0.05; done";
     let mut holder = ctl.start(&["lock", "nightly", "--", "sh", "-c", script, &busy.path().display().to_string()])?;

@@ -46,7 +46,7 @@ fn text(output: &[u8]) -> String {
     String::from_utf8_lossy(output).into_owned()
 }
 
-/// A command that goes on.
+/// A running command.
 struct Running {
     child: Child,
     lines: std::io::Lines<BufReader<ChildStdout>>,

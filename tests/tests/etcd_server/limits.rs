@@ -175,7 +175,7 @@ fn hanging_watches_use_little_memory() -> Result<()> {
     })
 }
 
-/// Reports of progress that nobody reads must not pile up. Each needs to know all watches of the stream. The client has
+/// Unread reports of progress must not pile up. Each needs to know all watches of the stream. The client has
 /// room for the answers to the first requests.
 #[test]
 fn a_client_may_ask_for_progress_and_read_nothing() -> Result<()> {
@@ -283,7 +283,7 @@ fn compressed_requests_get_compressed_answers() -> Result<()> {
     })
 }
 
-/// A watch that nobody reads does not stop another one of the same connection. More than two would use up what the
+/// An unread watch does not stop another one of the same connection. More than two would use up what the
 /// client allows for the whole connection.
 #[test]
 fn a_hanging_watch_stops_no_other() -> Result<()> {

@@ -80,7 +80,7 @@ fn a_waiting_client_gets_the_lock_after_the_loss_of_a_member() -> Result<()> {
         let (one, two) = (connect(members, 0).await?, connect(members, 1).await?);
         let held = lock(&one, grant(&one).await?).await??;
         let waits = lock(&two, grant(&two).await?);
-        until("nobody waits", async || Ok(waiting(&two, "job").await?.len() == 2)).await?;
+        until("no client waits", async || Ok(waiting(&two, "job").await?.len() == 2)).await?;
         members.kill(2)?;
         until("no member answers", async || {
             let mut locks = LockClient::new(one.clone());
@@ -102,7 +102,7 @@ fn a_switch_to_eventual_ends_the_wait_for_a_lock() -> Result<()> {
         let leases = [grant(&one).await?, grant(&two).await?];
         lock(&one, leases[0]).await??;
         let waits = lock(&two, leases[1]);
-        until("nobody waits", async || Ok(waiting(&one, "job").await?.len() == 2)).await?;
+        until("no client waits", async || Ok(waiting(&one, "job").await?.len() == 2)).await?;
         members.switch("eventual")?;
         let refused = waits.await?.err().context("a lock in an eventual namespace")?;
         ensure!(refused.code() == Code::Unimplemented && refused.message().contains("--to strong"), "{refused}");
@@ -147,7 +147,7 @@ fn a_leader_is_elected_observed_and_followed() -> Result<()> {
             let two = two.clone();
             async move { campaign(&two, "second").await }
         });
-        until("nobody waits", async || Ok(waiting(&one, "boss").await?.len() == 2)).await?;
+        until("no client waits", async || Ok(waiting(&one, "boss").await?.len() == 2)).await?;
         let leader = elections.leader(name()).await?.into_inner().kv.context("no leader")?;
         ensure!(leader.value == "changed" && leader.create_revision == first.rev, "{leader:?}");
         elections.resign(ResignRequest { leader: Some(first.clone()) }).await?;
