@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Op, Stamp,
-    StampWindow, Token,
+    Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId,
+    Op, Stamp, StampWindow, Token,
 };
 use duet_store::{Committer, DiskGuard, Drivers, Store, StoreError, Update, prefetch};
 use tokio::{sync::oneshot, time::Instant};
@@ -83,17 +83,6 @@ pub enum EventualReplicaError {
     /// The engine has stopped.
     #[error("the engine has stopped")]
     Stopped,
-}
-
-/// An operation on a namespace.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
-    /// The operation. The router has validated it.
-    pub op: Op,
-    /// The writes that the client has seen.
-    pub token: Option<Token>,
-    /// The range in which the stamp of a write must be.
-    pub window: StampWindow,
 }
 
 /// The state of a replica on this node that is available without waiting.
@@ -224,18 +213,56 @@ impl Sum for Metrics {
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, EventualReplicaError>>;
 
 pub(crate) enum Command {
-    Write { id: EpochId, call: Call, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
-    Create { spec: EventualReplicaSpec, reply: Reply<()> },
-    SetMembers { id: EpochId, members: Members, reply: Reply<()> },
-    Remove { id: EpochId, reply: Reply<()> },
-    Retire { id: EpochId, reply: Reply<()> },
-    Order { id: EpochId, order: Order, reply: Reply<Option<Stamp>> },
-    Recount { id: EpochId, reply: Reply<()> },
-    Hurry { id: EpochId },
-    Damaged { id: EpochId, key: Bytes },
-    Standing { id: EpochId, reply: oneshot::Sender<Option<Standing>> },
-    Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
-    Shutdown { reply: oneshot::Sender<()> },
+    Write {
+        id: EpochId,
+        request: DataRequest,
+        window: StampWindow,
+        deadline: Instant,
+        reply: oneshot::Sender<Result<Answer, Error>>,
+    },
+    Create {
+        spec: EventualReplicaSpec,
+        reply: Reply<()>,
+    },
+    SetMembers {
+        id: EpochId,
+        members: Members,
+        reply: Reply<()>,
+    },
+    Remove {
+        id: EpochId,
+        reply: Reply<()>,
+    },
+    Retire {
+        id: EpochId,
+        reply: Reply<()>,
+    },
+    Order {
+        id: EpochId,
+        order: Order,
+        reply: Reply<Option<Stamp>>,
+    },
+    Recount {
+        id: EpochId,
+        reply: Reply<()>,
+    },
+    Hurry {
+        id: EpochId,
+    },
+    Damaged {
+        id: EpochId,
+        key: Bytes,
+    },
+    Standing {
+        id: EpochId,
+        reply: oneshot::Sender<Option<Standing>>,
+    },
+    Statuses {
+        reply: oneshot::Sender<Vec<NamespaceStatus>>,
+    },
+    Shutdown {
+        reply: oneshot::Sender<()>,
+    },
 }
 
 /// The state that the drivers, the handles and gossip share.
@@ -349,7 +376,23 @@ impl Handle {
         &self,
         namespace: NamespaceId,
         epoch: Epoch,
-        call: Call,
+        request: DataRequest,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        self.call_within(namespace, epoch, request, StampWindow::ANY, deadline).await
+    }
+
+    /// Like [`Handle::call`], with limits for the stamp of a write. Only the last token of the request counts; the
+    /// router checks those of earlier epochs.
+    ///
+    /// # Errors
+    /// Also `Late`.
+    pub async fn call_within(
+        &self,
+        namespace: NamespaceId,
+        epoch: Epoch,
+        request: DataRequest,
+        stamps: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let id = EpochId { namespace, epoch };
@@ -357,11 +400,11 @@ impl Handle {
         let window = window.ok_or(Error::NotHere { members: Vec::new() })?;
         // The step reads the records that this write replaces, and other writes wait for the step.
         // A read from the disk would block its thread.
-        prefetch(&self.store, namespace, call.op.keys(), deadline).await;
-        if call.op.is_write() {
-            self.write(id, call, deadline).await
+        prefetch(&self.store, namespace, request.op.keys(), deadline).await;
+        if request.op.is_write() {
+            self.write(id, request, stamps, deadline).await
         } else {
-            let answer = self.read(&window, &call, deadline).await;
+            let answer = self.read(&window, &request, deadline).await;
             let counts = &self.board.counts;
             count(&counts.reads);
             if matches!(answer, Err(Error::TokenNotCovered { .. })) {
@@ -371,13 +414,19 @@ impl Handle {
         }
     }
 
-    async fn write(&self, id: EpochId, call: Call, deadline: Instant) -> Result<Answer, Error> {
-        if call.op.is_conditional() {
+    async fn write(
+        &self,
+        id: EpochId,
+        request: DataRequest,
+        window: StampWindow,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        if request.op.is_conditional() {
             return Err(unsupported());
         }
-        self.disk.check_write(&call.op).map_err(|full| full.at(self.node))?;
+        self.disk.check_write(&request.op).map_err(|full| full.at(self.node))?;
         let (reply, answer) = oneshot::channel();
-        if self.drivers.of(id.namespace).send(Command::Write { id, call, deadline, reply }).is_err() {
+        if self.drivers.of(id.namespace).send(Command::Write { id, request, window, deadline, reply }).is_err() {
             return Err(self.stopped());
         }
         let why = match tokio::time::timeout_at(deadline, answer).await {
@@ -388,14 +437,14 @@ impl Handle {
         Err(Error::OutcomeUnknown { why: why.into() })
     }
 
-    async fn read(&self, window: &Window, call: &Call, deadline: Instant) -> Result<Answer, Error> {
+    async fn read(&self, window: &Window, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
         let deadline = deadline.min(Instant::now() + self.token_wait);
         let mut waited = false;
         loop {
             // The notification is requested before the read, so that later changes are not missed.
             let news = window.news();
-            let early = call.token.as_ref().filter(|_| waited).and_then(|token| window.covers(token).err());
-            let error = match early.map_or_else(|| self.read_once(window, call), |error| Ok(Err(error)))? {
+            let early = request.tokens.last().filter(|_| waited).and_then(|token| window.covers(token).err());
+            let error = match early.map_or_else(|| self.read_once(window, request), |error| Ok(Err(error)))? {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -413,23 +462,23 @@ impl Handle {
     }
 
     /// Reads the durable data once. The inner error may disappear with time.
-    fn read_once(&self, window: &Window, call: &Call) -> Result<Result<Answer, Error>, Error> {
+    fn read_once(&self, window: &Window, request: &DataRequest) -> Result<Result<Answer, Error>, Error> {
         let read_view = window.read_view(&*self.store);
         let ReadView { reader, view } = read_view.map_err(|why| Error::Unavailable { node: self.node, why })?;
         let id = reader.id;
-        if let Op::Scan { cursor: Some(cursor), .. } = &call.op
+        if let Op::Scan { cursor: Some(cursor), .. } = &request.op
             && cursor.epoch != id.epoch
         {
             let namespace = window.name().clone();
             return Err(Error::EpochChanged { namespace, epoch: id.epoch, mode: Mode::Eventual });
         }
         let mut damaged = None;
-        let answer = reader.read(&*view, &call.op, call.token.as_ref(), &mut damaged);
+        let answer = reader.read(&*view, &request.op, request.tokens.last(), &mut damaged);
         if let Some(key) = damaged {
             // The replica requests the record from a peer.
             let _ = self.drivers.of(id.namespace).send(Command::Damaged { id, key });
         }
-        let same_epoch = call.token.as_ref().is_some_and(|token| token.epoch == id.epoch);
+        let same_epoch = request.tokens.last().is_some_and(|token| token.epoch == id.epoch);
         match answer {
             Err(error @ Error::TokenNotCovered { .. }) if same_epoch => Ok(Err(error)),
             answer => answer.map(Ok),

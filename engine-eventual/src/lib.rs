@@ -75,7 +75,7 @@ pub use config::Config;
 pub use driver::{EngineConfig, EventualEngine, PeerLink, Sorter};
 pub use frontier::Frontier;
 pub use gossip::{GossipConfig, NodeGossip, ReplicaGossip};
-pub use handle::{Call, EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Handle, Metrics, Standing};
+pub use handle::{EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Handle, Metrics, Standing};
 pub use members::{Change, Members};
 pub use message::{Envelope, Message, MessageError};
 pub use planted::Planted;

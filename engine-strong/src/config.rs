@@ -49,6 +49,8 @@ pub struct Config {
     pub tail_bytes: usize,
     /// Bytes of writes that may wait in one group. Further ones get `Overloaded`. Default 64 MiB.
     pub pending_bytes: usize,
+    /// When another task applies the entries of a group. Default `None`: never, which is best on one thread.
+    pub offload: Option<Offload>,
     /// The changes for watchers, which both engines of a node share.
     pub feeds: Arc<Feeds>,
     /// The seed of the election timeouts.
@@ -56,6 +58,22 @@ pub struct Config {
     /// The bug that the simulation has planted.
     #[cfg(feature = "planted")]
     pub planted: Option<crate::Planted>,
+}
+
+/// The conditions under which another task applies the entries of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offload {
+    /// The least size of the committed entries, in bytes. For less, waking the task costs more than the work.
+    /// Default 8 KiB.
+    pub bytes: usize,
+    /// The time by which the task is late. Only simulations, in which work takes no time, set it.
+    pub delay: Duration,
+}
+
+impl Default for Offload {
+    fn default() -> Offload {
+        Offload { bytes: 8 << 10, delay: Duration::ZERO }
+    }
 }
 
 impl Config {
@@ -79,6 +97,7 @@ impl Config {
             pursuit_bytes: 4 << 30,
             tail_bytes: 4 << 20,
             pending_bytes: 64 << 20,
+            offload: None,
             feeds: Arc::default(),
             seed: u64::from(node.0) << 32 ^ boot.0,
             #[cfg(feature = "planted")]

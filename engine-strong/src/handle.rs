@@ -9,10 +9,9 @@ use std::{
 };
 
 use duet_proto::{
-    Answer, Consistency, Epoch, EpochId, Error, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Op, Outcome,
-    Stamp, Try,
+    Answer, DataRequest, Epoch, EpochId, Error, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome, Stamp,
 };
-use duet_store::{Batch, Drivers, Feed, Feeds, Store, StoreError, prefetch};
+use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -101,25 +100,6 @@ pub enum MembersChange {
     Done,
     /// New members are catching up, or a configuration is in the log and not applied yet.
     Underway,
-}
-
-/// A read or a write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
-    /// The operation. The router has validated it.
-    pub op: Op,
-    /// The client's number for a write, which makes a retry safe.
-    pub attempt: Option<Try>,
-    /// The consistency of a read.
-    pub consistency: Consistency,
-}
-
-impl Call {
-    /// Returns a linearizable read, or a write without a number, which must not be repeated.
-    #[must_use]
-    pub fn once(op: Op) -> Call {
-        Call { op, attempt: None, consistency: Consistency::Linearizable }
-    }
 }
 
 /// The state of a group that is available without asking the driver.
@@ -226,7 +206,7 @@ impl Changes {
 
 #[derive(Debug)]
 pub(crate) enum Command {
-    Call { id: EpochId, call: Call, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
+    Call { id: EpochId, request: DataRequest, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
     Propose { id: EpochId, command: Proposal, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
     Create { spec: GroupSpec, reply: oneshot::Sender<Result<(), GroupError>> },
     Remove { id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>> },
@@ -263,6 +243,7 @@ type Ended = Option<(EpochId, Arc<Sessions>)>;
 pub struct Handle {
     pub(crate) node: NodeId,
     pub(crate) drivers: Drivers<Command>,
+    pub(crate) appliers: Arc<[BusyTime]>,
     pub(crate) board: Arc<Mutex<Board>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) feeds: Arc<Feeds>,
@@ -286,15 +267,15 @@ impl Handle {
         &self,
         namespace: NamespaceId,
         epoch: Epoch,
-        call: Call,
+        request: DataRequest,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let id = EpochId { namespace, epoch };
-        let write = call.op.is_write();
+        let write = request.op.is_write();
         // Load the rows here, because all groups wait while the driver reads from the disk.
-        prefetch(&self.store, namespace, call.op.keys(), deadline).await;
+        prefetch(&self.store, namespace, request.op.keys(), deadline).await;
         let (reply, answer) = oneshot::channel();
-        if self.drivers.of(namespace).send(Command::Call { id, call, deadline, reply }).is_err() {
+        if self.drivers.of(namespace).send(Command::Call { id, request, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });
         }
         // The driver answers every command. If it has ended without an answer, a write may still
@@ -476,6 +457,12 @@ impl Handle {
     #[must_use]
     pub fn busy_us(&self) -> Vec<u64> {
         self.drivers.busy_us()
+    }
+
+    /// Returns the same for the task that applies entries beside each driver.
+    #[must_use]
+    pub fn applying_us(&self) -> Vec<u64> {
+        self.appliers.iter().map(BusyTime::micros).collect()
     }
 
     /// Subscribes to changes of a namespace's data on this node. The replica need not exist yet.

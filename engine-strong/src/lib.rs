@@ -48,10 +48,10 @@ pub mod machine;
 mod planted;
 pub mod snapshot;
 
-pub use config::Config;
+pub use config::{Config, Offload};
 pub use driver::{PeerLink, Sorter, StrongEngine};
 pub use handle::{
-    Answers, Call, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Present, Recall,
+    Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Present, Recall,
 };
 pub use machine::PastPage;
 pub use planted::Planted;

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_client::{ActionResult, BatchResult, KeyRange, Mode, ScanLimit, limits};
-use duet_proto::{Action, Lifetime, Op, Outcome};
+use duet_proto::{Action, Lifetime, Op, Outcome, next_key};
 use tonic::{Code, Status};
 
 use crate::{
@@ -331,7 +331,7 @@ impl Space {
 /// Returns the first key after another one.
 pub(crate) fn after(key: &Bytes) -> Bytes {
     let rest = KeyRange::all().after(key);
-    rest.map_or_else(|| [&key[..], &[0]].concat().into(), |rest| rest.start)
+    rest.map_or_else(|| next_key(key), |rest| rest.start)
 }
 
 /// Returns the revision as of which a strong namespace is read.

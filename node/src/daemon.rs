@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use duet_engine_strong::Offload;
 use duet_proto::Build;
 use duet_store::{
     Committer, Store, StoreError, SystemClock, check_refusal,
@@ -347,7 +348,8 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
     let starting = systemd::Starting::begin();
     let store = open_store(&config)?;
     *opened = Some(store.clone());
-    let committer = Committer::start_thread(store.clone())?;
+    let parallel = config.threads.unwrap_or_else(threads) > 1;
+    let committer = Committer::start_thread(store.clone())?.submitters_write(parallel);
     let parts = Parts {
         store,
         committer,
@@ -357,6 +359,7 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         seed: None,
         log_piece_bytes: None,
         drivers: None,
+        offload: parallel.then(Offload::default),
         build: Build::new(format!("{VERSION} ({COMMIT})")),
         #[cfg(feature = "planted")]
         planted: None,

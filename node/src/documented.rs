@@ -134,6 +134,7 @@ fn text() -> String {
         disk_reserve: 0,
         hlc_drift_ms: 0,
         status: &status,
+        sizes: &status.namespaces.iter().map(|namespace| (namespace.id, 1)).collect(),
         catalog: &catalog,
         late: &[(orders, 5)],
         strong: &StrongMetrics::default(),

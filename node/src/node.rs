@@ -15,13 +15,15 @@ use std::{
 
 use duet_client::{Client, ClientError};
 use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
-use duet_engine_strong::{Handle as StrongHandle, StrongEngine};
+use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
     NodeStatus, Process,
 };
 use duet_router::{Router, View};
-use duet_store::{Committer, DiskGuard, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node};
+use duet_store::{
+    Committer, DiskGuard, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, stored_size,
+};
 use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
     FutureExt,
@@ -74,6 +76,8 @@ pub struct Parts {
     pub log_piece_bytes: Option<u64>,
     /// The number of tasks among which an engine divides its namespaces. `None` means the usual number.
     pub drivers: Option<usize>,
+    /// When strong namespaces apply their entries in a second task. `None` means never.
+    pub offload: Option<Offload>,
     /// The build that the node reports to the cluster. Simulations also run earlier builds.
     pub build: Build,
     /// A bug that the simulation must find.
@@ -170,6 +174,7 @@ impl Node {
         let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
         let mut settings = Settings::new(&config, start, &build, process, seed);
+        settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
         #[cfg(feature = "planted")]
         let settings = settings.plant(parts.planted);
@@ -219,7 +224,13 @@ impl Node {
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
         let engines = (strong.clone(), eventual.clone());
-        metrics.collect(Busy(move || vec![("strong", engines.0.busy_us()), ("eventual", engines.1.busy_us())]));
+        metrics.collect(Busy(move || {
+            vec![
+                ("strong", engines.0.busy_us()),
+                ("strong_apply", engines.0.applying_us()),
+                ("eventual", engines.1.busy_us()),
+            ]
+        }));
         let (draining, engines_drained) = oneshot::channel();
         let node = Node {
             inner: Arc::new(Inner {
@@ -437,6 +448,10 @@ impl Node {
         let frontiers = status.namespaces.iter().filter_map(|namespace| namespace.eventual.as_ref());
         let stamps = frontiers.flat_map(|eventual| &eventual.frontier).map(|(_, hlc)| hlc.millis());
         let stamped_ms = stamps.chain([inner.clock.now_ms()]).max().unwrap_or_default();
+        let sizes = status.namespaces.iter().filter_map(|namespace| {
+            let stored = stored_size(&*inner.store, namespace.id).ok()?;
+            Some((namespace.id, stored.or((namespace.keys == 0).then_some(0))?))
+        });
         inner.metrics.render(&Seen {
             ready: self.ready().is_ok(),
             disk_reserve: inner.disk.reserve(),
@@ -444,6 +459,7 @@ impl Node {
             catalog: &inner.router.topology().namespaces,
             late: &self.late_waiting(),
             status: &status,
+            sizes: &sizes.collect(),
             strong: &inner.strong.metrics(),
             eventual: &inner.eventual.metrics(),
             switches: &inner.router.metrics(),

@@ -197,6 +197,7 @@ mod tests {
                 seed: Some(1),
                 log_piece_bytes: None,
                 drivers: None,
+                offload: None,
                 build: duet_proto::Build::new("test"),
                 #[cfg(feature = "planted")]
                 planted: None,

@@ -148,6 +148,15 @@ pub struct DataRequest {
     pub consistency: Consistency,
 }
 
+impl DataRequest {
+    /// Returns a request without a session: a linearizable read, or a write that is sent only once.
+    #[must_use]
+    pub fn new(namespace: NamespaceName, op: Op) -> DataRequest {
+        let consistency = Consistency::Linearizable;
+        DataRequest { namespace, epoch: Epoch(0), op, attempt: None, tokens: Vec::new(), consistency }
+    }
+}
+
 /// An operation that depends on an earlier answer, such as the next page of a scan. If the namespace was deleted,
 /// and another one has its name now, it ends with [`Error::Compacted`](crate::Error::Compacted).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -101,6 +101,23 @@ fn etcd(client: &Port, release: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Waits until each node has measured the size of a namespace, which the releases did not store.
+fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
+    let (metric, deadline) =
+        (format!("duet_namespace_bytes{{namespace=\"{namespace}\"}} "), Instant::now() + PATIENCE);
+    let size = |id| -> Option<u64> {
+        cluster.http(id, "/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&metric))?.parse().ok()
+    };
+    loop {
+        let sizes: Vec<_> = cluster.ids().into_iter().map(size).collect();
+        if sizes.iter().all(|size| *size > Some(0) && *size == sizes[0]) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the sizes of {namespace} are {sizes:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
 fn open(release: &Path) -> Result<()> {
     let client = Port::claim()?;
     let mut layout = Layout::local(3);
@@ -136,6 +153,7 @@ fn open(release: &Path) -> Result<()> {
     }
     for (namespace, records) in &expected {
         expect(&cluster, namespace, records)?;
+        measured(&cluster, namespace)?;
     }
     continues(&cluster, release)?;
     etcd(&client, release)?;

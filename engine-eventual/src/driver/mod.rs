@@ -247,6 +247,7 @@ struct Driver {
 }
 
 /// All events that the driver handles.
+#[expect(clippy::large_enum_variant, reason = "only one event exists at a time, and most are requests")]
 enum Event {
     Durable(Result<Vec<PersistedPart>, StoreError>),
     Frame(NodeId, Bytes),
@@ -338,13 +339,13 @@ impl Driver {
 
     fn command(&mut self, command: Command, now: Instant) {
         match command {
-            Command::Write { id, call, deadline, reply } => {
+            Command::Write { id, request, window, deadline, reply } => {
                 let ticket = self.next_ticket();
                 let Ok((running, context)) = self.running(id, now) else {
                     let _ = reply.send(Err(self.not_running(id)));
                     return;
                 };
-                running.write(ticket, call, deadline, reply, &context);
+                running.write(ticket, request, window, deadline, reply, &context);
                 self.metrics.writes += 1;
                 self.ready.insert(id);
             }

@@ -146,7 +146,7 @@ impl Driver {
                 return;
             }
         };
-        // Writes of clients are refused when the free local falls below the reserve. Data from
+        // Writes of clients are refused when the free space falls below the reserve. Data from
         // peers may use up half of the reserve.
         let full = self.disk.check().err().filter(|full| full.free <= full.reserve / 2);
         // If each message is for a different replica, few messages share a step, so they wait
@@ -260,7 +260,7 @@ impl Driver {
     }
 }
 
-/// Returns whether the message needs disk local that a full disk lacks. Deletes free local.
+/// Returns whether the message needs disk space that a full disk lacks. Deletes free space.
 fn needs_disk_space(message: &Message, full: DiskFull) -> bool {
     let deletes = |body: &Body| matches!(body, Body::Tombstone);
     let only_deletes = match message {

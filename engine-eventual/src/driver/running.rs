@@ -7,14 +7,14 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Action, Answer, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
+use duet_proto::{Action, Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
 use duet_store::{Batch, Feed, Snapshot, Store, StoreError, Update};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::lag::Lag;
 use crate::{
-    Call, Clock, Cx, Effects, EngineConfig, Envelope, EventualReplicaError, Input, Members, Message, Order,
-    Persisting, Refused, Replica, Ticket, handle::Reply, planted::planted_bug, window::Window,
+    Clock, Cx, Effects, EngineConfig, Envelope, EventualReplicaError, Input, Members, Message, Order, Persisting,
+    Refused, Replica, Ticket, handle::Reply, planted::planted_bug, window::Window,
 };
 
 /// A write that waits for copies is answered at most this long before its deadline.
@@ -162,12 +162,13 @@ impl Running {
     pub(crate) fn write(
         &mut self,
         ticket: Ticket,
-        call: Call,
+        mut request: DataRequest,
+        window: StampWindow,
         deadline: Instant,
         reply: oneshot::Sender<Result<Answer, Error>>,
         context: &StepContext<'_>,
     ) {
-        let size = op_bytes(&call.op);
+        let size = op_bytes(&request.op);
         if self.queued_bytes + size > context.config.pending_bytes {
             let why = format!(
                 "{} of writes to this namespace are waiting for the disk; send fewer at the same time",
@@ -177,7 +178,7 @@ impl Running {
             return;
         }
         self.waiting.insert(ticket, Waiter { reply, arrived: context.now, deadline, answer_by: None });
-        self.push(Queued::Write(ticket, call.op, call.token, call.window), size);
+        self.push(Queued::Write(ticket, request.op, request.tokens.pop(), window), size);
     }
 
     /// Queues a peer's message. With `by`, the message may wait until then. Returns whether it

@@ -1,6 +1,8 @@
 //! The applier: turns committed entries into the state of a replica.
 
-use duet_proto::{Epoch, EpochId, NamespaceId, Place};
+use std::sync::Arc;
+
+use duet_proto::{EpochId, Level, NamespaceId, Place};
 use duet_store::{Batch, Feed};
 use raft::{
     RawNode, StateRole,
@@ -9,6 +11,7 @@ use raft::{
 
 use super::{
     group::{Fault, StepContext},
+    loan::{Loan, Returned},
     snapshot_install::Installation,
 };
 use crate::{
@@ -31,6 +34,8 @@ pub(super) enum Phase {
     Installing(Box<Installation>),
     /// The data is in place.
     Serving(Box<Machine>),
+    /// The data is in place, but another task has the machine.
+    Lent(Loan),
 }
 
 pub(super) struct Applier {
@@ -51,9 +56,11 @@ pub(super) struct ApplyResult {
 /// Returns whether an entry may wait for others. That holds for writes of clients: only those
 /// clients notice when they are applied.
 fn can_wait(entry: &Entry) -> bool {
-    entry.entry_type() == EntryType::EntryNormal
-        && entry.data.len() <= UNWRITTEN_BYTES
-        && Command::begins_with_write(&entry.data)
+    has_writes(entry) && entry.data.len() <= UNWRITTEN_BYTES
+}
+
+fn has_writes(entry: &Entry) -> bool {
+    entry.entry_type() == EntryType::EntryNormal && Command::begins_with_write(&entry.data)
 }
 
 impl Applier {
@@ -62,7 +69,7 @@ impl Applier {
         Applier { phase, committed: Vec::new(), unwritten: 0 }
     }
 
-    /// Returns the state machine of a replica that serves.
+    /// Returns the state machine of a replica that serves, unless it is lent.
     pub(super) fn machine(&self) -> Option<&Machine> {
         if let Phase::Serving(machine) = &self.phase { Some(machine) } else { None }
     }
@@ -83,8 +90,9 @@ impl Applier {
             || !self.committed.iter().all(can_wait)
     }
 
+    /// Returns whether no entry can be applied now.
     pub(super) fn is_idle(&self) -> bool {
-        self.committed.is_empty()
+        self.committed.is_empty() || self.loan().is_some()
     }
 
     /// Applies the committed entries.
@@ -108,17 +116,11 @@ impl Applier {
         for entry in entries {
             wait &= can_wait(&entry);
             self.unwritten += entry.data.len();
-            let commands = match entry.entry_type() {
-                EntryType::EntryNormal => {
-                    Command::decode(&entry.data, cx.config.newest).map_err(|e| Fault(e.to_string()))?
-                }
-                _ => {
-                    change_members(raw, &entry.data, &mut batch)?;
-                    result.members_changed = true;
-                    Vec::new()
-                }
-            };
-            list.push(Committed { index: entry.index, term: entry.term, commands });
+            if entry.entry_type() != EntryType::EntryNormal {
+                change_members(raw, &entry.data, &mut batch)?;
+                result.members_changed = true;
+            }
+            list.push(decode(&entry, cx.config.newest)?);
         }
         cx.metrics.applied += list.len() as u64;
         let machine = self
@@ -132,16 +134,9 @@ impl Applier {
         Ok(result)
     }
 
-    /// Shows the changes of applied entries to watchers. A majority has them, so none can be undone.
-    pub(super) fn publish(&mut self, epoch: Epoch, feed: &Feed) {
-        let Some(machine) = self.machine_mut() else { return };
-        for Changeset { revision, updates } in machine.take_changesets() {
-            if revision > 0 {
-                feed.publish(Place::Revision { epoch, revision }, updates);
-            }
-        }
-        if let Some(place) = machine.place() {
-            feed.reach(place);
+    pub(super) fn publish(&mut self, feed: &Feed) {
+        if let Some(machine) = self.machine_mut() {
+            publish(machine, feed);
         }
     }
 
@@ -158,14 +153,70 @@ impl Applier {
         let written = raw.store().applied.index;
         let Some(machine) = self.machine_mut().filter(|machine| machine.applied() > written) else { return Ok(()) };
         let visible = machine.write(&mut batch);
-        let applied = LogPosition { index: machine.applied(), term: machine.state().term };
         cx.store.write(batch)?;
-        raw.mut_store().applied = applied;
+        self.note_written(id, visible, raw, cx);
+        Ok(())
+    }
+
+    /// Notes that the store has all changes of the machine. `visible`: records have changed.
+    fn note_written(&mut self, id: EpochId, visible: bool, raw: &mut RawNode<Log>, cx: &mut StepContext<'_>) {
+        let Some(machine) = self.machine() else { return };
+        raw.mut_store().applied = LogPosition { index: machine.applied(), term: machine.state().term };
         self.unwritten = 0;
         if visible {
             cx.changed.push(id);
         }
+    }
+
+    /// Continues to measure the size of the records, if it is unknown. All changes must be written.
+    pub(super) fn measure(&mut self, cx: &StepContext<'_>) -> Result<(), Fault> {
+        let Some(machine) = self.machine_mut().filter(|machine| machine.is_measuring()) else { return Ok(()) };
+        let mut batch = Batch::new();
+        machine.measure(&**cx.store, &mut batch)?;
+        if !batch.is_empty() {
+            cx.store.write(batch)?;
+        }
         Ok(())
+    }
+
+    // --- loans
+
+    pub(super) fn loan(&self) -> Option<&Loan> {
+        if let Phase::Lent(loan) = &self.phase { Some(loan) } else { None }
+    }
+
+    /// Lets another task apply the committed entries, if they are many writes of clients and nothing else.
+    pub(super) fn lend(&mut self, id: EpochId, feed: &Arc<Feed>, cx: &mut StepContext<'_>) {
+        let Some(offload) = cx.config.offload.filter(|_| !self.is_idle() && id.namespace != NamespaceId::SYSTEM)
+        else {
+            return;
+        };
+        let bytes: usize = self.committed.iter().map(|entry| entry.data.len()).sum();
+        if bytes < offload.bytes || !self.committed.iter().all(has_writes) {
+            return;
+        }
+        self.phase = match std::mem::replace(&mut self.phase, Phase::Joining) {
+            Phase::Serving(machine) => {
+                cx.metrics.applied += self.committed.len() as u64;
+                Phase::Lent(Loan::new(id, machine, std::mem::take(&mut self.committed), feed.clone(), cx))
+            }
+            other => other,
+        };
+    }
+
+    /// Takes the machine back. Returns the results of the entries, or `None` if it was not lent.
+    pub(super) fn take_back(
+        &mut self,
+        id: EpochId,
+        raw: &mut RawNode<Log>,
+        cx: &mut StepContext<'_>,
+    ) -> Result<Option<Vec<Applied>>, Fault> {
+        let Phase::Lent(loan) = &mut self.phase else { return Ok(None) };
+        let Returned { machine, applied, visible } = loan.end()?;
+        raw.advance_apply_to(machine.applied());
+        self.phase = Phase::Serving(machine);
+        self.note_written(id, visible, raw, cx);
+        Ok(Some(applied))
     }
 
     // --- snapshots
@@ -214,4 +265,26 @@ fn change_members(raw: &mut RawNode<Log>, data: &[u8], batch: &mut Batch) -> Res
     }
     raw.mut_store().set_conf(conf, batch);
     Ok(())
+}
+
+/// Shows the changes of applied entries to watchers. A majority has them, so none can be undone.
+pub(super) fn publish(machine: &mut Machine, feed: &Feed) {
+    let epoch = machine.group().epoch;
+    for Changeset { revision, updates } in machine.take_changesets() {
+        if revision > 0 {
+            feed.publish(Place::Revision { epoch, revision }, updates);
+        }
+    }
+    if let Some(place) = machine.place() {
+        feed.reach(place);
+    }
+}
+
+/// Reads the commands of an entry. A change of members has none.
+pub(super) fn decode(entry: &Entry, newest: Level) -> Result<Committed, Fault> {
+    let commands = match entry.entry_type() {
+        EntryType::EntryNormal => Command::decode(&entry.data, newest).map_err(|e| Fault(e.to_string()))?,
+        _ => Vec::new(),
+    };
+    Ok(Committed { index: entry.index, term: entry.term, commands })
 }

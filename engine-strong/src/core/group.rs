@@ -29,10 +29,11 @@ use super::{
     election::ElectionTimer,
     ends::Ends,
     leadership::{Leadership, MESSAGE_BYTES, MESSAGES, exceeds_lane},
+    loan::{Job, Loan},
     members,
     message_check::{Refusal, check},
     peers::Peers,
-    requests::{Outcome, Read, Reads, Write, Writes},
+    requests::{Outcome, Read, Reads, WaitingWrite, Writes},
     snapshot_install::Download,
     unsynced::Unsynced,
     wire::{Bulk, Item, Outbox, split},
@@ -88,6 +89,8 @@ pub(crate) struct StepContext<'a> {
     pub(crate) need_snapshot: &'a mut Vec<(EpochId, NodeId)>,
     /// Messages about snapshots.
     pub(crate) bulk: &'a mut Vec<(NodeId, Bulk)>,
+    /// Committed entries for another task to apply.
+    pub(crate) jobs: &'a mut Vec<Job>,
     pub(crate) notices: &'a mut CommitNotices,
     /// Groups whose data in the store has changed.
     pub(crate) changed: &'a mut Vec<EpochId>,
@@ -187,7 +190,7 @@ impl Group {
             info_changed: true,
             check_all: true,
         };
-        group.applier.publish(id.epoch, &group.feed);
+        group.applier.publish(&group.feed);
         group.election.update(&mut group.raw, config);
         if id.namespace == NamespaceId::SYSTEM {
             group.announce_until(u64::MAX);
@@ -247,7 +250,7 @@ impl Group {
     // --- requests
 
     /// Takes a write. It is proposed together with all others that have arrived.
-    pub(crate) fn write(&mut self, counter: u64, write: Write) {
+    pub(crate) fn write(&mut self, counter: u64, write: WaitingWrite) {
         self.writes.hold(counter, write);
     }
 
@@ -260,6 +263,7 @@ impl Group {
 
     /// Answers a read from the applied state.
     pub(crate) fn serve(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<(), Fault> {
+        self.take_back(cx)?;
         if matches!(read.op, Op::Scan { .. }) {
             self.write_applied(cx)?;
         }
@@ -342,6 +346,7 @@ impl Group {
     /// Advances Raft's clock by one tick.
     pub(crate) fn tick(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         self.write_applied(cx)?;
+        self.applier.measure(cx)?;
         let candidate = |role| matches!(role, StateRole::PreCandidate | StateRole::Candidate);
         let before = self.raw.raft.state;
         self.check_all = true;
@@ -380,7 +385,7 @@ impl Group {
         let (seen, led_since) = (self.quorum_seen, self.led_since);
         let no_quorum = |arrived: Instant| now - (if reachable { seen.max(arrived) } else { seen }) > limit;
         let view = self.quorum_view(cx.peers, cx.config, now);
-        let is_over = |write: &Write| {
+        let is_over = |write: &WaitingWrite| {
             now >= write.deadline || no_quorum(write.arrived) || (write.is_lost(led_since) && now - led_since > limit)
         };
         for (write, outcome) in self.writes.take_if(is_over) {
@@ -428,6 +433,9 @@ impl Group {
 
     /// Does everything that is possible now.
     pub(crate) fn process(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        if self.applier.loan().is_some_and(Loan::is_done) {
+            self.take_back(cx)?;
+        }
         let mut check = self.is_apply_due();
         if check {
             self.apply(cx)?;
@@ -452,13 +460,7 @@ impl Group {
         }
         self.notice_leader(cx);
         self.schedule_notice(cx);
-        if self.applier.machine().is_some() {
-            for read in self.reads.ready(self.applied()) {
-                self.serve(cx, read)?;
-            }
-            self.compact_log(cx);
-        }
-        Ok(())
+        self.use_applied(cx)
     }
 
     /// Returns whether the group has more to do in the next step, even without input.
@@ -675,18 +677,22 @@ impl Group {
 
     // --- the end of values
 
-    /// Returns whether the group sleeps and has no requests.
+    /// Returns whether the group sleeps and has no work.
     pub(crate) fn is_idle(&self) -> bool {
-        self.asleep && !self.is_busy()
+        self.asleep && !self.is_busy() && !self.applier.machine().is_some_and(Machine::is_measuring)
     }
 
     /// See [`Machine::lacks_lease`].
-    pub(crate) fn lacks_lease(&self, op: &Op) -> bool {
-        self.applier.machine().is_some_and(|machine| machine.lacks_lease(op))
+    pub(crate) fn lacks_lease(&mut self, op: &Op, cx: &mut StepContext<'_>) -> Result<bool, Fault> {
+        if self.applier.loan().is_some_and(|loan| loan.may_lack_lease(op)) {
+            self.take_back(cx)?;
+        }
+        Ok(self.applier.machine().is_some_and(|machine| machine.lacks_lease(op)))
     }
 
     pub(crate) fn has_leases(&self) -> bool {
-        self.applier.machine().is_some_and(|machine| machine.leases().next().is_some())
+        self.applier.machine().is_some_and(Machine::has_leases)
+            || self.applier.loan().is_some_and(|loan| loan.has_leases)
     }
 
     /// Returns whether [`Group::due_ends`] may find something.

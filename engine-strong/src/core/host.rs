@@ -9,8 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Consistency, EpochId, Error, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Op,
-    readable::size,
+    Consistency, DataRequest, EpochId, Error, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName, NamespaceStatus,
+    NodeId, Op, readable::size,
 };
 use duet_store::{Batch, DiskFull, Store, StoreError};
 use raft::eraftpb::ConfState;
@@ -20,11 +20,12 @@ use tokio::{
 };
 
 use super::{
+    Job,
     commit_notices::CommitNotices,
     group::{Fault, Group, StepContext},
     members,
     peers::Peers,
-    requests::{Read, Reply, Write},
+    requests::{Read, Reply, WaitingWrite},
     snapshot_install,
     snapshot_send::{Ended, Sends},
     status,
@@ -32,7 +33,7 @@ use super::{
     wire::{self, Bulk, Item, Outbox},
 };
 use crate::{
-    Call, Config, GroupError, GroupSpec, Metrics,
+    Config, GroupError, GroupSpec, Metrics,
     driver::Share,
     handle::{Board, Command},
     log::{FOUNDED, Keep, Listed, Log, LogPosition, Row},
@@ -75,6 +76,7 @@ pub(crate) struct Host {
     // The output of the current step.
     out: Outbox,
     bulk: Vec<(NodeId, Bulk)>,
+    jobs: Vec<Job>,
     batch: Batch,
     /// Groups and answers that wait until the batch is durable.
     unsynced: BTreeSet<EpochId>,
@@ -115,6 +117,7 @@ impl Host {
             notices: CommitNotices::default(),
             out: Outbox::default(),
             bulk: Vec::new(),
+            jobs: Vec::new(),
             batch: Batch::new(),
             unsynced: BTreeSet::new(),
             confirmations: Vec::new(),
@@ -209,6 +212,7 @@ impl Host {
             out: &mut self.out,
             need_snapshot: &mut need_snapshot,
             bulk: &mut self.bulk,
+            jobs: &mut self.jobs,
             notices: &mut self.notices,
             changed: &mut changed,
             metrics: &mut self.metrics,
@@ -512,36 +516,36 @@ impl Host {
     pub(crate) fn call(
         &mut self,
         id: EpochId,
-        call: Call,
+        request: DataRequest,
         stamp: Hlc,
         deadline: Instant,
         reply: Reply,
         now: Instant,
     ) {
-        if let Err(error) = self.admit(id, call.op.is_write()) {
+        let DataRequest { op, attempt, consistency, .. } = request;
+        if let Err(error) = self.admit(id, op.is_write()) {
             let _ = reply.send(Err(error));
             return;
         }
         let (first, request) = (self.requests.next(), self.requests.next());
         self.with(id, now, |group, cx| {
-            let Call { op, attempt, consistency } = call;
             if op.is_write() {
                 if let Some(full) = group.disk_full(cx, &op) {
                     let _ = reply.send(Err(full));
                     return Ok(());
                 }
                 group.wake(cx, true);
-                if group.lacks_lease(&op) {
+                if group.lacks_lease(&op, cx)? {
                     // No lease has this id. Its renewal fails, but before that, the leases of the earlier
                     // epoch become known.
                     let op = Op::Lease { id: LeaseId::default(), change: LeaseChange::Renew };
                     let renewal = machine::Write { request: first, proposed: stamp, attempt: None, op };
                     let reply = oneshot::channel().0;
-                    let renewal = Write::of_engine(&machine::Command::Write(renewal), now, deadline, reply);
+                    let renewal = WaitingWrite::of_engine(&machine::Command::Write(renewal), now, deadline, reply);
                     group.write(first.counter, renewal);
                 }
                 let write = machine::Write { request, proposed: stamp, attempt, op };
-                group.write(request.counter, Write::of_client(write, now, deadline, reply));
+                group.write(request.counter, WaitingWrite::of_client(write, now, deadline, reply));
                 return Ok(());
             }
             let read = Read { op, arrived: now, deadline, reply };
@@ -596,7 +600,7 @@ impl Host {
             if announce {
                 group.announce_until(u64::MAX);
             }
-            group.write(command.request().counter, Write::of_engine(command, now, deadline, reply));
+            group.write(command.request().counter, WaitingWrite::of_engine(command, now, deadline, reply));
             Ok(())
         });
         self.dirty.insert(id);
@@ -767,6 +771,10 @@ impl Host {
         let mut statuses = Vec::new();
         let ids: Vec<EpochId> = self.groups.keys().copied().collect();
         for id in ids {
+            if matches!(self.groups.get(&id), Some(Slot::Running(group)) if group.applier.loan().is_some()) {
+                self.with(id, now, Group::take_back);
+                self.job_done(id);
+            }
             if let Some(status) = self.with(id, now, |group, cx| Ok(status::status(group, cx))) {
                 statuses.push(status);
             } else if let Some(Slot::Failed { name, .. }) = self.groups.get(&id) {
@@ -837,7 +845,7 @@ impl Host {
         let frames = std::mem::take(&mut self.out).into_frames();
         self.metrics.frames += frames.len() as u64;
         let bulk = std::mem::take(&mut self.bulk).into_iter().map(|(to, message)| (to, message.encode())).collect();
-        Step { frames, bulk, write }
+        Step { frames, bulk, write, jobs: std::mem::take(&mut self.jobs) }
     }
 
     /// Returns whether the next step has something to do even without input.
@@ -857,6 +865,11 @@ impl Host {
             confirmations: std::mem::take(&mut self.confirmations),
         };
         Some(Unpersisted { batch: std::mem::take(&mut self.batch), held })
+    }
+
+    /// The job of a group is done, so its next entries can be applied.
+    pub(crate) fn job_done(&mut self, id: EpochId) {
+        self.dirty.insert(id);
     }
 
     /// A batch is durable. Releases everything that waited for it.
@@ -885,7 +898,7 @@ impl Host {
 
 /// Turns a panic of `work` into a fault. The group is not used again, so it does not matter that
 /// its state may be inconsistent.
-fn contain<R>(work: impl FnOnce() -> Result<R, Fault>) -> Result<R, Fault> {
+pub(super) fn contain<R>(work: impl FnOnce() -> Result<R, Fault>) -> Result<R, Fault> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");

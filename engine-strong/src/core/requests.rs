@@ -20,9 +20,9 @@ const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// Writes share an entry up to this size. A single write may be larger.
 const ENTRY_BYTES: usize = 64 << 10;
 
-/// A write.
+/// A write that waits for its result. Its command is encoded once, and joins the log in this form.
 #[derive(Debug)]
-pub(crate) struct Write {
+pub(crate) struct WaitingWrite {
     /// The encoded command. Dropped once it cannot be proposed again.
     data: Vec<u8>,
     /// The version of an entry with it.
@@ -39,9 +39,14 @@ pub(crate) struct Write {
     pub(crate) reply: Reply,
 }
 
-impl Write {
+impl WaitingWrite {
     /// Creates a client's write.
-    pub(crate) fn of_client(write: machine::Write, arrived: Instant, deadline: Instant, reply: Reply) -> Write {
+    pub(crate) fn of_client(
+        write: machine::Write,
+        arrived: Instant,
+        deadline: Instant,
+        reply: Reply,
+    ) -> WaitingWrite {
         let repeatable = write.attempt.is_some();
         let alone = match &write.op {
             Op::Transaction { .. } => true,
@@ -50,13 +55,13 @@ impl Write {
         };
         let command = Command::Write(write);
         let (data, version) = (command.encode(), command.version());
-        Write { data, version, repeatable, alone, proposals: 0, arrived, deadline, reply }
+        WaitingWrite { data, version, repeatable, alone, proposals: 0, arrived, deadline, reply }
     }
 
     /// Creates a write of the engine itself. Applying it twice does no harm.
-    pub(crate) fn of_engine(command: &Command, arrived: Instant, deadline: Instant, reply: Reply) -> Write {
+    pub(crate) fn of_engine(command: &Command, arrived: Instant, deadline: Instant, reply: Reply) -> WaitingWrite {
         let (data, version) = (command.encode(), command.version());
-        Write { data, version, repeatable: true, alone: true, proposals: 0, arrived, deadline, reply }
+        WaitingWrite { data, version, repeatable: true, alone: true, proposals: 0, arrived, deadline, reply }
     }
 
     /// Returns whether the write was proposed to an earlier leader and cannot be repeated.
@@ -85,7 +90,7 @@ impl Write {
 /// arrival.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
-    all: BTreeMap<u64, Write>,
+    all: BTreeMap<u64, WaitingWrite>,
     held: BTreeMap<u64, ()>,
     bytes: usize,
     /// The last write that was forwarded to the leader, and when.
@@ -102,7 +107,7 @@ pub(crate) enum Outcome {
 }
 
 impl Writes {
-    pub(crate) fn hold(&mut self, counter: u64, write: Write) {
+    pub(crate) fn hold(&mut self, counter: u64, write: WaitingWrite) {
         self.bytes += write.data.len();
         self.all.insert(counter, write);
         self.held.insert(counter, ());
@@ -185,12 +190,12 @@ impl Writes {
         self.repeat(|write| now - write.arrived >= REPEAT_AFTER * (1 << (write.proposals - 1).min(5)));
     }
 
-    fn repeat(&mut self, which: impl Fn(&Write) -> bool) {
+    fn repeat(&mut self, which: impl Fn(&WaitingWrite) -> bool) {
         let repeated = self.all.iter().filter(|(_, write)| write.repeatable && write.proposals > 0 && which(write));
         self.held.extend(repeated.map(|(counter, _)| (*counter, ())));
     }
 
-    pub(crate) fn take(&mut self, counter: u64) -> Option<Write> {
+    pub(crate) fn take(&mut self, counter: u64) -> Option<WaitingWrite> {
         let write = self.all.remove(&counter)?;
         self.held.remove(&counter);
         self.bytes -= write.data.len();
@@ -198,7 +203,7 @@ impl Writes {
     }
 
     /// Removes and returns the writes for which `over` is true.
-    pub(crate) fn take_if(&mut self, mut over: impl FnMut(&Write) -> bool) -> Vec<(Write, Outcome)> {
+    pub(crate) fn take_if(&mut self, mut over: impl FnMut(&WaitingWrite) -> bool) -> Vec<(WaitingWrite, Outcome)> {
         let counters: Vec<u64> = self.all.iter().filter(|(_, w)| over(w)).map(|(c, _)| *c).collect();
         counters
             .into_iter()
@@ -333,11 +338,11 @@ mod tests {
         for (op, counter) in ops.into_iter().zip(1..) {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
             let write = machine::Write { request, proposed: Hlc(1), attempt: None, op };
-            writes.hold(counter, Write::of_client(write, now, now, oneshot::channel().0));
+            writes.hold(counter, WaitingWrite::of_client(write, now, now, oneshot::channel().0));
         }
         let seal = |request| Command::Seal { request, next: Epoch(2) };
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 99 };
-        writes.hold(99, Write::of_engine(&seal(request), now, now, oneshot::channel().0));
+        writes.hold(99, WaitingWrite::of_engine(&seal(request), now, now, oneshot::channel().0));
         let said = |entry: Entry| {
             let commands = Command::decode(&entry.data, duet_proto::Level::FIRST).unwrap().into_iter();
             commands.map(|c| if let Command::Write(write) = c { write.request.counter } else { 99 }).collect()
@@ -367,7 +372,7 @@ mod tests {
         let (mut writes, now) = (Writes::default(), Instant::now());
         let write = |counter| {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
-            Write::of_engine(&Command::DropTombstones { request }, now, now, oneshot::channel().0)
+            WaitingWrite::of_engine(&Command::DropTombstones { request }, now, now, oneshot::channel().0)
         };
         assert!(!writes.expects_answer(now), "the first write is forwarded at once");
         for last in [2, 4] {
@@ -384,7 +389,7 @@ mod tests {
     fn overdue_writes_are_repeated_with_growing_pauses() {
         let (mut writes, mut now) = (Writes::default(), Instant::now());
         let settle = Command::DropTombstones { request: RequestId { node: NodeId(1), boot: Boot(1), counter: 1 } };
-        writes.hold(1, Write::of_engine(&settle, now, now, oneshot::channel().0));
+        writes.hold(1, WaitingWrite::of_engine(&settle, now, now, oneshot::channel().0));
         let expired = || Err::<(), _>(Error::SessionExpired { floor: 2, seen: 0 });
         let mut after = Vec::new();
         for second in 0..40 {

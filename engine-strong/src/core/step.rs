@@ -7,6 +7,7 @@ use duet_proto::{EpochId, NodeId};
 use duet_store::Batch;
 use tokio::sync::oneshot;
 
+use super::Job;
 use crate::GroupError;
 
 /// The tasks that one step leaves to the driver.
@@ -17,6 +18,8 @@ pub(crate) struct Step {
     pub(crate) bulk: Vec<(NodeId, Bytes)>,
     /// The write that must be durable before the messages that depend on it are sent.
     pub(crate) write: Option<Unpersisted>,
+    /// Committed entries for another task to apply.
+    pub(crate) jobs: Vec<Job>,
 }
 
 /// A batch that is not durable yet.

@@ -1,5 +1,6 @@
 //! The drivers: tasks that own the engine's input and output. Each has a part of the namespaces.
 
+mod applying;
 mod sorter;
 
 use std::{
@@ -20,6 +21,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
+use self::applying::Applying;
 pub(crate) use self::sorter::Share;
 pub use self::sorter::Sorter;
 
@@ -99,10 +101,11 @@ impl StrongEngine {
         let board = Arc::new(Mutex::new(Board::default()));
         let (now, listed) = (Instant::now(), Row::list(&*store)?);
         let PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter } = link;
-        let (mut inboxes, mut drivers) = (Vec::new(), Vec::new());
+        let (mut inboxes, mut appliers, mut drivers) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (raft_in, bulk_in)) in raft_in.into_iter().zip(bulk_in).enumerate() {
             let (to, inbox) = mpsc::unbounded_channel();
-            let busy = Busy::default();
+            let (busy, applier) = (Busy::default(), Busy::default());
+            appliers.push(applier.time());
             inboxes.push((to, busy.time()));
             let (told, durable) = mpsc::unbounded_channel();
             let host = Host::open(config.clone(), sorter.share(index), &listed, store.clone(), board.clone(), now);
@@ -120,6 +123,7 @@ impl StrongEngine {
                 // All drivers wake at the same time, so an idle node wakes as seldom as with one.
                 next_tick: now + config.tick,
                 busy,
+                applying: Applying::start(config.offload.unwrap_or_default().delay, applier),
                 disk_hangs: false,
                 shutdown: None,
             });
@@ -128,6 +132,7 @@ impl StrongEngine {
         let handle = Handle {
             node: config.node,
             drivers: inboxes.into_iter().collect(),
+            appliers: appliers.into(),
             board,
             store,
             feeds,
@@ -169,6 +174,7 @@ struct Driver {
     durable: mpsc::UnboundedReceiver<Durable>,
     next_tick: Instant,
     busy: Busy,
+    applying: Applying,
     /// Whether the disk does not answer.
     disk_hangs: bool,
     shutdown: Option<Shutdown>,
@@ -181,8 +187,11 @@ struct Shutdown {
 }
 
 /// An input of the driver.
+#[expect(clippy::large_enum_variant, reason = "only one event exists at a time, and most are requests")]
 enum Event {
     Durable(Durable),
+    /// The other task has applied entries of a group.
+    Applied(EpochId),
     Frame(NodeId, Bytes),
     Bulk(NodeId, Bytes),
     Command(Command),
@@ -240,6 +249,7 @@ impl Driver {
         tokio::select! {
             biased;
             Some(durable) = self.durable.recv() => Event::Durable(durable),
+            Some(id) = self.applying.done() => Event::Applied(id),
             Some((from, frame)) = self.link.raft_in.recv() => Event::Frame(from, frame),
             command = self.inbox.recv() => command.map_or(Event::Abandoned, Event::Command),
             Some((from, piece)) = self.link.bulk_in.recv() => Event::Bulk(from, piece),
@@ -256,6 +266,7 @@ impl Driver {
                 tracing::error!(%error, "the store has failed, so the strong engine stops");
                 return false;
             }
+            Event::Applied(id) => self.host.job_done(id),
             Event::Frame(from, frame) => self.host.frame(from, frame, now),
             Event::Bulk(from, piece) => self.host.bulk(from, &piece, now),
             Event::Command(command) => self.command(command, now),
@@ -294,9 +305,9 @@ impl Driver {
                 let until = now + self.config.tick * RESIGN_TICKS;
                 self.shutdown.get_or_insert(Shutdown { replies: Vec::new(), until }).replies.push(reply);
             }
-            Command::Call { id, call, deadline, reply } if self.shutdown.is_none() => {
-                match if call.op.is_write() { self.check_write(id, &call.op) } else { Ok(Hlc::ZERO) } {
-                    Ok(stamp) => self.host.call(id, call, stamp, deadline, reply, now),
+            Command::Call { id, request, deadline, reply } if self.shutdown.is_none() => {
+                match if request.op.is_write() { self.check_write(id, &request.op) } else { Ok(Hlc::ZERO) } {
+                    Ok(stamp) => self.host.call(id, request, stamp, deadline, reply, now),
                     Err(error) => {
                         let _ = reply.send(Err(error));
                     }
@@ -345,6 +356,7 @@ impl Driver {
     }
 
     fn perform(&mut self, step: Step, now: Instant) {
+        step.jobs.into_iter().for_each(|job| self.applying.add(job));
         // Start the write first, so that the disk works while the frames travel.
         if let Some(write) = step.write {
             let (batch, held) = write.into_parts();

@@ -22,7 +22,9 @@ use std::{
 
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
-use duet_proto::{GroupRole, Mode, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, QuorumHealth};
+use duet_proto::{
+    GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, QuorumHealth,
+};
 use duet_router::Metrics as SwitchMetrics;
 use duet_transport::Stats;
 use prometheus_client::{
@@ -79,6 +81,8 @@ pub(crate) struct Seen<'a> {
     pub(crate) disk_reserve: u64,
     pub(crate) hlc_drift_ms: u64,
     pub(crate) status: &'a NodeStatus,
+    /// The bytes of each namespace, as far as they are measured.
+    pub(crate) sizes: &'a BTreeMap<NamespaceId, u64>,
     /// The namespaces in the catalog.
     pub(crate) catalog: &'a [NamespaceInfo],
     /// The number of late writes on this node's disk, by namespace.
@@ -119,6 +123,7 @@ pub(crate) struct Metrics {
     applied: Family<Replica, Gauge<u64, AtomicU64>>,
     keys: Family<Replica, Gauge<u64, AtomicU64>>,
     tombstones: Family<Replica, Gauge<u64, AtomicU64>>,
+    bytes: Family<Replica, Gauge<u64, AtomicU64>>,
     hlc_drift: Gauge<f64, AtomicU64>,
     lag: Family<Member, Gauge<u64, AtomicU64>>,
     waiting: Family<Engine, Gauge<u64, AtomicU64>>,
@@ -167,6 +172,7 @@ impl Metrics {
             applied: add(r, "raft_applied_index", "Highest applied index", Family::default()),
             keys: add(r, "namespace_keys", "Keys in the namespace", Family::default()),
             tombstones: add(r, "namespace_tombstones", "Tombstones in the namespace", Family::default()),
+            bytes: add(r, "namespace_bytes", "Size of the keys and values in the namespace", Family::default()),
             hlc_drift: add(
                 r,
                 "hlc_drift_seconds",
@@ -288,7 +294,8 @@ impl Metrics {
         self.epoch.clear();
         self.leader.clear();
         self.lag.clear();
-        let figures = [&self.term, &self.last, &self.committed, &self.applied, &self.keys, &self.tombstones];
+        let figures =
+            [&self.term, &self.last, &self.committed, &self.applied, &self.keys, &self.tombstones, &self.bytes];
         figures.iter().for_each(|family| family.clear());
         for state in &status.namespaces {
             let namespace = state.name.to_string();
@@ -303,6 +310,9 @@ impl Metrics {
             self.epoch.get_or_create(&replica).set(state.epoch.0.into());
             self.keys.get_or_create(&replica).set(state.keys);
             self.tombstones.get_or_create(&replica).set(state.tombstones);
+            if let Some(bytes) = seen.sizes.get(&state.id) {
+                self.bytes.get_or_create(&replica).set(*bytes);
+            }
             if state.mode == Mode::Strong {
                 self.refresh_group(&replica, state);
             }

@@ -122,6 +122,7 @@ mod tests {
         let expected = ["carts", "orders", "nowhere"].map(|name| (name.parse().unwrap(), Mode::Strong));
         let status = NodeStatus { expected: expected.to_vec(), ..NodeStatus::default() };
         switches.refresh(&Seen {
+            sizes: &BTreeMap::new(),
             ready: true,
             disk_reserve: 0,
             hlc_drift_ms: 0,

@@ -46,6 +46,7 @@ fn shown(metrics: &Metrics, status: &NodeStatus) -> String {
         ReplicaGossip { epoch: Epoch(1), mode: Mode::Eventual, frontier: 0, digest: Digest::default(), lag_ms: 2500 };
     let word = NodeGossip { alive: true, boot: Boot(1), namespaces: BTreeMap::from([(NamespaceId(1), word)]) };
     let seen = Seen {
+        sizes: &BTreeMap::new(),
         ready: true,
         disk_reserve: 3,
         hlc_drift_ms: 250,

@@ -10,8 +10,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duet_engine_eventual::Call as EventualCall;
-use duet_engine_strong::{Call, Recall};
+use duet_engine_strong::Recall;
 use duet_proto::{
     Answer, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op, StampWindow, Token, Try,
 };
@@ -132,23 +131,20 @@ impl Inner {
             Fit::Serve(token) => token,
             Fit::Ran(answer) => return *answer,
         };
-        // Every request passes here, so only these fields are copied.
-        let (op, attempt, consistency) = (request.op.clone(), request.attempt, request.consistency);
         if let Op::Watch(watch) = &request.op {
-            let watched = self.watch(&record, watch, token, request.consistency, deadline);
+            let watched = self.watch(&record, request, watch, token, deadline);
             return Box::pin(watched).await;
         }
         if let Op::Past { range, limit, revision, count } = &request.op {
             return Box::pin(self.past(&record, range, *limit, *revision, *count, deadline)).await;
         }
+        // The engine gets a copy, because a switch may require another attempt.
+        let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
+        let copy = DataRequest { namespace, op, tokens, ..*request };
         let answer = match record.mode {
-            Mode::Strong => {
-                let call = Call { op, attempt, consistency };
-                self.strong.call(record.id, record.epoch, call, deadline).await
-            }
+            Mode::Strong => self.strong.call(record.id, record.epoch, copy, deadline).await,
             Mode::Eventual => {
-                let call = EventualCall { op, token, window: conditions.window };
-                self.eventual.call(record.id, record.epoch, call, deadline).await
+                self.eventual.call_within(record.id, record.epoch, copy, conditions.window, deadline).await
             }
         };
         match answer {

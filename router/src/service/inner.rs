@@ -11,8 +11,10 @@ use std::{
 };
 
 use duet_engine_eventual::Handle as Eventual;
-use duet_engine_strong::{Call, Handle as Strong};
-use duet_proto::{Admin, Answer, Consistency, Epoch, Error, Level, NamespaceId, NodeId, Op, Outcome, Response, Try};
+use duet_engine_strong::Handle as Strong;
+use duet_proto::{
+    Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Response, Try,
+};
 use duet_store::{Committer, NodeClock};
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -216,8 +218,8 @@ impl Inner {
     }
 
     async fn catalog(&self, op: Op, attempt: Option<Try>, deadline: Instant) -> Result<Answer, Error> {
-        let call = Call { op, attempt, consistency: Consistency::Linearizable };
-        match self.strong.call(NamespaceId::SYSTEM, Epoch::FIRST, call, deadline).await {
+        let request = DataRequest { attempt, ..DataRequest::new(NamespaceName::system(), op) };
+        match self.strong.call(NamespaceId::SYSTEM, Epoch::FIRST, request, deadline).await {
             Err(Error::NotHere { .. }) => {
                 let why = "it is still creating its replica of the catalog".into();
                 Err(Error::Unavailable { node: self.config.me, why })

@@ -14,11 +14,10 @@
 //! of one position again, and no change is missing or repeated.
 
 use bytes::Bytes;
-use duet_engine_eventual::Call as EventualCall;
-use duet_engine_strong::{Call, Past, Present, machine::Changeset};
+use duet_engine_strong::{Past, Present, machine::Changeset};
 use duet_proto::{
-    Answer, Body, Consistency, Cursor, Epoch, EpochId, Error, Hlc, KeyChange, KeyRange, LocalPlace, Meta, Mode,
-    NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, ScanLimit, StampWindow, Token, Watch, WatchCursor,
+    Answer, Body, Consistency, Cursor, DataRequest, Epoch, EpochId, Error, Hlc, KeyChange, KeyRange, LocalPlace,
+    Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, ScanLimit, Token, Watch, WatchCursor,
     WatchEvent, WatchPage, WatchStart, limits, next_key,
 };
 use duet_store::{Commit, Feed, Gap, Update};
@@ -53,6 +52,7 @@ impl Router {
 /// A watch that is being answered.
 struct Run<'a> {
     inner: &'a Inner,
+    request: &'a DataRequest,
     record: &'a NamespaceRecord,
     watch: &'a Watch,
     feed: Arc<Feed>,
@@ -64,13 +64,13 @@ impl Inner {
     pub(super) async fn watch(
         &self,
         record: &NamespaceRecord,
+        request: &DataRequest,
         watch: &Watch,
         token: Option<Token>,
-        consistency: Consistency,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let run = Run { inner: self, record, watch, feed: self.strong.feed(record.id) };
-        let page = run.answer(token, consistency, deadline).await?;
+        let run = Run { inner: self, request, record, watch, feed: self.strong.feed(record.id) };
+        let page = run.answer(token, deadline).await?;
         let leader = self.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
         let meta = Meta { epoch: record.epoch, position: 0, leader, token: None };
         Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
@@ -83,12 +83,7 @@ impl Inner {
 }
 
 impl Run<'_> {
-    async fn answer(
-        &self,
-        token: Option<Token>,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<WatchPage, Error> {
+    async fn answer(&self, token: Option<Token>, deadline: Instant) -> Result<WatchPage, Error> {
         let (mut known, mut cursor) = match &self.watch.start {
             WatchStart::After(cursor) if cursor.namespace != self.record.id => {
                 return Err(compacted("the cursor belongs to a namespace that was deleted"));
@@ -98,7 +93,7 @@ impl Run<'_> {
                 Resumed::With(page) => return Ok(page),
             },
             start => {
-                self.catch_up(token, consistency, deadline).await?;
+                self.catch_up(token, self.request.consistency, deadline).await?;
                 let (known, place) = self.end()?;
                 let scanned = matches!(start, WatchStart::Snapshot).then(Bytes::new);
                 (
@@ -198,15 +193,14 @@ impl Run<'_> {
     /// session has seen.
     async fn catch_up(&self, token: Option<Token>, consistency: Consistency, deadline: Instant) -> Result<(), Error> {
         let (id, epoch, op) = (self.record.id, self.record.epoch, Op::Batch { actions: Vec::new() });
+        let request = DataRequest {
+            tokens: Vec::from_iter(token),
+            consistency,
+            ..DataRequest::new(self.request.namespace.clone(), op)
+        };
         match self.record.mode {
-            Mode::Strong => {
-                let call = Call { op, attempt: None, consistency };
-                self.inner.strong.call(id, epoch, call, deadline).await.map(drop)
-            }
-            Mode::Eventual => {
-                let call = EventualCall { op, token, window: StampWindow::ANY };
-                self.inner.eventual.call(id, epoch, call, deadline).await.map(drop)
-            }
+            Mode::Strong => self.inner.strong.call(id, epoch, request, deadline).await.map(drop),
+            Mode::Eventual => self.inner.eventual.call(id, epoch, request, deadline).await.map(drop),
         }
     }
 
@@ -325,8 +319,8 @@ impl Run<'_> {
                 let limit = ScanLimit { bytes: self.bytes() as u32, ..ScanLimit::default() };
                 let cursor = (!scanned.is_empty()).then(|| Cursor { epoch, last: scanned.clone() });
                 let op = Op::Scan { range: range.clone(), limit, cursor };
-                let call = EventualCall { op, token: None, window: StampWindow::ANY };
-                let answer = self.inner.eventual.call(id, epoch, call, deadline).await?;
+                let request = DataRequest::new(self.request.namespace.clone(), op);
+                let answer = self.inner.eventual.call(id, epoch, request, deadline).await?;
                 let Outcome::Page { entries, next } = answer.outcome else {
                     return Err(self.unavailable("it gave an unexpected answer to a scan"));
                 };

@@ -164,7 +164,11 @@ impl Cluster {
     ///
     /// # Errors
     /// Those of the test.
-    pub async fn with(layout: Layout, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+    pub async fn with(mut layout: Layout, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+        // Nodes with several threads divide their work differently, so every machine tests both kinds.
+        for (host, threads) in layout.hosts.iter_mut().zip([3, 1].into_iter().cycle()) {
+            host.settings.insert_str(0, &format!("threads = {threads}\n"));
+        }
         let mut cluster = Cluster::start(layout)?;
         let result = test(&mut cluster).await;
         result.map_err(|error| error.context(cluster.logs()))

@@ -12,6 +12,7 @@ use std::{
 };
 
 use duet_client::Client;
+use duet_engine_strong::Offload;
 use duet_node::{Node, Parts, config::Resolved};
 use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
@@ -195,7 +196,7 @@ impl World {
     }
 
     pub(super) async fn boot(&mut self, id: u32) -> Result<(), String> {
-        let seed = self.rng.random();
+        let seed: u64 = self.rng.random();
         let founders = self.founders.clone();
         let Some(machine) = self.machines.get_mut(&id) else { return Ok(()) };
         let config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
@@ -206,9 +207,11 @@ impl World {
         }
         machine.starts += 1;
         let sync = self.sync;
+        // Half of the nodes work as if they had several threads.
+        let parallel = seed & 4 != 0;
         let parts = Parts {
             store: machine.disk.clone(),
-            committer: Committer::start_task(machine.disk.clone(), move || sync),
+            committer: Committer::start_task(machine.disk.clone(), move || sync).submitters_write(parallel),
             network: Arc::new(self.net.host(address(id).ip())),
             wall: machine.clock.clone(),
             tls: machine.tls.clone(),
@@ -216,6 +219,7 @@ impl World {
             log_piece_bytes: Some(1 << 10),
             // Nodes with different numbers understand each other.
             drivers: Some(1 + (seed % 4) as usize),
+            offload: parallel.then(|| Offload { bytes: 0, delay: Duration::from_millis(seed >> 3 & 7) }),
             build: machine.build.clone(),
             #[cfg(feature = "planted")]
             planted: self.planted.map(|bug| match bug {

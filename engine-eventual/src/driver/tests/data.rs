@@ -36,7 +36,7 @@ async fn the_later_of_two_writes_wins_everywhere() {
     for round in 0..20 {
         let writes = (1..=3).map(|at| {
             let handle = cluster.handle(at);
-            let call = Call { op: put_op("k", format!("{round}-{at}")), token: None, window: StampWindow::ANY };
+            let call = request(put_op("k", format!("{round}-{at}")), None);
             async move { stamp(&handle.call(NS, E1, call, in_seconds(5)).await.unwrap()) }
         });
         let mut stamps = Vec::new();
@@ -126,9 +126,7 @@ async fn a_read_waits_for_the_writes_in_its_token() {
     assert_eq!(cluster.get(2, "k").await.unwrap(), None, "without a token it sees what there is");
     let handle = cluster.handle(2);
     let (op, waiting) = (get, token.clone());
-    let read = tokio::spawn(async move {
-        handle.call(NS, E1, Call { op, token: waiting, window: StampWindow::ANY }, in_seconds(5)).await
-    });
+    let read = tokio::spawn(async move { handle.call(NS, E1, request(op, waiting), in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.heal();
     assert_eq!(value(&read.await.unwrap().unwrap()).unwrap(), "v");
@@ -151,7 +149,7 @@ async fn reads_see_only_synced_writes() {
     cluster.found(1, &[1], 1).await;
     cluster.put(1, "k", "old").await.unwrap();
     let handle = cluster.handle(1);
-    let call = Call { op: put_op("k", "new"), token: None, window: StampWindow::ANY };
+    let call = request(put_op("k", "new"), None);
     let write = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(40)).await;
     let bytes =
@@ -169,13 +167,10 @@ async fn an_expired_write_is_not_begun() {
     cluster.boot(1, MemoryStore::new(), 1);
     cluster.found(1, &[1], 1).await;
     let handle = cluster.handle(1);
-    let call = Call { op: put_op("k", "v"), token: None, window: StampWindow::ANY };
+    let call = request(put_op("k", "v"), None);
     let first = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let (call, soon) = (
-        Call { op: put_op("late", "v"), token: None, window: StampWindow::ANY },
-        Instant::now() + Duration::from_millis(200),
-    );
+    let (call, soon) = (request(put_op("late", "v"), None), Instant::now() + Duration::from_millis(200));
     let late = cluster.handle(1).call(NS, E1, call, soon).await;
     assert!(matches!(late, Err(Error::OutcomeUnknown { .. })) && Instant::now() == soon, "{late:?}");
     first.await.unwrap().unwrap();
@@ -192,9 +187,7 @@ async fn operations_of_strong_namespaces_are_refused() {
     let op = Op::Transaction { compares: vec![], then: vec![], otherwise: vec![], reads: vec![] };
     assert!(matches!(cluster.call(1, op, None).await, Err(Error::Unsupported { .. })));
     let handle = cluster.handle(1);
-    let elsewhere = handle
-        .call(NS, Epoch(2), Call { op: put_op("k", "v"), token: None, window: StampWindow::ANY }, in_seconds(5))
-        .await;
+    let elsewhere = handle.call(NS, Epoch(2), request(put_op("k", "v"), None), in_seconds(5)).await;
     assert_eq!(elsewhere, Err(Error::NotHere { members: Vec::new() }));
 }
 

@@ -101,14 +101,7 @@ async fn a_fence_does_not_wait_behind_writes() {
     cluster.found(1, &[1], 1).await;
     let writes: Vec<_> = (0..100)
         .map(|i| {
-            let (handle, call) = (
-                cluster.handle(1),
-                Call {
-                    op: put_op(&format!("k{i}"), vec![0; 900]),
-                    token: None,
-                    window: duet_proto::StampWindow::ANY,
-                },
-            );
+            let (handle, call) = (cluster.handle(1), request(put_op(&format!("k{i}"), vec![0; 900]), None));
             tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await })
         })
         .collect();
@@ -136,7 +129,7 @@ async fn a_fenced_member_does_not_count_as_a_copy() {
     }
     let refused = cluster.put(1, "k", "v").await;
     assert_eq!(refused, Err(Error::NotEnoughCopies { have: 1, need: 2 }));
-    let (handle, call) = (cluster.handle(1), Call { op: put_op("k", "w"), token: None, window: StampWindow::ANY });
+    let (handle, call) = (cluster.handle(1), request(put_op("k", "w"), None));
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.handle(1).fence(ID, 1).await.unwrap();
@@ -297,7 +290,7 @@ async fn the_history_of_late_writes_is_limited() {
 async fn a_write_that_waits_outside_the_base_has_an_unknown_outcome() {
     let cluster = three(3).await;
     cluster.isolate(3);
-    let (handle, call) = (cluster.handle(3), Call { op: put_op("k", "w"), token: None, window: StampWindow::ANY });
+    let (handle, call) = (cluster.handle(3), request(put_op("k", "w"), None));
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.handle(3).fence(ID, 1).await.unwrap();
@@ -311,7 +304,7 @@ async fn a_write_that_waits_outside_the_base_has_an_unknown_outcome() {
 async fn a_write_that_waits_is_acknowledged_when_the_next_epoch_has_it() {
     let cluster = three(3).await;
     cluster.isolate(3);
-    let (handle, call) = (cluster.handle(1), Call { op: put_op("k", "w"), token: None, window: StampWindow::ANY });
+    let (handle, call) = (cluster.handle(1), request(put_op("k", "w"), None));
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.seal(1, &[1, 2]).await;
@@ -322,9 +315,9 @@ async fn a_write_that_waits_is_acknowledged_when_the_next_epoch_has_it() {
     let view: &dyn View = &*cluster.nodes[&1].store.crash(1);
     assert!(view.get(Family::Data, &layout::data_key(NS, b"k")).unwrap().is_some(), "the next epoch has it");
     let (from, to) = layout::prefix_range(layout::namespace_prefix(NS));
-    for family in [Family::Origin, Family::Namespace] {
-        assert_eq!(view.scan(family, &from, Some(&to)).unwrap().count(), 0, "{family:?}");
-    }
+    let rows = |family| view.scan(family, &from, Some(&to)).unwrap().map(|row| row.unwrap().0).collect::<Vec<_>>();
+    assert_eq!((rows(Family::Origin), rows(Family::Namespace)), (vec![], vec![layout::size_key(NS)]));
+    assert_eq!(duet_store::stored_size(view, NS), Ok(Some(2)));
 }
 
 /// Writes rows of a strong group beside those of a replica, and returns their keys.
@@ -446,7 +439,7 @@ async fn second_epoch(keep_tombstones: bool) -> (Cluster, Base) {
 
 impl Cluster {
     async fn call2(&self, at: u32, op: Op) -> Result<Answer, Error> {
-        self.handle(at).call(NS, E2, Call { op, token: None, window: StampWindow::ANY }, in_seconds(5)).await
+        self.handle(at).call(NS, E2, request(op, None), in_seconds(5)).await
     }
 
     async fn get2(&self, at: u32, key: &str) -> Option<Bytes> {
@@ -503,7 +496,7 @@ async fn an_epoch_begins_with_the_records_of_the_previous_one() {
         let base = cluster.standing(at, ID2).await.base;
         assert_eq!(base, without_tombstones(all.base), "{at}");
         let view: &dyn View = &*cluster.nodes[&at].store;
-        let (from, to) = crate::rows::tombstones(NS);
+        let (from, to) = duet_store::layout::tombstones_from(NS, Stamp::default());
         assert_eq!(view.scan(Family::Namespace, &from, Some(&to)).unwrap().count(), 0);
     }
 }

@@ -79,7 +79,7 @@ async fn a_removed_replica_leaves_nothing() {
     let handle = cluster.handle(1);
     // This also works while a write is on its way to the disk.
     let late = cluster.handle(1);
-    let call = Call { op: put_op("late", "v"), token: None, window: StampWindow::ANY };
+    let call = request(put_op("late", "v"), None);
     let late = tokio::spawn(async move { late.call(NS, E1, call, in_seconds(5)).await });
     tokio::task::yield_now().await;
     let (removed, again) = tokio::join!(handle.remove(ID), handle.remove(ID));
@@ -134,7 +134,7 @@ async fn damage_stops_one_replica_and_no_other() {
     assert!(matches!(handle.set_members(ID, members(2, &[1], 1)).await, Err(EventualReplicaError::Failed { .. })));
     assert_eq!(cluster.status(2).await.role, duet_proto::GroupRole::Failed);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let call = Call { op: put_op("k", "v"), token: None, window: StampWindow::ANY };
+    let call = request(put_op("k", "v"), None);
     handle.call(NamespaceId(2), E1, call, in_seconds(5)).await.unwrap();
     let metrics = handle.metrics();
     assert!((metrics.failed, metrics.replicas) == (1, 2) && metrics.unknown > 0, "{metrics:?}");
@@ -165,7 +165,7 @@ async fn a_shutdown_waits_for_submitted_writes() {
     let mut cluster = three(3).await;
     cluster.isolate(3);
     let handle = cluster.handle(1);
-    let call = Call { op: put_op("k", "v"), token: None, window: StampWindow::ANY };
+    let call = request(put_op("k", "v"), None);
     let write = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.handle(1).shutdown().await;
@@ -189,7 +189,7 @@ async fn a_submitted_write_is_answered_during_shutdown() {
     cluster.found(1, &[1], 1).await;
     let calls = [put_op("k", "v"), put_op("late", "v")].map(|op| {
         let handle = cluster.handle(1);
-        async move { handle.call(NS, E1, Call { op, token: None, window: StampWindow::ANY }, in_seconds(20)).await }
+        async move { handle.call(NS, E1, request(op, None), in_seconds(20)).await }
     });
     let [first, late] = calls;
     let first = tokio::spawn(first);

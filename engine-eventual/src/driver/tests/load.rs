@@ -13,8 +13,7 @@ async fn many_clients_share_syncs() {
             let handle = cluster.handle(1);
             tokio::spawn(async move {
                 for i in 0..10 {
-                    let call =
-                        Call { op: put_op(&format!("k{client}-{i}"), "v"), token: None, window: StampWindow::ANY };
+                    let call = request(put_op(&format!("k{client}-{i}"), "v"), None);
                     handle.call(NS, E1, call, in_seconds(30)).await.unwrap();
                 }
             })
@@ -112,11 +111,7 @@ async fn a_step_handles_a_limited_amount_of_writes() {
     let clients: Vec<_> = (0..100)
         .map(|i| {
             let handle = cluster.handle(1);
-            let call = Call {
-                op: put_op(&format!("k{i}"), vec![b'x'; 1000]),
-                token: None,
-                window: duet_proto::StampWindow::ANY,
-            };
+            let call = request(put_op(&format!("k{i}"), vec![b'x'; 1000]), None);
             tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(30)).await })
         })
         .collect();
@@ -162,7 +157,7 @@ async fn each_message_concerns_one_driver() {
     }
     for round in 0..50 {
         for namespace in 1..=6 {
-            let call = Call { op: put_op("k", vec![round]), token: None, window: StampWindow::ANY };
+            let call = request(put_op("k", vec![round]), None);
             cluster.handle(1).call(NamespaceId(namespace), E1, call, in_seconds(5)).await.unwrap();
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

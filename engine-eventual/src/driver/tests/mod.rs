@@ -10,13 +10,13 @@ use std::{
 };
 
 use duet_proto::{
-    Answer, Boot, Digest, Epoch, EpochId, Expect, KeyRange, Mode, Mutation, NamespaceId, NamespaceStatus, Op,
-    Outcome, ScanLimit, Stamp, StampWindow, Token,
+    Answer, Boot, DataRequest, Digest, Epoch, EpochId, Expect, KeyRange, Mode, Mutation, NamespaceId,
+    NamespaceStatus, Op, Outcome, ScanLimit, Stamp, Token,
 };
 use duet_store::{Family, WallClock, layout, memory::MemoryStore};
 
 use super::*;
-use crate::{Call, EventualReplicaSpec, Members, Start};
+use crate::{EventualReplicaSpec, Members, Start};
 
 mod data;
 mod epoch_end;
@@ -210,7 +210,7 @@ impl Cluster {
     }
 
     async fn call(&self, at: u32, op: Op, token: Option<Token>) -> Result<Answer, Error> {
-        self.handle(at).call(NS, E1, Call { op, token, window: StampWindow::ANY }, in_seconds(5)).await
+        self.handle(at).call(NS, E1, request(op, token), in_seconds(5)).await
     }
 
     async fn put(&self, at: u32, key: &str, value: impl Into<Bytes>) -> Result<Answer, Error> {
@@ -265,4 +265,8 @@ async fn three(copies: u32) -> Cluster {
     let cluster = Cluster::start(&[1, 2, 3], |_| {});
     cluster.found(1, &[1, 2, 3], copies).await;
     cluster
+}
+
+fn request(op: Op, token: Option<Token>) -> DataRequest {
+    DataRequest { tokens: Vec::from_iter(token), ..DataRequest::new("test".parse().unwrap(), op) }
 }

@@ -6,7 +6,10 @@ use duet_proto::{Answer, NamespaceId, NodeId};
 use duet_store::Batch;
 
 use super::{Fault, Group, StepContext, tell_members};
-use crate::core::{applier::ApplyResult, wire::Item};
+use crate::{
+    core::{applier::ApplyResult, wire::Item},
+    machine::Applied,
+};
 
 impl Group {
     /// Returns whether committed entries are to be applied now. A follower without requests of its
@@ -22,12 +25,40 @@ impl Group {
 
     /// Applies committed entries and answers the writes among them that arrived here.
     pub(super) fn apply(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        self.applier.lend(self.id, &self.feed, cx);
+        if self.applier.loan().is_some() {
+            return Ok(());
+        }
         let ApplyResult { applied, members_changed } = self.applier.apply(self.id, &mut self.raw, cx)?;
-        self.applier.publish(self.id.epoch, &self.feed);
+        self.applier.publish(&self.feed);
         if members_changed {
             self.info_changed = true;
             self.update_leadership();
         }
+        self.answer_writes(applied, cx);
+        Ok(())
+    }
+
+    /// Takes the machine back if it is lent, and answers the requests that have waited for it. The next
+    /// entries may take it away again.
+    pub(in crate::core) fn take_back(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        let Some(applied) = self.applier.take_back(self.id, &mut self.raw, cx)? else { return Ok(()) };
+        self.answer_writes(applied, cx);
+        self.use_applied(cx)
+    }
+
+    /// Serves the reads that have waited for the applied entries, and cuts the log.
+    pub(super) fn use_applied(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        if self.applier.machine().is_some() {
+            for read in self.reads.ready(self.applied()) {
+                self.serve(cx, read)?;
+            }
+            self.compact_log(cx);
+        }
+        Ok(())
+    }
+
+    fn answer_writes(&mut self, applied: Vec<Applied>, cx: &StepContext<'_>) {
         if !applied.is_empty() {
             self.active = cx.now;
         }
@@ -39,16 +70,16 @@ impl Group {
                 let _ = write.reply.send(result.map(|outcome| Answer { outcome, meta: meta.clone() }));
             }
         }
-        Ok(())
     }
 
     pub(super) fn write_applied(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        self.take_back(cx)?;
         self.applier.write(self.id, Batch::new(), &mut self.raw, cx)
     }
 
     /// Cuts the part of the log that no member needs. The leader tells the members which part that
     /// is.
-    pub(super) fn compact_log(&mut self, cx: &mut StepContext<'_>) {
+    fn compact_log(&mut self, cx: &mut StepContext<'_>) {
         let mut unneeded = u64::MAX;
         if let Some(leadership) = &mut self.leadership {
             let matched = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0);

@@ -82,6 +82,7 @@ impl Group {
             if self.leader().is_none() || !self.unsynced.is_empty() {
                 return Ok(());
             }
+            self.take_back(cx)?;
             if let Some(installation) = self.download.take().and_then(Download::into_installation) {
                 self.applier.install(installation);
             }

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Boot, Consistency, Epoch, EpochId, Error, Hlc, Mutation, NamespaceId, NamespaceName, NodeId, Op, Outcome,
+    Answer, Boot, DataRequest, Epoch, EpochId, Error, Hlc, Mutation, NamespaceId, NamespaceName, NodeId, Op, Outcome,
     SessionId, Try,
 };
 use duet_store::{Batch, Store, memory::MemoryStore};
@@ -28,7 +28,7 @@ use super::{
     wire::{Item, read},
     *,
 };
-use crate::{Call, Config, GroupSpec, Sorter, handle::Command, log::Row};
+use crate::{Config, GroupSpec, Sorter, handle::Command, log::Row};
 
 mod behind;
 mod members;
@@ -104,7 +104,7 @@ impl Script {
 
     fn step(&mut self, id: u32, out: &mut String) -> bool {
         let node = self.nodes.get_mut(&id).unwrap();
-        let Step { frames, bulk, write } = node.host.step(CHUNKS, self.now);
+        let Step { frames, bulk, write, .. } = node.host.step(CHUNKS, self.now);
         let did = !frames.is_empty() || !bulk.is_empty() || write.is_some() || node.host.has_more(CHUNKS);
         self.bulk.extend(bulk.into_iter().map(|(to, piece)| (id, to.0, piece)));
         if let Some(write) = write {
@@ -190,7 +190,7 @@ impl Script {
             Try { session: SessionId(1), sequence: self.sequence, answered_below: 0, seen: 0, epoch: ID.epoch }
         });
         let (reply, waiting) = oneshot::channel();
-        let call = Call { op, attempt, consistency: Consistency::Linearizable };
+        let call = DataRequest { attempt, ..DataRequest::new(NamespaceName::system(), op) };
         let deadline = self.now + Duration::from_secs(10);
         let name = format!("{name}{}", self.waiting.len() + 1);
         self.nodes.get_mut(&at).unwrap().host.call(ID, call, Hlc::ZERO, deadline, reply, self.now);

@@ -9,10 +9,10 @@ use crate::{
 const E2: Epoch = Epoch(2);
 
 /// A write that the client repeats because it does not know the result.
-fn again(key: &str, value: &str, sequence: u64) -> Call {
+fn again(key: &str, value: &str, sequence: u64) -> DataRequest {
     let attempt = Try { session: SessionId(7), sequence, answered_below: 1, seen: 0, epoch: E1 };
     let op = Op::Write { mutation: Mutation::put(key.to_owned(), value.to_owned()) };
-    Call { op, attempt: Some(attempt), consistency: Consistency::Linearizable }
+    DataRequest { attempt: Some(attempt), ..request(op) }
 }
 
 async fn sealed(cluster: &Cluster, id: u32) -> State {
@@ -74,7 +74,7 @@ async fn the_next_epoch_begins_with_the_data_of_the_previous_one() {
     let disk = cluster.crash(away, 1);
     cluster.restart(away, disk);
     cluster.settle(&[1, 2, 3]).await;
-    let read = Call { consistency: Consistency::Local, ..Call::once(Op::Get { key: "c".into() }) };
+    let read = DataRequest { consistency: Consistency::Local, ..request(Op::Get { key: "c".into() }) };
     let read = cluster.handle(away).call(NS, E2, read, in_seconds(20)).await.unwrap();
     assert!(matches!(&read.outcome, Outcome::Value(Some((_, value))) if value == "3"), "{read:?}");
 }
@@ -90,10 +90,10 @@ async fn a_lease_continues_in_the_next_epoch() {
     let lease = LeaseId(7);
     let put = |value: &str| {
         let (key, value) = ("service".into(), value.to_owned().into());
-        Call::once(Op::Batch { actions: vec![Action::Put { key, value, lifetime: Lifetime::Lease(lease) }] })
+        request(Op::Batch { actions: vec![Action::Put { key, value, lifetime: Lifetime::Lease(lease) }] })
     };
     let grant = Op::Lease { id: lease, change: LeaseChange::Grant { ttl_ms: 20_000 } };
-    handle.call(NS, E1, Call::once(grant), in_seconds(5)).await.unwrap();
+    handle.call(NS, E1, request(grant), in_seconds(5)).await.unwrap();
     handle.call(NS, E1, put("1"), in_seconds(5)).await.unwrap();
     // The last write is older than the lease's time, but the lease has its full time from the seal on.
     tokio::time::sleep(Duration::from_secs(15)).await;
@@ -102,7 +102,7 @@ async fn a_lease_continues_in_the_next_epoch() {
     handle.retire(NS, E1).await.unwrap();
     handle.create(GroupSpec { epoch: E2, base: Some(base), ..spec(1, &[1]) }).await.unwrap();
     tokio::time::sleep(Duration::from_secs(15)).await;
-    let list = Call::once(Op::Leases { id: Some(lease) });
+    let list = request(Op::Leases { id: Some(lease) });
     let listed = handle.call(NS, E2, list, in_seconds(5)).await.unwrap().outcome;
     let Outcome::Leases { leases, .. } = listed else { panic!("{listed:?}") };
     assert_eq!((leases[0].id, &leases[0].keys[..]), (lease, &["service".into()][..]));

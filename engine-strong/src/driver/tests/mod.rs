@@ -6,15 +6,16 @@ use std::{
 };
 
 use duet_proto::{
-    Action, Answer, Boot, Consistency, Epoch, Expect, GroupRole, KeyRange, LeaseChange, LeaseId, Lifetime, Mutation,
-    NamespaceId, NamespaceName, Op, Outcome, QuorumHealth, ScanLimit, SessionId, Stamp, Try,
+    Action, Answer, Boot, Consistency, DataRequest, Epoch, Expect, GroupRole, KeyRange, LeaseChange, LeaseId,
+    Lifetime, Mutation, NamespaceId, NamespaceName, Op, Outcome, QuorumHealth, ScanLimit, SessionId, Stamp, Try,
 };
 use duet_store::{Family, View, WallClock, layout, memory::MemoryStore};
 
 use super::*;
-use crate::{Call, GroupSpec};
+use crate::GroupSpec;
 
 mod epochs;
+mod loans;
 mod replicas;
 mod requests;
 
@@ -175,12 +176,12 @@ impl Cluster {
         let attempt =
             Try { session: SessionId(7), sequence: self.sequence, answered_below: self.sequence, seen: 0, epoch: E1 };
         let op = Op::Write { mutation: Mutation::put(key.to_owned(), value) };
-        let call = Call { op, attempt: Some(attempt), consistency: Consistency::Linearizable };
+        let call = DataRequest { attempt: Some(attempt), ..request(op) };
         self.handle(at).call(NS, E1, call, in_seconds(20)).await
     }
 
     async fn get(&self, at: u32, key: &str) -> Result<Option<Bytes>, Error> {
-        let call = Call::once(Op::Get { key: key.to_owned().into() });
+        let call = request(Op::Get { key: key.to_owned().into() });
         match self.handle(at).call(NS, E1, call, in_seconds(20)).await?.outcome {
             Outcome::Value(found) => Ok(found.map(|(_, value)| value)),
             other => panic!("{other:?}"),
@@ -240,4 +241,8 @@ async fn three(configure: fn(&mut Config)) -> (Cluster, u32) {
 
 fn small(config: &mut Config) {
     (config.keep_entries, config.tail_bytes) = (50, 1000);
+}
+
+fn request(op: Op) -> DataRequest {
+    DataRequest::new("test".parse().unwrap(), op)
 }

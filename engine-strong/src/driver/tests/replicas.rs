@@ -117,7 +117,7 @@ async fn a_follower_that_knew_of_writes_gets_a_snapshot_and_is_asked_meanwhile()
         let [a, _] = others(leader);
         let ask = |at: u32, op: Op| {
             let handle = cluster.handle(at);
-            tokio::spawn(async move { handle.call(NS, E1, Call::once(op), in_seconds(30)).await })
+            tokio::spawn(async move { handle.call(NS, E1, request(op), in_seconds(30)).await })
         };
         let put = |n| Op::Write { mutation: Mutation::put(format!("k{n}"), vec![b'x'; 100]) };
         let stream: Vec<_> = (0..40).map(|n| ask(leader, put(n))).collect();
@@ -144,7 +144,7 @@ async fn a_follower_that_knew_of_writes_gets_a_snapshot_and_is_asked_meanwhile()
             }
             let handle = cluster.handle(a);
             let op = Op::Get { key: "k1".into() };
-            tokio::spawn(async move { handle.call(NS, E1, Call::once(op), in_seconds(1)).await });
+            tokio::spawn(async move { handle.call(NS, E1, request(op), in_seconds(1)).await });
         }
         cluster.settle(&[1, 2, 3]).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -263,7 +263,7 @@ async fn one_snapshot_brings_a_member_in_while_others_write() {
             tokio::spawn(async move {
                 loop {
                     let op = Op::Write { mutation: Mutation::put(format!("w{writer}"), vec![b'y'; 9000]) };
-                    handle.call(NS, E1, Call::once(op), in_seconds(20)).await.unwrap();
+                    handle.call(NS, E1, request(op), in_seconds(20)).await.unwrap();
                 }
             })
         })

@@ -16,15 +16,15 @@ async fn any_replica_takes_reads_and_writes() {
     }
     let scan = Op::Scan { range: KeyRange::all(), limit: ScanLimit::default(), cursor: None };
     let Outcome::Page { entries, next: None } =
-        cluster.handle(2).call(NS, E1, Call::once(scan), in_seconds(5)).await.unwrap().outcome
+        cluster.handle(2).call(NS, E1, request(scan), in_seconds(5)).await.unwrap().outcome
     else {
         panic!("a page")
     };
     assert_eq!(entries.len(), 3);
     let cas = Op::CompareAndSet { expect: Expect::Stamp(Stamp::default()), mutation: Mutation::put("k1", "x") };
-    let result = cluster.handle(1).call(NS, E1, Call::once(cas), in_seconds(5)).await;
+    let result = cluster.handle(1).call(NS, E1, request(cas), in_seconds(5)).await;
     assert!(matches!(result, Err(Error::CompareFailed { found: Some(_) })));
-    let unknown = cluster.handle(1).call(NS, Epoch(2), Call::once(Op::Get { key: "k".into() }), in_seconds(5)).await;
+    let unknown = cluster.handle(1).call(NS, Epoch(2), request(Op::Get { key: "k".into() }), in_seconds(5)).await;
     assert!(matches!(unknown, Err(Error::NotHere { .. })));
 }
 
@@ -43,7 +43,7 @@ async fn writes_under_way_survive_a_change_of_leader_exactly_once() {
             otherwise: vec![],
             reads: vec![],
         };
-        let call = Call { op, attempt: Some(attempt), consistency: Consistency::Linearizable };
+        let call = DataRequest { attempt: Some(attempt), ..request(op) };
         let handle = cluster.handle(a);
         calls.push(tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(30)).await }));
         if sequence == 100 {
@@ -67,7 +67,7 @@ async fn a_write_without_a_session_is_proposed_once() {
     // The follower forwards the write to a leader that does not receive it.
     let op = Op::Write { mutation: Mutation::put("k", "v") };
     let began = Instant::now();
-    let result = cluster.handle(a).call(NS, E1, Call::once(op), in_seconds(60)).await;
+    let result = cluster.handle(a).call(NS, E1, request(op), in_seconds(60)).await;
     assert!(matches!(result, Err(Error::OutcomeUnknown { .. })), "{result:?}");
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert_eq!(cluster.get(b, "k").await.unwrap(), None);
@@ -94,7 +94,7 @@ async fn without_a_quorum_the_truth_is_told_in_time() {
     let status = cluster.handle(leader).status(NS).await.unwrap();
     assert_eq!(status.quorum, QuorumHealth::Lost);
     // Only local reads may be stale.
-    let call = Call { consistency: Consistency::Local, ..Call::once(Op::Get { key: "k".into() }) };
+    let call = DataRequest { consistency: Consistency::Local, ..request(Op::Get { key: "k".into() }) };
     assert!(cluster.handle(leader).call(NS, E1, call, in_seconds(5)).await.is_ok());
     cluster.heal();
     cluster.settle(&[1, 2, 3]).await;
@@ -110,7 +110,7 @@ async fn a_read_delayed_by_a_partition_sees_later_writes() {
     for round in 0..10 {
         cluster.isolate(a);
         let old = cluster.handle(a);
-        let call = Call::once(Op::Get { key: "k".into() });
+        let call = request(Op::Get { key: "k".into() });
         let read = tokio::spawn(async move { old.call(NS, E1, call, in_seconds(20)).await });
         let leader = cluster.leader(1).await;
         let at = if leader == a { others(a)[0] } else { leader };
@@ -141,7 +141,7 @@ async fn a_full_disk_refuses_writes_and_serves_reads() {
     assert!(matches!(refused, Err(Error::DiskFull { reserve: RESERVE, .. })), "{refused:?}");
     assert_eq!(cluster.get(leader, "k").await.unwrap().unwrap(), "v");
     let delete = Op::Write { mutation: Mutation::delete("k") };
-    cluster.handle(leader).call(NS, E1, Call::once(delete), in_seconds(20)).await.unwrap();
+    cluster.handle(leader).call(NS, E1, request(delete), in_seconds(20)).await.unwrap();
     assert_eq!(cluster.get(leader, "k").await.unwrap(), None, "a delete makes room");
     cluster.put(a, "k", "w").await.unwrap();
     cluster.nodes[&leader].store.set_free_space(RESERVE + 1);
@@ -163,13 +163,13 @@ async fn a_node_with_room_does_not_write_for_two_without() {
         let refused = cluster.put(roomy, "k", "w").await;
         assert!(matches!(refused, Err(Error::DiskFull { free, .. }) if free == RESERVE / 2), "{refused:?}");
         let delete = Op::Write { mutation: Mutation::delete("other") };
-        cluster.handle(roomy).call(NS, E1, Call::once(delete), in_seconds(20)).await.unwrap();
+        cluster.handle(roomy).call(NS, E1, request(delete), in_seconds(20)).await.unwrap();
         for id in 1..=3 {
             assert_eq!(cluster.get(id, "k").await.unwrap().unwrap(), "v");
             // The deletion of a namespace is a write to the system namespace, which is still
             // allowed.
             let op = Op::Write { mutation: Mutation::put("catalog", "v") };
-            cluster.handle(id).call(NamespaceId::SYSTEM, E1, Call::once(op), in_seconds(20)).await.unwrap();
+            cluster.handle(id).call(NamespaceId::SYSTEM, E1, request(op), in_seconds(20)).await.unwrap();
         }
         set(&cluster, RESERVE * 2);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -260,7 +260,7 @@ async fn timestamps_rise_across_the_group() {
 async fn all(cluster: &Cluster, leader: u32, ops: impl Iterator<Item = Op>) {
     let calls = ops.map(|op| {
         let handle = cluster.handle(leader);
-        tokio::spawn(async move { handle.call(NS, E1, Call::once(op), in_seconds(20)).await })
+        tokio::spawn(async move { handle.call(NS, E1, request(op), in_seconds(20)).await })
     });
     for call in calls.collect::<Vec<_>>() {
         call.await.unwrap().unwrap();
