@@ -8,6 +8,9 @@
 //! one of them, and need not read the changes before that. So thousands of idle watchers cost
 //! nothing, however many other keys change.
 
+mod packed;
+mod waiting;
+
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, HashMap, VecDeque},
@@ -21,6 +24,8 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{Body, KeyRange, NamespaceId, Place, Record, Stamp};
 use tokio::sync::oneshot;
+
+use self::{packed::Packed, waiting::Waiting};
 
 /// The memory of all feeds together, in bytes.
 const ALL_BYTES: usize = 64 << 20;
@@ -65,9 +70,10 @@ impl Update {
         lease(new).is_some() && lease(old) == lease(new) && old.value() == new.value()
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the size of the key and both values.
+    fn size(&self) -> usize {
         let size = |value: &Option<Body>| value.as_ref().map_or(0, Body::size);
-        UPDATE_BYTES + self.key.len() + size(&self.old) + size(&self.new)
+        self.key.len() + size(&self.old) + size(&self.new)
     }
 }
 
@@ -136,14 +142,23 @@ pub struct Feed {
 struct FeedState {
     /// The number of the first commit in the list. Numbers begin with 1.
     first: u64,
-    commits: VecDeque<Commit>,
+    commits: VecDeque<Kept>,
     bytes: usize,
     /// The position before the first commit in the list, and the one after the last.
     from: Option<Place>,
     place: Option<Place>,
-    /// The number of the last commit of each key in an eventual epoch.
-    latest: HashMap<Bytes, u64>,
+    /// The number of the last commit of each key in an eventual epoch, among those up to `indexed`. Only
+    /// readers extend it, so it costs nothing without watchers.
+    latest: HashMap<Box<[u8]>, u64>,
+    indexed: u64,
     waiting: Waiting,
+}
+
+/// A commit in the feed.
+struct Kept {
+    place: Place,
+    updates: Packed,
+    bytes: usize,
 }
 
 /// The changes that one read returns.
@@ -181,6 +196,7 @@ impl Feed {
             from: None,
             place: None,
             latest: HashMap::new(),
+            indexed: 0,
             waiting: Waiting::default(),
         };
         Feed { state: state.into(), room }
@@ -198,19 +214,16 @@ impl Feed {
                 return self.reach(place);
             }
         }
+        let bytes = updates.iter().map(|update| UPDATE_BYTES + update.size()).sum();
+        let kept = Kept { place: place.clone(), updates: Packed::new(&updates), bytes };
         let mut state = self.lock();
         let number = state.end() + 1;
-        state.bytes += updates.iter().map(Update::bytes).sum::<usize>();
-        if matches!(place, Place::Frontier(_)) {
-            for update in &updates {
-                state.latest.insert(update.key.clone(), number);
-            }
-        }
+        state.bytes += bytes;
         for update in &updates {
             state.waiting.wake(&update.key, number - 1);
         }
-        state.place = Some(place.clone());
-        state.commits.push_back(Commit { place, updates });
+        state.place = Some(place);
+        state.commits.push_back(kept);
         let room = self.room.load(Relaxed);
         while state.bytes > room && state.commits.len() > 1 {
             state.drop_first();
@@ -291,27 +304,33 @@ impl Feed {
     /// # Errors
     /// [`Gap`].
     pub fn read(&self, known: u64, range: &KeyRange, bytes: usize) -> Result<Part, Gap> {
-        let state = self.lock();
+        let mut state = self.lock();
         let place = state.place.clone().ok_or(Gap)?;
         let skip = (known + 1).checked_sub(state.first).ok_or(Gap)? as usize;
         if known > state.end() {
             return Err(Gap);
         }
         let mut part = Part { commits: Vec::new(), next: known, place, end: true };
-        let (mut size, mut looked) = (0, 0);
+        let (mut size, mut looked, mut found) = (0, 0, Vec::new());
+        state.index();
         for commit in state.commits.range(skip.min(state.commits.len())..) {
             if size >= bytes || looked >= LOOKED_AT {
                 part.end = false;
                 break;
             }
             part.next += 1;
-            looked += commit.updates.len();
-            let current = |update: &&Update| state.latest.get(&update.key).is_none_or(|latest| *latest <= part.next);
-            let updates = commit.updates.iter().filter(|update| range.contains(&update.key)).filter(current);
-            let updates: Vec<Update> = updates.cloned().collect();
-            size += updates.iter().map(Update::bytes).sum::<usize>();
+            let mut updates = Vec::new();
+            for update in commit.updates.iter() {
+                looked += 1;
+                if range.contains(update.key)
+                    && state.latest.get(update.key).is_none_or(|latest| *latest <= part.next)
+                {
+                    size += UPDATE_BYTES + update.key.len() + update.rest.len();
+                    updates.push(commit.updates.unpacker(&update));
+                }
+            }
             if !updates.is_empty() {
-                part.commits.push(Commit { place: commit.place.clone(), updates });
+                found.push((commit.place.clone(), updates));
             }
         }
         if !part.end {
@@ -322,6 +341,10 @@ impl Feed {
                 None => state.from.clone(),
             };
             part.place = place.unwrap_or(part.place);
+        }
+        drop(state);
+        for (place, updates) in found {
+            part.commits.push(Commit { place, updates: updates.into_iter().map(|unpack| unpack()).collect() });
         }
         Ok(part)
     }
@@ -353,14 +376,27 @@ impl FeedState {
         self.waiting.wake_all();
     }
 
-    fn drop_first(&mut self) {
-        let Some(commit) = self.commits.pop_front() else { return };
-        for update in &commit.updates {
-            if self.latest.get(&update.key) == Some(&self.first) {
-                self.latest.remove(&update.key);
+    /// Extends `latest` to all commits.
+    fn index(&mut self) {
+        let from = self.first.max(self.indexed + 1);
+        for (commit, number) in self.commits.range((from - self.first) as usize..).zip(from..) {
+            if matches!(commit.place, Place::Frontier(_)) {
+                self.latest.extend(commit.updates.iter().map(|update| (update.key.into(), number)));
             }
         }
-        self.bytes -= commit.updates.iter().map(Update::bytes).sum::<usize>();
+        self.indexed = self.end();
+    }
+
+    fn drop_first(&mut self) {
+        let Some(commit) = self.commits.pop_front() else { return };
+        if self.first <= self.indexed && !self.latest.is_empty() {
+            for update in commit.updates.iter() {
+                if self.latest.get(update.key) == Some(&self.first) {
+                    self.latest.remove(update.key);
+                }
+            }
+        }
+        self.bytes -= commit.bytes;
         self.first += 1;
         self.from = Some(commit.place);
     }
@@ -399,93 +435,6 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         self.feed.lock().waiting.remove(self.id);
-    }
-}
-
-/// The watchers that wait.
-///
-/// Most ranges are single keys or prefixes. Such a range begins with a prefix of every key in it, so
-/// the watchers of a key are found by looking up its prefixes. The few other ranges are compared one
-/// by one.
-#[derive(Default)]
-struct Waiting {
-    last: u64,
-    watchers: HashMap<u64, (KeyRange, oneshot::Sender<u64>)>,
-    by_start: HashMap<Bytes, Vec<u64>>,
-    /// How many ranges begin with a prefix of each length.
-    lengths: BTreeMap<usize, usize>,
-    others: Vec<u64>,
-}
-
-/// Returns whether every key of a range begins with its start.
-fn begins_with_start(range: &KeyRange) -> bool {
-    range.only_key().is_some() || *range == KeyRange::prefix(range.start.clone())
-}
-
-impl Waiting {
-    fn add(&mut self, range: KeyRange) -> (u64, oneshot::Receiver<u64>) {
-        let (tell, woken) = oneshot::channel();
-        self.last += 1;
-        if begins_with_start(&range) {
-            *self.lengths.entry(range.start.len()).or_default() += 1;
-            self.by_start.entry(range.start.clone()).or_default().push(self.last);
-        } else {
-            self.others.push(self.last);
-        }
-        self.watchers.insert(self.last, (range, tell));
-        (self.last, woken)
-    }
-
-    /// Removes a watcher. Returns whether it was still waiting.
-    fn remove(&mut self, id: u64) -> bool {
-        self.take(id).is_some()
-    }
-
-    fn take(&mut self, id: u64) -> Option<oneshot::Sender<u64>> {
-        let (range, tell) = self.watchers.remove(&id)?;
-        if !begins_with_start(&range) {
-            self.others.retain(|other| *other != id);
-            return Some(tell);
-        }
-        if let Some(ids) = self.by_start.get_mut(&range.start) {
-            ids.retain(|other| *other != id);
-            if ids.is_empty() {
-                self.by_start.remove(&range.start);
-            }
-        }
-        if let Some(count) = self.lengths.get_mut(&range.start.len()) {
-            *count -= 1;
-            if *count == 0 {
-                self.lengths.remove(&range.start.len());
-            }
-        }
-        Some(tell)
-    }
-
-    /// Wakes the watchers of a key. They need not read up to the commit `known`.
-    fn wake(&mut self, key: &Bytes, known: u64) {
-        if self.watchers.is_empty() {
-            return;
-        }
-        let prefixes = self.lengths.range(..=key.len()).filter_map(|(length, _)| self.by_start.get(&key[..*length]));
-        let candidates = prefixes.flatten().chain(&self.others);
-        let contains = |id: &&u64| self.watchers.get(id).is_some_and(|(range, _)| range.contains(key));
-        let woken: Vec<u64> = candidates.filter(contains).copied().collect();
-        for id in woken {
-            if let Some(tell) = self.take(id) {
-                // The watcher may have left.
-                let _ = tell.send(known);
-            }
-        }
-    }
-
-    fn wake_all(&mut self) {
-        let ids: Vec<u64> = self.watchers.keys().copied().collect();
-        for id in ids {
-            if let Some(tell) = self.take(id) {
-                let _ = tell.send(0);
-            }
-        }
     }
 }
 
@@ -561,6 +510,12 @@ mod tests {
         feed.publish(place(), vec![update("a")]);
         let part = feed.read(0, &KeyRange::all(), usize::MAX).unwrap();
         assert_eq!(keys(&part), ["b", "a"]);
+        feed.publish(place(), vec![update("b")]);
+        assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "b"], "also after a read");
+        feed.room.store(0, Relaxed);
+        feed.publish(place(), vec![update("b"), update("c")]);
+        assert_eq!(feed.read(3, &KeyRange::key("b"), usize::MAX).unwrap().commits[0].updates, [update("b")]);
+        assert_eq!(feed.lock().latest.len(), 2, "keys leave with their commits");
     }
 
     #[tokio::test]
@@ -639,8 +594,7 @@ mod tests {
         assert_eq!(idle.give_up(), Some((2, strong(3))));
         assert!(feed.wait(1, &KeyRange::key("k")).is_none(), "there is something to read");
         let state = feed.lock();
-        assert!(state.waiting.watchers.is_empty() && state.waiting.by_start.is_empty());
-        assert!(state.waiting.lengths.is_empty());
+        assert!(state.waiting.is_empty());
     }
 
     proptest! {
