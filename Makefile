@@ -38,7 +38,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 LAY := BOLT=$(BOLT) packaging/profile/layout
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build release linked profile layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-scale bench-shares bench-floor soak clean-playground
+.PHONY: help deps build release linked profile profile-check loads layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-scale bench-shares bench-floor soak clean-playground
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -54,8 +54,7 @@ release: linked ## builds optimized duetd and duet (compiles RocksDB again unles
 
 linked: deps $(PROFDATA)
 ifneq ($(PROFILE),)
-	@[ "$$(rustc --version)" = "$$(cat $(dir $(PROFILE))rustc)" ] || \
-	 echo "the profile was taken with $$(cat $(dir $(PROFILE))rustc), which names functions differently; renew it: make profile"
+	@packaging/profile/fit || true
 endif
 	$(RELEASE) -p duet-node -p duet-cli
 
@@ -66,18 +65,25 @@ $(PROFDATA):
 endif
 
 # Build scripts and macros also write counts. These go to another folder and are not used.
-profile: deps ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
+profile: loads ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
 	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw) -p duet-node -p duet-cli
-	packaging/profile/train $(TRAIN)/release
+	packaging/profile/train $(TRAIN)/release $(BIN)
 	packaging/profile/counts $(TRAIN)/raw packaging/profile
 	$(if $(LAYOUT),$(MAKE) layout)
 
-layout: linked ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
+profile-check: ## fails if the profiles for release builds no longer fit the code
+	@packaging/profile/fit
+
+# The benchmarks as loads for the profiles. Their own speed does not matter, so those of `make test` serve.
+loads: deps
+	cargo build --workspace --all-features --bins --test beside
+
+layout: linked loads ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
 	rm -rf $(TRAIN)/layout
 	$(LAY) count $(DUETD) $(TRAIN)/layout/bin/duetd $(TRAIN)/layout/raw
 	cp $(DUET) $(TRAIN)/layout/bin
-	packaging/profile/train $(TRAIN)/layout/bin
+	packaging/profile/train $(TRAIN)/layout/bin $(BIN)
 	$(LAY) keep $(DUETD) $(TRAIN)/layout/raw $(LAYOUT)
 
 demo: build ## shows both modes on three nodes: a killed leader, a partition, and mode switches under load
@@ -97,6 +103,7 @@ check: deps ## checks formatting, lints, documentation and licences; changes no 
 	 else echo "promtool is not installed: the alerts are not tested"; fi
 	@if command -v nix-instantiate >/dev/null 2>&1; then nix-instantiate --parse flake.nix packaging/module.nix >/dev/null && echo "the flake parses"; \
 	 else echo "nix-instantiate is not installed: the flake is not parsed"; fi
+	@packaging/profile/fit || true
 
 fix: ## formats, and applies the lints that clippy can apply itself
 	cargo fmt --all
@@ -178,18 +185,19 @@ bench-build: release
 # gets one thread.
 BESIDE = TOKIO_WORKER_THREADS=1 DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release
 ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(SECONDS)) \
-        $(if $(CONNECTIONS),--connections $(CONNECTIONS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(SHORT),--short)
+        $(if $(CONNECTIONS),--connections $(CONNECTIONS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(SHORT),--short) \
+        $(if $(ONLY),--only "$(ONLY)")
 
 bench-etcd: bench-build ## compares Duet with etcd under the same load: ROUNDS=5 SECONDS=5 BENCH=folder SHORT=1
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-etcd $(ASKED)
 
 bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same client: ETCD=program ONLY=load
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-etcd-api $(ASKED) $(if $(ONLY),--only "$(ONLY)")
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-etcd-api $(ASKED)
 
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-redis $(ASKED)
 
-bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000
+bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000 ONLY=load
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-scale $(ASKED)
 
 bench-shares: bench-build ## shows the busiest driver and thread while 1, 4 and 16 namespaces are written

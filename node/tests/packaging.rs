@@ -33,7 +33,7 @@ impl Machine {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// An `apt-get` that notes what it is asked, then runs `body`.
+    /// An `apt-get` that records its arguments, then runs `body`.
     fn apt(&self, body: &str) {
         self.script("apt-get", &format!("echo $1 >> {}\n{body}", self.0.path().join("asked").display()));
     }
@@ -125,14 +125,14 @@ fn the_unit_is_hardened() {
     assert!(score <= 1.5, "exposure {score}");
 }
 
-/// `/proc/meminfo` is no process's: where only those are shown, the cache is as small as on the smallest machine.
+/// If the unit hides `/proc/meminfo`, the daemon chooses the smallest cache.
 #[test]
 fn the_unit_shows_how_much_memory_there_is() {
     let unit = fs::read_to_string(packaging("duetd.service")).unwrap();
     assert!(unit.contains("\nProtectProc=") && !unit.contains("\nProcSubset=pid"), "{unit}");
 }
 
-/// systemd takes any failure of a condition for "skip the unit", that of setting up the sandbox too: the condition runs outside.
+/// The condition runs outside the sandbox. Otherwise systemd would skip the unit if it cannot set up the sandbox.
 #[test]
 fn a_broken_sandbox_is_no_reason_to_skip_the_unit() {
     let unit = fs::read_to_string(packaging("duetd.service")).unwrap();
@@ -140,7 +140,7 @@ fn a_broken_sandbox_is_no_reason_to_skip_the_unit() {
     assert!(!conditions.is_empty() && conditions.iter().all(|command| command.starts_with('+')), "{conditions:?}");
 }
 
-/// A root file system with what the unit runs, and nothing else.
+/// Returns a root file system with only the programs of the unit.
 fn root() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for (path, mode) in [("usr/bin/duetd", 0o755), ("bin/sh", 0o755), ("etc/passwd", 0o644), ("etc/group", 0o644)] {
@@ -197,13 +197,38 @@ fn the_scripts_are_sound() {
     }
 }
 
-/// An indexed profile of LLVM begins with these bytes; rustc refuses to compile by anything else.
+/// An indexed profile of LLVM begins with these bytes; rustc refuses other profiles.
 const PROFILE: &[u8] = b"\xfflprofi\x81";
 
 #[test]
-fn the_profile_of_releases_is_one_and_says_whose() {
+fn the_profile_of_releases_has_the_format_of_llvm() {
     let output = Command::new("gzip").arg("-dc").arg(packaging("profile/duet.profdata.gz")).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
     assert!(output.stdout.starts_with(PROFILE), "{:x?}", &output.stdout[..8]);
-    assert!(fs::read_to_string(packaging("profile/rustc")).unwrap().starts_with("rustc 1."));
+}
+
+#[test]
+fn changed_code_and_dependencies_outdate_the_profile_but_comments_do_not() {
+    let root = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        let path = root.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    };
+    let fit = |argument| {
+        let output =
+            Command::new("sh").arg(root.path().join("packaging/profile/fit")).arg(argument).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+    write("packaging/profile/fit", &fs::read_to_string(packaging("profile/fit")).unwrap());
+    write("Cargo.lock", "1");
+    write("store/src/lib.rs", "fn one() {}\n");
+    assert!(fit("note").0);
+    write("store/src/lib.rs", "// A comment.\nfn one() {}\n");
+    assert!(fit("").0);
+    write("store/src/lib.rs", "fn two() {}\n");
+    assert!(matches!(fit(""), (false, why) if why.contains("1 of 1 source files")));
+    assert!(fit("note").0);
+    write("Cargo.lock", "2");
+    assert!(matches!(fit(""), (false, why) if why.contains("Cargo.lock has changed")));
 }

@@ -54,8 +54,12 @@ async fn bench() -> Result<()> {
     let mut figures = Vec::new();
     for (mode, names) in [(Mode::Strong, STRONG), (Mode::Eventual, EVENTUAL)] {
         let new = NewNamespace { mode, ..NewNamespace::strong() };
-        records(&options, &mut samples, &names, &new).await?;
-        namespaces(&options, &mut samples, &names, &new).await?;
+        if options.wants(names.put) || options.wants(names.get) {
+            records(&options, &mut samples, &names, &new).await?;
+        }
+        if options.wants(names.namespaces) {
+            namespaces(&options, &mut samples, &names, &new).await?;
+        }
         let figure = |case, ours, theirs, bound| Figure { case, of: Of::PerSecond, ours, theirs, bound };
         figures.extend([
             figure(names.put, LARGE, SMALL, Bound::AtLeast(0.7)),
@@ -63,6 +67,7 @@ async fn bench() -> Result<()> {
             figure(names.namespaces, MANY, ONE, Bound::AtLeast(0.9)),
         ]);
     }
+    figures.retain(|figure| options.wants(figure.case));
     samples.conclude(&options, "scale", &figures)
 }
 

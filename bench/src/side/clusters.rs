@@ -99,3 +99,12 @@ impl Nodes {
         self.cluster.ids().into_iter().map(|id| self.cluster.pid(id)).collect()
     }
 }
+
+impl Drop for Nodes {
+    /// Stops the nodes cleanly, because an instrumented daemon writes its profile only then.
+    fn drop(&mut self) {
+        for id in self.cluster.ids() {
+            let _ = self.cluster.stop(id);
+        }
+    }
+}

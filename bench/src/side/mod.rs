@@ -68,7 +68,7 @@ pub struct Options {
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub connections: u32,
-    /// Only the loads of bench-etcd-api whose names contain this text
+    /// Only the loads of bench-etcd-api or bench-scale whose names contain this text
     #[arg(long)]
     pub only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys
