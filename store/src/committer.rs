@@ -30,7 +30,7 @@ const GROUP_BYTES: usize = 8 << 20;
 type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 enum Job {
-    Commit(Batch, Done),
+    Commit(Submission),
     Stop(oneshot::Sender<()>),
 }
 
@@ -202,21 +202,39 @@ impl Committer {
     /// Queues a batch immediately. `done` is called when the batch is durable or has failed, after
     /// the functions of all earlier batches. It runs on the committer's thread, so it must be quick
     /// and must not block.
-    pub fn submit_with(&self, mut batch: Batch, done: impl FnOnce(Result<(), StoreError>) + Send + 'static) {
-        let mut written = Ok(());
+    pub fn submit_with(&self, batch: Batch, done: impl FnOnce(Result<(), StoreError>) + Send + 'static) {
+        self.submit_all(self.prepare(batch, done));
+    }
+
+    /// Does the submitter's part of [`Committer::submit_with`], but does not queue the batch yet.
+    pub fn prepare(
+        &self,
+        mut batch: Batch,
+        done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) -> Submission {
+        let (bytes, mut written) = (batch.bytes(), Ok(()));
         if self.submitters_write
             && !self.queue.is_closed()
             && let Some(store) = self.store.upgrade()
         {
-            self.shared.bytes.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
             written =
                 self.shared.write(&*store, std::mem::take(&mut batch)).inspect_err(|error| self.shared.fail(error));
         }
-        let done = move |synced| done(written.and(synced));
-        self.shared.queued.fetch_add(1, Ordering::Relaxed);
-        if let Err(refused) = self.queue.send(Job::Commit(batch, Box::new(done))) {
-            self.shared.queued.fetch_sub(1, Ordering::Relaxed);
-            if let Job::Commit(_, done) = refused.0 {
+        Submission { batch, bytes, completions: vec![Box::new(move |synced| done(written.and(synced)))] }
+    }
+
+    /// Queues prepared batches together. One by one, the first would begin a sync without the others.
+    pub fn submit_all(&self, submission: Submission) {
+        let count = submission.completions.len() as u64;
+        if count == 0 {
+            return;
+        }
+        self.shared.queued.fetch_add(count, Ordering::Relaxed);
+        if let Err(refused) = self.queue.send(Job::Commit(submission))
+            && let Job::Commit(submission) = refused.0
+        {
+            self.shared.queued.fetch_sub(count, Ordering::Relaxed);
+            for done in submission.completions {
                 done(Err(self.failure().unwrap_or(StoreError::Closed)));
             }
         }
@@ -294,12 +312,22 @@ impl Future for Committed {
     }
 }
 
-/// The batches that share one sync.
+/// Batches that share one sync.
 #[derive(Default)]
-struct Group {
+#[must_use = "the batches become durable only if they are submitted"]
+pub struct Submission {
     batch: Batch,
     bytes: usize,
     completions: Vec<Done>,
+}
+
+impl Submission {
+    /// Appends the batches of `later`.
+    pub fn append(&mut self, mut later: Submission) {
+        self.batch.append(later.batch);
+        self.bytes += later.bytes;
+        self.completions.append(&mut later.completions);
+    }
 }
 
 struct Worker {
@@ -322,17 +350,13 @@ impl Drop for Worker {
 
 impl Worker {
     /// Collects all queued batches, up to a stop or the size limit.
-    fn gather(&mut self, first: Job) -> (Group, Option<oneshot::Sender<()>>) {
-        let mut group = Group::default();
+    fn gather(&mut self, first: Job) -> (Submission, Option<oneshot::Sender<()>>) {
+        let mut group = Submission::default();
         let mut next = Some(first);
         while let Some(job) = next {
             match job {
                 Job::Stop(stopped) => return (group, Some(stopped)),
-                Job::Commit(batch, done) => {
-                    group.bytes += batch.bytes();
-                    group.batch.append(batch);
-                    group.completions.push(done);
-                }
+                Job::Commit(submission) => group.append(submission),
             }
             next = if group.bytes < GROUP_BYTES { self.jobs.try_recv().ok() } else { None };
         }
@@ -345,7 +369,7 @@ impl Worker {
         *self.shared.sync_began() = Some(Instant::now());
     }
 
-    fn commit(&self, group: Group) {
+    fn commit(&self, group: Submission) {
         if !group.completions.is_empty() {
             let started = Instant::now();
             let result = self.shared.write(&*self.store, group.batch).and_then(|()| {

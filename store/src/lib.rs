@@ -54,7 +54,7 @@ pub use batch::{Batch, Edit, Family};
 pub use blocking_wait::lock_across_writes;
 pub use busy::{Busy, BusyTime};
 pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, WallClock};
-pub use committer::{CommitStats, Committed, Committer};
+pub use committer::{CommitStats, Committed, Committer, Submission};
 pub use disk::{DiskFull, DiskGuard};
 pub use drivers::Drivers;
 pub use error::StoreError;

@@ -148,11 +148,6 @@ impl Host {
         host
     }
 
-    /// Returns whether this is the first driver. It reports what all of them notice.
-    pub(crate) fn is_first(&self) -> bool {
-        self.share.driver == 0
-    }
-
     /// Begins a turn: learns which nodes were heard.
     pub(crate) fn begin_turn(&mut self) {
         self.peers.look();

@@ -1,6 +1,7 @@
 //! The drivers: tasks that own the engine's input and output. Each has a part of the namespaces.
 
 mod applying;
+mod outlet;
 mod sorter;
 
 use std::{
@@ -21,9 +22,9 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use self::applying::Applying;
 pub(crate) use self::sorter::Share;
 pub use self::sorter::Sorter;
+use self::{applying::Applying, outlet::Outlet};
 
 use crate::{
     Config, Handle,
@@ -99,6 +100,7 @@ impl StrongEngine {
         link: PeerLink,
     ) -> Result<(Handle, impl Future<Output = ()> + Send + 'static), StoreError> {
         let board = Arc::new(Mutex::new(Board::default()));
+        let outlet = Arc::new(Outlet::new(committer.clone()));
         let (now, listed) = (Instant::now(), Row::list(&*store)?);
         let PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter } = link;
         let (mut inboxes, mut appliers, mut drivers) = (Vec::new(), Vec::new(), Vec::new());
@@ -111,6 +113,8 @@ impl StrongEngine {
             let host = Host::open(config.clone(), sorter.share(index), &listed, store.clone(), board.clone(), now);
             clock.note_reached(host.last_time().millis());
             drivers.push(Driver {
+                index,
+                outlet: outlet.clone(),
                 config: config.clone(),
                 host,
                 committer: committer.clone(),
@@ -163,6 +167,8 @@ async fn run_all(mut drivers: Vec<Driver>) {
 type Durable = Result<Persisted, StoreError>;
 
 struct Driver {
+    index: usize,
+    outlet: Arc<Outlet>,
     config: Config,
     host: Host,
     committer: Committer,
@@ -227,8 +233,12 @@ impl Driver {
             }
             self.host.announce(now);
             let step = self.host.step(CHUNKS.min(self.link.bulk_out.capacity()), now);
-            self.perform(step, now);
+            let gathers = self.perform(step, now);
             self.busy.end();
+            if gathers {
+                tokio::task::yield_now().await;
+                self.outlet.release();
+            }
             if self.shutdown.is_some() && self.has_ended(now) {
                 break;
             }
@@ -355,25 +365,29 @@ impl Driver {
         self.disk.check_write(op).map_err(|full| full.at(self.config.node))
     }
 
-    fn perform(&mut self, step: Step, now: Instant) {
+    /// Performs a step. Returns whether this driver must release the outlet after the other ready tasks.
+    fn perform(&mut self, step: Step, now: Instant) -> bool {
         step.jobs.into_iter().for_each(|job| self.applying.add(job));
-        // Start the write first, so that the disk works while the frames travel.
-        if let Some(write) = step.write {
+        let write = step.write.map(|write| {
             let (batch, held) = write.into_parts();
             let told = self.told.clone();
-            self.committer.submit_with(batch, move |result| {
+            self.committer.prepare(batch, move |result| {
                 let _ = told.send(result.map(|()| held.durable()));
-            });
-        }
+            })
+        });
+        let mut frames = Vec::with_capacity(step.frames.len());
         for (to, frame) in step.frames {
-            if let Err(TrySendError::Full(_)) = self.link.raft_out.try_send((to, frame)) {
-                self.host.unreachable(to, now);
+            match self.link.raft_out.clone().try_reserve_owned() {
+                Ok(permit) => frames.push((permit, (to, frame))),
+                Err(TrySendError::Full(_)) => self.host.unreachable(to, now),
+                Err(TrySendError::Closed(_)) => {}
             }
         }
         for piece in step.bulk {
             // The receiver requests lost parts again.
             let _ = self.link.bulk_out.try_send(piece);
         }
+        self.outlet.add(self.index, write, frames, now)
     }
 
     /// Hands all leaderships over if the disk does not answer. The leader applies only entries that
@@ -382,7 +396,7 @@ impl Driver {
     fn check_disk(&mut self, now: Instant) {
         let waited = self.committer.under_way();
         let hangs = waited > self.config.no_quorum_after;
-        if hangs && !self.disk_hangs && self.host.is_first() {
+        if hangs && !self.disk_hangs && self.index == 0 {
             tracing::warn!(
                 ms = waited.as_millis() as u64,
                 "the disk does not answer; handing leadership over to other nodes"
