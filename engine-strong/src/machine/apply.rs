@@ -10,7 +10,7 @@ use super::{
     Applied, Changeset, Command, Committed, Machine, MachineContext, MachineError, Position, Seal, State, Timeline,
     Write,
     batch::{Abort, BatchRun, record_of},
-    history::Replaced,
+    history::{Replaced, put_replaced},
     leases::{Lease, Leases, ending},
     put,
     read::load,
@@ -66,9 +66,7 @@ impl Machine {
         if changes.ends_history {
             drop_history(batch, namespace);
         }
-        for ((revision, key), replaced) in changes.history {
-            replaced.put(batch, namespace, revision, &key);
-        }
+        put_replaced(batch, namespace, &changes.history);
         self.table.write(&self.state.summary, batch);
         for (position, row) in changes.answers {
             put(batch, answer_key(namespace, &position.to_bytes()), &row);

@@ -11,7 +11,7 @@
 //!
 //! Compaction is a command in the log, so that all replicas have the same rows.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
 use duet_proto::{Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits};
@@ -36,17 +36,20 @@ pub(super) struct Replaced {
     expired: bool,
 }
 
-impl Replaced {
-    /// Adds the rows of a replaced record to a batch.
-    pub(super) fn put(self, batch: &mut Batch, namespace: NamespaceId, revision: u64, key: &Bytes) {
-        let row = history_key(namespace, key, revision);
-        let old = self.old.map(|old| old.encode(key)).unwrap_or_default();
-        let value = layout::guard(&row, &old);
+/// Adds the rows of replaced records to a batch, in the order of the store. RocksDB then finds the place of
+/// each row near that of the row before.
+pub(super) fn put_replaced(batch: &mut Batch, namespace: NamespaceId, replaced: &BTreeMap<(u64, Bytes), Replaced>) {
+    let mut put = |row: Bytes, payload: &[u8]| {
+        let value = layout::guard(&row, payload);
         batch.put(Family::Namespace, row, value);
-        let row = revision_key(namespace, revision, key);
-        let change = [&self.stamp.to_bytes()[..], &[u8::from(self.expired)]].concat();
-        let value = layout::guard(&row, &change);
-        batch.put(Family::Namespace, row, value);
+    };
+    let mut by_key = Vec::from_iter(replaced);
+    by_key.sort_unstable_by_key(|((revision, key), _)| (key, revision));
+    for ((revision, key), Replaced { old, .. }) in by_key {
+        put(history_key(namespace, key, *revision), &old.as_ref().map(|old| old.encode(key)).unwrap_or_default());
+    }
+    for ((revision, key), Replaced { stamp, expired, .. }) in replaced {
+        put(revision_key(namespace, *revision, key), &[&stamp.to_bytes()[..], &[u8::from(*expired)]].concat());
     }
 }
 
