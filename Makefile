@@ -12,6 +12,7 @@ BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport client cli store engine-strong engine-eventual
 SEEDS ?= 200
 FROM ?= 0
+SIMS ?= simulation eventual_simulation switch_simulation watch_simulation
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
@@ -38,7 +39,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 LAY := BOLT=$(BOLT) packaging/profile/layout
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build release linked profile profile-check loads layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-scale bench-shares bench-floor soak clean-playground
+.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-scale bench-shares bench-floor soak clean-playground
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -65,7 +66,7 @@ $(PROFDATA):
 endif
 
 # Build scripts and macros also write counts. These go to another folder and are not used.
-profile: loads ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
+profile: test-programs ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
 	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw) -p duet-node -p duet-cli
 	packaging/profile/train $(TRAIN)/release $(BIN)
@@ -75,11 +76,7 @@ profile: loads ## renews the profiles for release builds (compiles everything tw
 profile-check: ## fails if the profiles for release builds no longer fit the code
 	@packaging/profile/fit
 
-# The benchmarks as loads for the profiles. Their own speed does not matter, so those of `make test` serve.
-loads: deps
-	cargo build --workspace --all-features --bins --test beside
-
-layout: linked loads ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
+layout: linked test-programs ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
 	rm -rf $(TRAIN)/layout
 	$(LAY) count $(DUETD) $(TRAIN)/layout/bin/duetd $(TRAIN)/layout/raw
 	cp $(DUET) $(TRAIN)/layout/bin
@@ -122,16 +119,18 @@ run-tests: deps
 	DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --doc
 
 # With a test among the targets, Cargo chooses the features of `make test`, so that nothing is compiled again.
-kubernetes-test: deps ## runs Kubernetes' tests of its storage and kubeadm's check of the version against etcd and Duet; needs Go
+test-programs: deps
 	cargo build --workspace --all-features --bins --test kubernetes
+
+kubernetes-test: test-programs ## runs Kubernetes' tests of its storage and kubeadm's check of the version against etcd and Duet; needs Go
 	RUST_BACKTRACE=0 DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --test kubernetes -- --ignored --nocapture
 
 # Builds the last release from the repository's history, with the RocksDB objects of this build.
 RELEASED ?= f683ca4
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
-upgrade-test: build $(RELEASED_BUILD)/target/debug/duet ## upgrades a running cluster of the last release to this build, under load
+upgrade-test: test-programs $(RELEASED_BUILD)/target/debug/duet ## upgrades a running cluster of the last release to this build, under load
 	DUET_BIN_DIR=$(BIN) DUET_RELEASED_BIN_DIR=$(RELEASED_BUILD)/target/debug \
-	 cargo test -p duet-tests --all-features --test upgrade -- --nocapture
+	 cargo test --workspace --all-features --test upgrade -- --nocapture
 
 $(RELEASED_BUILD)/target/debug/duet:
 	rm -rf $(RELEASED_BUILD)/source && mkdir -p $(RELEASED_BUILD)/source
@@ -139,11 +138,11 @@ $(RELEASED_BUILD)/target/debug/duet:
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/packaging/rocksdb-c++ DUET_ROCKSDB_OBJECTS=$(CARGO_TARGET_DIR)/rocksdb-objects \
 	 DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target cargo build --locked -p duet-node -p duet-cli --bins
 
-sim: deps ## simulates whole clusters with any number of seeds: SEEDS=1000 FROM=0
-	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test -p duet-tests --all-features --test simulation --test eventual_simulation --test switch_simulation --test watch_simulation -- --nocapture
+sim: deps ## simulates whole clusters with any number of seeds: SEEDS=1000 FROM=0 SIMS=lifetime_simulation
+	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test --workspace --all-features --no-fail-fast $(addprefix --test ,$(SIMS)) -- --nocapture
 
-chaos: deps ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
-	cargo run -q -p duet-tests --all-features --bin chaos -- $(MINUTES) $(FROM)
+chaos: test-programs ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
+	$(BIN)/chaos $(MINUTES) $(FROM)
 
 model: ## explores the models of the mode switch exhaustively (several minutes)
 	cargo run -p duet-model
@@ -170,11 +169,11 @@ deb: release ## builds a Debian package in debian/ of the target folder; needs c
 deb-test: deb ## installs, runs, upgrades, removes and purges the package in a container; needs root
 	packaging/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
 
-figures: build ## measures failovers, restarts and idle load (several minutes)
-	DUET_BIN_DIR=$(BIN) cargo run -p duet-tests --all-features --bin figures
+figures: test-programs ## measures failovers, restarts and idle load (several minutes)
+	DUET_BIN_DIR=$(BIN) $(BIN)/figures
 
-bench-switch: release ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
-	DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release cargo run -p duet-tests --all-features --bin bench-switch -- $(BENCH) $(if $(SHORT),short)
+bench-switch: release test-programs ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
+	DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release $(BIN)/bench-switch $(BENCH) $(if $(SHORT),short)
 
 # The benchmarks are built apart from the measured programs. Together, both would get features of tokio that only tests need.
 bench-build: release
