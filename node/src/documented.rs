@@ -28,7 +28,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Busy, Durable, Metrics, Seen},
+    metrics::{Busy, Drivers, Durable, Metrics, Seen},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -104,7 +104,7 @@ fn text() -> String {
     let clock = NodeClock::new(Arc::new(SystemClock), 500);
     metrics.collect(Certificates::new(&tls(), clock.clone()));
     metrics.collect(ClockMetrics(clock));
-    metrics.collect(Busy(|| vec![("strong", vec![7, 9]), ("eventual", vec![7])]));
+    metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
     for op in [Op::Get { key: Bytes::from_static(b"k") }, Op::Write { mutation: Mutation::delete("k") }] {
         let asked = metrics.requests.asked(&asks("orders", op), |_| true);
         metrics.requests.answered(&asked, &Response::Done, Duration::from_millis(1));

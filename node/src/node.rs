@@ -41,7 +41,7 @@ use crate::{
     config::Resolved,
     daemon::{COMMIT, VERSION},
     etcd,
-    metrics::{Busy, Durable, Metrics, Seen},
+    metrics::{Busy, Drivers, Durable, Metrics, Seen},
     scrub, serve,
     settings::{self, Settings},
     wiring,
@@ -224,12 +224,10 @@ impl Node {
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
         let engines = (strong.clone(), eventual.clone());
-        metrics.collect(Busy(move || {
-            vec![
-                ("strong", engines.0.busy_us()),
-                ("strong_apply", engines.0.applying_us()),
-                ("eventual", engines.1.busy_us()),
-            ]
+        metrics.collect(Busy(move || Drivers {
+            strong: engines.0.busy_us(),
+            strong_apply: engines.0.applying_us(),
+            eventual: engines.1.busy_us(),
         }));
         let (draining, engines_drained) = oneshot::channel();
         let node = Node {

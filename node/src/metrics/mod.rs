@@ -33,7 +33,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub(crate) use busy::Busy;
+pub(crate) use busy::{Busy, Drivers};
 pub(crate) use durable::Durable;
 use eventual::Convergence;
 use gossip::Gossip;
