@@ -9,10 +9,10 @@ export PATH := /usr/lib/ccache:$(PATH)
 endif
 
 BIN := $(CARGO_TARGET_DIR)/debug
-CRATES ?= proto transport client cli store engine-strong engine-eventual
+CRATES ?= proto transport client cli store typed engine-strong engine-eventual
 SEEDS ?= 200
 FROM ?= 0
-SIMS ?= simulation eventual_simulation switch_simulation watch_simulation
+SIMS ?= simulation eventual_simulation switch_simulation watch_simulation typed_simulation
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench

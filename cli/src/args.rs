@@ -3,6 +3,7 @@
 mod bench;
 mod formats;
 mod ns;
+mod typed;
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf, time::Duration};
 
@@ -19,6 +20,7 @@ pub(crate) use self::{
     bench::Bench,
     formats::{ExportFormat, ImportFormat},
     ns::{Node, Ns, Switch, Verify},
+    typed::{Add, Ends, Expire, Map, Reading, Set, Target},
 };
 use crate::text::unescape;
 
@@ -44,6 +46,9 @@ const TOP_KEYS: &str = "Keys: q quits; s sorts the namespaces by name, lag, requ
 const RECORDS: &str = "A record in JSON lines:  {\"key\":\"order/1\",\"value\":\"two coffees\"}\n\
                        A record in TSV:         order/1<TAB>two coffees\n\
                        A record in CSV:         order/1,two coffees\n\n\
+                       A counter in JSON lines: {\"key\":\"visits\",\"counter\":\"5\"}\n\
+                       A member of a set:       {\"key\":\"tags\",\"member\":\"red\"}\n\
+                       A field of a map:        {\"key\":\"cart\",\"field\":\"tea\",\"field_value\":\"2\"}\n\n\
                        duet also reads exports of Consul, etcdctl, redis-dump and redis-cli in JSON, and all of these \
                        compressed by gzip. It checks the whole file before it writes the first record.";
 
@@ -113,6 +118,16 @@ pub(crate) enum Command {
     Del(Del),
     /// List keys and values in order of the keys
     Scan(Scan),
+    /// Add to a counter, and print its new number
+    Add(Add),
+    /// Change or read a set: add, remove, has, list
+    #[command(subcommand)]
+    Set(Set),
+    /// Change or read a map: set, add, remove, get
+    #[command(subcommand)]
+    Map(Map),
+    /// Set the lifetime of a counter, a set or a map
+    Expire(Expire),
     /// Write a value only if the key is in the expected state (strong namespaces)
     Cas(Cas),
     /// Run a transaction from a JSON document (strong namespaces)
@@ -219,7 +234,10 @@ impl Import {
 impl Command {
     /// Makes `-` an ordinary value instead of standard input.
     pub(crate) fn take_literally(&mut self) {
-        if let Command::Put(Put { escapes, .. }) | Command::Cas(Cas { escapes, .. }) = self {
+        if let Command::Put(Put { escapes, .. })
+        | Command::Cas(Cas { escapes, .. })
+        | Command::Map(Map::Set { of: Target { escapes, .. }, .. }) = self
+        {
             escapes.literal = true;
         }
     }
@@ -232,6 +250,9 @@ impl Command {
             Command::Get(verb) => &verb.namespace,
             Command::Del(verb) => &verb.namespace,
             Command::Scan(verb) => &verb.namespace,
+            Command::Add(Add { of, .. }) | Command::Expire(Expire { of, .. }) => &of.namespace,
+            Command::Set(verb) => &verb.target().namespace,
+            Command::Map(verb) => &verb.target().namespace,
             Command::Cas(verb) => &verb.namespace,
             Command::Txn(verb) => &verb.namespace,
             Command::Watch(verb) => &verb.namespace,

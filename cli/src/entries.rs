@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use duet_client::Client;
-use duet_proto::{Entry, KeyRange, NamespaceName, Stamp};
+use duet_client::{Client, ClientError, Items, Namespace, Scan};
+use duet_proto::{Element, Error, Item, KeyRange, Kind, NamespaceName, Stamp};
 use serde::Serialize;
 
 use crate::{
@@ -14,19 +14,95 @@ use crate::{
     text::{Text, escape},
 };
 
-/// A key in a JSON document, with its value and version if they are known.
-#[derive(Debug, Serialize)]
+/// A key in a JSON document, with its value and version if they are known. An element of a typed value has no `value`, so
+/// a reader that does not know it cannot take it for a plain one.
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Row {
     pub(crate) key: Text,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<Text>,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    pub(crate) kind: Option<Kind>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) counter: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) member: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) field: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) field_value: Option<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_ms: Option<u64>,
 }
 
 impl Row {
     pub(crate) fn new(key: Bytes, value: Option<Bytes>, stamp: Option<Stamp>) -> Row {
-        Row { key: Text(key), value: value.map(Text), version: stamp.map(|s| s.to_string()) }
+        Row { key: Text(key), value: value.map(Text), version: stamp.map(|s| s.to_string()), ..Row::default() }
+    }
+
+    /// Returns the row of an element.
+    pub(crate) fn element(Element { key, kind, name }: Element, value: Option<Bytes>, stamp: Option<Stamp>) -> Row {
+        let (row, name, value) =
+            (Row { kind: Some(kind), ..Row::new(key, None, stamp) }, Some(Text(name)), value.map(Text));
+        match kind {
+            Kind::Counter => Row { counter: value, ..row },
+            Kind::Set => Row { member: name, ..row },
+            _ => Row { field: name, field_value: value, ..row },
+        }
+    }
+
+    pub(crate) fn item(Item { element, value, stamp, deadline_ms, .. }: Item) -> Row {
+        Row { expires_ms: deadline_ms, ..Row::element(element, Some(value), Some(stamp)) }
+    }
+
+    /// Returns the member or the field, and the value, as far as the row has them.
+    pub(crate) fn cells(&self) -> impl Iterator<Item = String> {
+        let cells = [&self.member, &self.field, &self.value, &self.counter, &self.field_value];
+        cells.into_iter().flatten().map(|cell| escape(&cell.0))
+    }
+}
+
+/// The keys of a range in order, whether their values are plain or typed.
+pub(crate) struct Listing {
+    pub(crate) plain: Scan,
+    typed: Items,
+    /// The next row of each.
+    next: [Option<Row>; 2],
+    keys_only: bool,
+}
+
+impl Listing {
+    /// Begins to list. Sets and maps are listed without their elements.
+    pub(crate) fn new(namespace: &Namespace, range: KeyRange, page: u32, keys_only: bool) -> Listing {
+        let (plain, typed) =
+            (namespace.scan(range.clone()).page(page), namespace.items(range).page(page).first_of_each());
+        Listing { plain: if keys_only { plain.keys_only() } else { plain }, typed, next: [None, None], keys_only }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Row>, Failure> {
+        let ([plain, typed], values) = (&mut self.next, !self.keys_only);
+        if plain.is_none() {
+            let entry = self.plain.next().await.transpose()?;
+            *plain = entry.map(|entry| Row::new(entry.key, values.then_some(entry.value), Some(entry.stamp)));
+        }
+        if typed.is_none() {
+            *typed = next_item(&mut self.typed).await?.map(|item| match item.element.kind {
+                Kind::Counter if values => Row::item(item),
+                kind => Row { kind: Some(kind), ..Row::new(item.element.key, None, None) },
+            });
+        }
+        let rows = [plain, typed].into_iter().filter(|row| row.is_some());
+        Ok(rows.min_by_key(|row| row.as_ref().map(|row| row.key.0.clone())).and_then(Option::take))
+    }
+}
+
+/// Returns the next element. A cluster below the feature level of typed values has none.
+pub(crate) async fn next_item(items: &mut Items) -> Result<Option<Item>, ClientError> {
+    match items.next().await {
+        Some(Err(ClientError::Cluster(Error::NeedsUpgrade { .. }))) => Ok(None),
+        item => item.transpose(),
     }
 }
 
@@ -41,10 +117,9 @@ impl Range {
     }
 }
 
-/// The first entry of a namespace, without its value; `None` if the namespace is empty.
-pub(crate) async fn first_entry(client: &Client, name: &NamespaceName) -> Result<Option<Entry>, Failure> {
-    let mut entries = open(client, name, true)?.scan(KeyRange::all()).limit(1).keys_only();
-    Ok(entries.next().await.transpose()?)
+/// Returns the first key of a namespace, or `None` if the namespace is empty.
+pub(crate) async fn first_key(client: &Client, name: &NamespaceName) -> Result<Option<Bytes>, Failure> {
+    Ok(Listing::new(&open(client, name, true)?, KeyRange::all(), 1, true).next().await?.map(|row| row.key.0))
 }
 
 /// Says that a namespace changed its mode while its keys were listed.

@@ -10,7 +10,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
-    de::{self, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{self, Error as _, MapAccess, SeqAccess, Visitor},
 };
 
 /// A backslash that does not begin an escape.
@@ -134,7 +134,11 @@ pub(crate) enum Cell {
     Bool(bool),
     /// `null`
     Null,
-    /// A list or another object, which is not kept.
+    /// A list of texts.
+    List(Vec<Bytes>),
+    /// An object with texts as its values.
+    Object(Vec<(Bytes, Bytes)>),
+    /// Another list or object, which is not kept.
     Other(&'static str),
 }
 
@@ -146,6 +150,8 @@ impl Cell {
             Cell::Number(_) => "a number",
             Cell::Bool(_) => "a truth value",
             Cell::Null => "null",
+            Cell::List(_) => "a list",
+            Cell::Object(_) => "an object",
             Cell::Other(kind) => kind,
         }
     }
@@ -200,27 +206,30 @@ impl<'de> Visitor<'de> for CellVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Cell, A::Error> {
-        while list.next_element::<IgnoredAny>()?.is_some() {}
-        Ok(Cell::Other("a list"))
+        let mut texts = Some(Vec::new());
+        while let Some(cell) = list.next_element::<Cell>()? {
+            texts = texts.zip(cell.text()).map(|(mut texts, text)| {
+                texts.push(text.clone());
+                texts
+            });
+        }
+        Ok(texts.map_or(Cell::Other("a list"), Cell::List))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Cell, A::Error> {
-        let mut cell = Cell::Other("an object");
-        let mut first = true;
-        while let Some(name) = map.next_key::<String>()? {
-            if first && name == "base64" {
-                if let serde_json::Value::String(text) = map.next_value()? {
-                    let bytes = STANDARD.decode(text);
-                    cell =
-                        bytes.map_or(Cell::Other("an object with invalid base64"), |bytes| Cell::Text(bytes.into()));
-                }
-            } else {
-                map.next_value::<IgnoredAny>()?;
-                cell = Cell::Other("an object");
-            }
-            first = false;
+        let mut fields = Some(Vec::new());
+        while let Some((name, cell)) = map.next_entry::<String, Cell>()? {
+            fields = fields.zip(cell.text()).map(|(mut fields, text)| {
+                fields.push((Bytes::from(name), text.clone()));
+                fields
+            });
         }
-        Ok(cell)
+        Ok(match fields.as_deref() {
+            Some([(name, text)]) if name == "base64" => STANDARD
+                .decode(text)
+                .map_or(Cell::Other("an object with invalid base64"), |bytes| Cell::Text(bytes.into())),
+            _ => fields.map_or(Cell::Other("an object"), Cell::Object),
+        })
     }
 }
 

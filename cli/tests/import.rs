@@ -162,6 +162,34 @@ fn exports_of_other_stores_are_read() {
 }
 
 #[test]
+fn counters_sets_and_maps_are_read_element_by_element() {
+    let exported = r#"{"key":"visits","type":"counter","counter":"-7"}
+{"key":"tags","type":"set","member":"red"}
+{"key":"cart","type":"map","field":"tea","field_value":"2"}
+"#;
+    let by_hand = r#"[{"key":"visits","counter":-7}, {"member":"red","key":"tags"},
+        {"key":"cart","field":"tea","field_value":2}]"#;
+    let of_redis = r#"{"db":0,"key":"tags","ttl":-1,"type":"set","value":["red"],"size":3}
+        {"db":0,"key":"cart","ttl":-1,"type":"hash","value":{"tea":"2"},"size":4}"#;
+    let without_counter = exported.split_once('\n').unwrap().1;
+    for (text, expected) in [(exported, exported), (by_hand, exported), (of_redis, without_counter)] {
+        let ended = try_import("typed.json", text, &[]);
+        assert_eq!((ended.code, &*ended.out), (Some(0), expected), "{}", ended.err);
+    }
+    for (fields, why) in [
+        (r#""counter":"many""#, "not a whole number"),
+        (r#""counter":1.5"#, "has a fraction"),
+        (r#""counter":9007199254740993"#, "put it in quotes"),
+        (r#""member":null"#, "expected a string"),
+        (r#""field":"tea""#, r#""field" with "field_value""#),
+        (r#""counter":1,"member":"red""#, "expected one of"),
+        (r#""type":"set""#, "is a set without its elements"),
+    ] {
+        refuses("typed.json", format!("{exported}{{\"key\":\"k\",{fields}}}\n"), &[], &["line 4", "key k", why]);
+    }
+}
+
+#[test]
 fn documents_without_a_key_are_refused_with_the_command_that_names_it() {
     let rows = "{\"id\":7,\"name\":\"ann\"}\n{\"id\":8,\"name\":\"bo\"}\n";
     refuses("users.jsonl", rows, &[], &["\"id\", \"name\"", "jq -c '{key: (.id | tostring), value: tojson}'"]);
@@ -342,7 +370,7 @@ fn the_named_commands_lead_to_the_records() {
         &[("k", "{\"n\":{\"N\":\"1\"}}")],
     );
     lead("a.json", b"[{\"key\":\"a\",\"value\":[1]}]", &[("a", "[1]")]);
-    lead("a.json", b"{\"db\":0,\"key\":\"a\",\"ttl\":-1,\"type\":\"set\",\"value\":[\"x\"]}", &[("a", "[\"x\"]")]);
+    lead("a.json", b"{\"db\":0,\"key\":\"a\",\"ttl\":-1,\"type\":\"list\",\"value\":[\"x\"]}", &[("a", "[\"x\"]")]);
     lead("a.csv", b"\xe4;\x80\n", &[("ä", "€")]);
     lead("a.csv", b"a; \"1; 2\"\n", &[("a", "1; 2")]);
     lead("a.json", b"[{\"key\":\"a\",\"value\":null},{\"key\":\"b\",\"value\":\"1\"}]", &[("b", "1")]);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Change, Compare, Entry, Error, Expect, IntoBytes, KeyRange, Lifetime, Op,
-    Outcome, Stamp, limits,
+    Action, ActionResult, BatchResult, Change, Check, Compare, Condition, Element, Error, Expect, IntoBytes,
+    KeyRange, Lifetime, Op, Outcome, Stamp, TypedAction, limits,
 };
 
-use crate::{ClientError, Lease, Namespace, Value};
+use crate::{ClientError, Lease, Namespace, Value, typed::first_value};
 
 /// Several reads and changes in one request. Each action sees what the actions before it have done.
 ///
@@ -50,24 +50,30 @@ impl Batch {
         Batch { namespace, actions: Vec::new() }
     }
 
-    fn add(mut self, action: Action) -> Batch {
+    fn push(mut self, action: Action) -> Batch {
         self.actions.push(action);
         self
     }
 
+    /// Adds an action on a typed value. The other functions are more convenient.
+    #[doc(hidden)]
+    pub fn typed(self, action: TypedAction) -> Batch {
+        self.push(Action::Typed(action))
+    }
+
     /// Reads a key.
     pub fn get(self, key: impl IntoBytes) -> Batch {
-        self.add(Action::get(key.into_bytes()))
+        self.push(Action::get(key.into_bytes()))
     }
 
     /// Reads up to `limit` entries of a range.
     pub fn read(self, range: KeyRange, limit: u32) -> Batch {
-        self.add(Action::Read { range, limit, keys_only: false })
+        self.push(Action::Read { range, limit, keys_only: false })
     }
 
     /// Reads up to `limit` keys of a range, without their values.
     pub fn keys(self, range: KeyRange, limit: u32) -> Batch {
-        self.add(Action::Read { range, limit, keys_only: true })
+        self.push(Action::Read { range, limit, keys_only: true })
     }
 
     /// Writes a value.
@@ -77,7 +83,7 @@ impl Batch {
 
     /// Writes a value that is deleted after this time.
     pub fn put_for(self, key: impl IntoBytes, value: impl IntoBytes, lifetime: Duration) -> Batch {
-        self.put_until(key, value, millis(lifetime))
+        self.put_until(key, value, Lifetime::Millis(millis(lifetime)))
     }
 
     /// Writes a value that is deleted when a lease ends.
@@ -86,10 +92,10 @@ impl Batch {
     }
 
     fn put_until(self, key: impl IntoBytes, value: impl IntoBytes, lifetime: Lifetime) -> Batch {
-        self.add(Action::Put { key: key.into_bytes(), value: value.into_bytes(), lifetime })
+        self.push(Action::Put { key: key.into_bytes(), value: value.into_bytes(), lifetime })
     }
 
-    /// Deletes a key.
+    /// Deletes a key, also if it has a counter, a set or a map.
     pub fn delete(self, key: impl IntoBytes) -> Batch {
         self.delete_range(KeyRange::key(key))
     }
@@ -97,7 +103,7 @@ impl Batch {
     /// Deletes the keys of a range, but at most [`limits::DELETED_KEYS`]. To delete more,
     /// [`Namespace::delete_range`] sends several batches.
     pub fn delete_range(self, range: KeyRange) -> Batch {
-        self.add(Action::Delete { range, limit: limits::DELETED_KEYS as u32 })
+        self.push(Action::Delete { range, limit: limits::DELETED_KEYS as u32 })
     }
 
     /// Compares a key, and then runs one of two parts. For strong namespaces.
@@ -114,15 +120,38 @@ impl Batch {
     /// Compares several keys, and then runs one of two parts: the first one if all comparisons hold.
     /// For strong namespaces.
     pub fn when_all<K: IntoBytes>(
-        mut self,
+        self,
         compares: impl IntoIterator<Item = (K, Expect)>,
+        then: impl FnOnce(Batch) -> Batch,
+        otherwise: impl FnOnce(Batch) -> Batch,
+    ) -> Batch {
+        let condition = |(key, expect): (K, Expect)| Compare { key: key.into_bytes(), expect }.into();
+        self.branch(compares.into_iter().map(condition).collect(), then, otherwise)
+    }
+
+    /// Checks counters, members or fields, and then runs one of two parts: the first one if all checks hold. For strong
+    /// namespaces.
+    pub fn when_elements(
+        self,
+        checks: impl IntoIterator<Item = (Element, Check)>,
+        then: impl FnOnce(Batch) -> Batch,
+        otherwise: impl FnOnce(Batch) -> Batch,
+    ) -> Batch {
+        self.branch(
+            checks.into_iter().map(|(element, check)| Condition::on(element, check)).collect(),
+            then,
+            otherwise,
+        )
+    }
+
+    fn branch(
+        mut self,
+        conditions: Vec<Condition>,
         then: impl FnOnce(Batch) -> Batch,
         otherwise: impl FnOnce(Batch) -> Batch,
     ) -> Batch {
         let part = || Batch::new(self.namespace.clone());
         let (then, otherwise) = (then(part()).actions, otherwise(part()).actions);
-        let condition = |(key, expect): (K, Expect)| Compare { key: key.into_bytes(), expect }.into();
-        let conditions = compares.into_iter().map(condition).collect();
         self.actions.push(Action::If {
             conditions,
             at_start: false,
@@ -149,8 +178,8 @@ fn count(actions: &[Action]) -> u32 {
     u32::try_from(actions.len()).unwrap_or(u32::MAX)
 }
 
-fn millis(lifetime: Duration) -> Lifetime {
-    Lifetime::Millis(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX))
+pub(crate) fn millis(lifetime: Duration) -> u64 {
+    u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Namespace {
@@ -183,13 +212,21 @@ impl Namespace {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Value>>, ClientError> {
         let keys: Vec<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
+        self.read_many(&keys, Batch::get).await
+    }
+
+    /// Returns the value that `read` reads for each key.
+    pub(crate) async fn read_many(
+        &self,
+        keys: &[Bytes],
+        read: impl Fn(Batch, Bytes) -> Batch,
+    ) -> Result<Vec<Option<Value>>, ClientError> {
         let mut values = Vec::with_capacity(keys.len());
         let mut most = limits::TXN_OPS;
         while values.len() < keys.len() {
-            let part = keys[values.len()..].iter().take(most).cloned();
-            let actions: Vec<Action> = part.map(Action::get).collect();
-            let asked = actions.len();
-            let result = match (Batch { namespace: self.clone(), actions }).run().await {
+            let batch = keys[values.len()..].iter().take(most).cloned().fold(self.batch(), &read);
+            let asked = batch.actions.len();
+            let result = match batch.run().await {
                 // The answer would be too large.
                 Err(ClientError::Cluster(Error::TooLarge { .. })) if asked > 1 => {
                     most = asked / 2;
@@ -200,12 +237,7 @@ impl Namespace {
             if result.results.len() != asked {
                 return Err(self.unexpected(&Outcome::Batch(result)));
             }
-            values.extend(result.results.into_iter().map(|result| match result {
-                ActionResult::Read { entries, .. } => {
-                    entries.into_iter().next().map(|Entry { value, stamp, .. }| Value { value, stamp })
-                }
-                _ => None,
-            }));
+            values.extend(result.results.into_iter().map(first_value));
         }
         Ok(values)
     }
@@ -216,9 +248,14 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::put`]. A part of the keys may be deleted already.
     pub async fn delete_range(&self, range: KeyRange) -> Result<u64, ClientError> {
+        self.delete_in_parts(|| self.batch().delete_range(range.clone())).await
+    }
+
+    /// Repeats a batch with one delete until nothing is left. Returns the number of deleted keys.
+    pub(crate) async fn delete_in_parts(&self, part: impl Fn() -> Batch) -> Result<u64, ClientError> {
         let mut deleted = 0;
         loop {
-            let result = self.batch().delete_range(range.clone()).run().await?;
+            let result = part().run().await?;
             let Some(ActionResult::Deleted { keys, more }) = result.results.first() else {
                 return Err(self.unexpected(&Outcome::Batch(result)));
             };

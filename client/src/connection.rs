@@ -14,8 +14,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Change, DataRequest, Error, Hlc, IdentifiedRequest, Level, Mutation, NamespaceId, NodeId, Op,
-    RepeatedWrite, Request, Response, StampWindow, TimedWrite,
+    DataRequest, Error, Hlc, IdentifiedRequest, Level, NamespaceId, NodeId, RepeatedWrite, Request, Response,
+    StampWindow, TimedWrite,
     frame::{self, RequestFrame, ResponseFrame},
 };
 use duet_transport::{Connection, Departure, NotSent, Room};
@@ -212,7 +212,7 @@ impl NodeConnection {
         })?;
         let request = |departure| PendingRequest::Remote { id, pending: self.pending.clone(), departure, reply };
         if frame.request.version() > connection.version() {
-            self.pending.refuse(id, too_old(&frame.request));
+            self.pending.refuse(id, too_old(&frame.request, connection.version()));
             return Ok(request(None));
         }
         frame.id = id;
@@ -284,14 +284,7 @@ impl NodeConnection {
         let Request::Data(data) = &frame.request else { return Err(NotSent::Closed) };
         // Large values get more time: one millisecond for each kilobyte, as on a slow network.
         // After the timeout of the request, the node does not begin it any more.
-        let size = match &data.op {
-            Op::Write { mutation: Mutation { change: Change::Put(value), .. } } => value.len() as u64,
-            Op::Batch { actions } => {
-                let size = |action: &Action| if let Action::Put { value, .. } = action { value.len() } else { 0 };
-                actions.iter().map(size).sum::<usize>() as u64
-            }
-            _ => 0,
-        };
+        let size = data.op.written_bytes() as u64;
         let timeout_ms = (self.clock().stamp_timeout_ms + size / 1000).min(frame.timeout_ms.into());
         let timeout_ms = timeout_ms + 2 * self.rtt().as_millis() as u64 + 1;
         let before = Hlc::from_millis(node_ms.max(after.max(seen(data)).millis()) + timeout_ms);
@@ -408,10 +401,10 @@ async fn receive(mut incoming: mpsc::Receiver<Bytes>, pending: EndGuard) {
     }
 }
 
-/// Returns the error for a request that the node's build does not know. A node with an old version
-/// of the protocol has the first feature level.
-fn too_old(request: &Request) -> Error {
-    Error::NeedsUpgrade { what: request.name().into(), needs: Level::FIRST.next(), has: Level::FIRST }
+/// Returns the error for a request that the node's build does not know. Each version of the protocol came with the
+/// feature level of the same number.
+fn too_old(request: &Request, version: u32) -> Error {
+    Error::NeedsUpgrade { what: request.name().into(), needs: Level(request.version()), has: Level(version) }
 }
 
 /// Returns the error for a request whose answer is damaged. The request may have run.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Consistency, Cursor, Error, Hlc, KeyRange, Meta, Mode, NamespaceId, Op,
-    Outcome, Place, Response, ScanLimit, WatchStart,
+    Action, ActionResult, BatchResult, Consistency, Cursor, Error, Hlc, ItemScan, KeyRange, Meta, Mode, NamespaceId,
+    Op, Outcome, Place, Response, ScanLimit, TypedAction, WatchStart,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -33,7 +33,7 @@ impl Shared {
         }
         op.validate(self.options.value_bytes)?;
         let timeout = options.timeout.unwrap_or(self.options.timeout);
-        let watch = if let Op::Watch(watch) = &op { Some(watch) } else { None };
+        let watch = op.watch();
         let hold = Duration::from_millis(watch.map_or(0, |watch| watch.hold_ms).into());
         let deadline = deadline(timeout.saturating_add(hold));
         let cursor =
@@ -89,7 +89,9 @@ impl Shared {
             stamp_after = after.max(stamp_after);
         }
         let session = options.exactly_once.then_some(self.session);
-        let repeatable = write && options.repeatable && !op.is_conditional();
+        // A second copy of an addition would count again.
+        let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
+        let repeatable = write && options.repeatable && !op.is_conditional() && !adds;
         let (plan, request) = RequestPlan::new(namespace, session, options.session, op, options.consistency);
         let policy = RequestPolicy {
             namespace: Some(namespace),
@@ -170,6 +172,10 @@ impl Shared {
     ) -> Result<(Outcome, Meta), ClientError> {
         let options = CallOptions { revision: None, ..options };
         let (range, limit) = match &op {
+            Op::Items(scan) => {
+                let scan = ItemScan { revision: Some(revision), ..ItemScan::clone(scan) };
+                return self.data(namespace, id, Op::Items(Box::new(scan)), options).await;
+            }
             Op::Get { key } => (KeyRange::key(key.clone()), ScanLimit::default()),
             Op::Scan { range, limit, cursor } => {
                 let rest = cursor.as_ref().map_or(Some(range.clone()), |cursor| range.after(&cursor.last));

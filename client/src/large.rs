@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Action, Change, Mutation, Op};
+use duet_proto::Op;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout_at},
@@ -39,20 +39,7 @@ impl LargeWrites {
 
 /// Returns the size of a large write in bytes, and `None` for all other operations.
 pub(crate) fn large_write(op: &Op) -> Option<usize> {
-    let of = |mutation: &Mutation| if let Change::Put(value) = &mutation.change { value.len() } else { 0 };
-    let size = match op {
-        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => of(mutation),
-        Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).map(of).sum(),
-        Op::Batch { actions } => {
-            let of = |action: &Action| match action {
-                Action::Put { value, .. } | Action::Update { value: Some(value), .. } => value.len(),
-                _ => 0,
-            };
-            actions.iter().map(of).sum()
-        }
-        _ => 0,
-    };
-    (size >= LARGE).then_some(size)
+    Some(op.written_bytes()).filter(|size| *size >= LARGE)
 }
 
 /// Returns how much longer than another request a write of this size may take.

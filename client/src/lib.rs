@@ -103,6 +103,7 @@ mod client;
 mod connection;
 mod data;
 mod error;
+mod items;
 mod large;
 mod lease;
 mod lock;
@@ -117,6 +118,7 @@ mod seen;
 mod state;
 mod token;
 mod txn;
+mod typed;
 mod unsettled;
 mod watch;
 mod within;
@@ -128,18 +130,19 @@ pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use duet_proto::{
     ActionResult, Answered, Attributes, BaseInfo, BatchResult, Boot, Build, Certificate, CertificateEnd,
-    CertificateStatus, Change, Class, ClockFault, ClusterName, Consistency, Cursor, Digest, Entry, Epoch, Error,
-    EventualCounters, EventualStatus, Expect, Expiry, GroupRole, Hlc, IntoBytes, InvalidName, KeyChange, KeyRange,
-    LateState, LateWrite, LeaseId, Level, MemberProgress, Mode, NamespaceId, NamespaceInfo, NamespaceName,
-    NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, Phase, QuorumHealth, QuorumView, Resource, Retention,
-    Revisions, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Token, Topology,
-    TxnResult, UpgradeInfo, limits,
+    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Digest, Element,
+    ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, GroupRole, Hlc, IntoBytes,
+    InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level, MemberProgress, Mode,
+    NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, Phase,
+    QuorumHealth, QuorumView, Resource, Retention, Revisions, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast,
+    SwitchProgress, SwitchStep, Token, Topology, TxnResult, UpgradeInfo, limits,
 };
 pub use duet_transport::{
     AsyncUdpSocket, BoxFuture, Identity, InvalidIdentity, Limits, Network, Part, Principal, Revoked, Runtime, Tls,
     TlsError, Udp,
 };
 pub use error::ClientError;
+pub use items::Items;
 pub use lease::Lease;
 pub use lock::{Holder, Lock, NewLock};
 pub use namespace::{CasResult, Namespace, Value};
@@ -147,6 +150,7 @@ pub use options::{CallOptions, Options};
 pub use scan::{Crossed, Scan};
 pub use token::{InvalidSessionToken, SessionToken};
 pub use txn::Txn;
+pub use typed::{Counter, Map, Set};
 pub use watch::{Changes, Event, InvalidWatchCursor, NewWatch, WatchCursor};
 pub use within::{LocalNamespace, LocalNode, LocalTerm};
 
@@ -155,4 +159,5 @@ pub use within::{LocalNamespace, LocalNode, LocalTerm};
 mod manual {
     #![doc = include_str!("../../docs/start.md")]
     #![doc = include_str!("../../docs/client.md")]
+    #![doc = include_str!("../../docs/types.md")]
 }

@@ -266,7 +266,7 @@ async fn ended(namespace: &Namespace, key: Bytes) -> Result<(), ClientError> {
             Event::Complete => complete = true,
             Event::Changed(change) => exists = change.value.is_some(),
             Event::Restarted => (exists, complete) = (false, false),
-            Event::Progress => {}
+            Event::Progress | Event::PresentItem(_) | Event::ElementChanged(_) | Event::Cleared(_) => {}
         }
         if complete && !exists {
             break;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_proto::{
     Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
-    NamespaceId, NamespaceName, NodeId, Op, Outcome, Request, Response, ScanLimit, Stamp, Token,
+    NamespaceId, NamespaceName, NodeId, Op, Outcome, Request, Resource, Response, ScanLimit, Stamp, Token,
 };
 
 use crate::{
@@ -236,7 +236,16 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::put`].
     pub async fn delete(&self, key: impl IntoBytes) -> Result<Stamp, ClientError> {
-        self.write(Op::Write { mutation: Mutation::delete(key.into_bytes()) }).await
+        let key = key.into_bytes();
+        loop {
+            match self.write(Op::Write { mutation: Mutation::delete(key.clone()) }).await {
+                // The key has a large set or map.
+                Err(ClientError::Cluster(Error::TooLarge { what: Resource::TransactionOps, .. })) => {
+                    Box::pin(self.delete_range(KeyRange::key(key.clone()))).await?;
+                }
+                deleted => return deleted,
+            }
+        }
     }
 
     /// Changes a key if it has the expected state. Only strong namespaces support this.

@@ -164,21 +164,27 @@ impl Scan {
         limit.entries = limit.entries.min(u32::try_from(self.left).unwrap_or(u32::MAX));
         let id = self.id;
         if id.is_none() && cursor.is_none() {
-            return first_page(namespace, range, limit).boxed();
+            return async move {
+                first_page(&namespace, |id| namespace.scan_page_of(id, range.clone(), limit, None)).await
+            }
+            .boxed();
         }
         async move { (namespace.scan_page_of(id, range, limit, cursor).await, id) }.boxed()
     }
 }
 
-/// Fetches the first page from the namespace that has the name now.
-async fn first_page(namespace: Namespace, range: KeyRange, limit: ScanLimit) -> PageOf {
+/// Fetches a first page from the namespace that has the name now. Returns it with the id of that namespace.
+pub(crate) async fn first_page<T, F: Future<Output = Result<T, ClientError>>>(
+    namespace: &Namespace,
+    fetch: impl Fn(Option<NamespaceId>) -> F,
+) -> (Result<T, ClientError>, Option<NamespaceId>) {
     let mut outdated = None;
     loop {
         let id = match namespace.shared.identify(&namespace.state, outdated, namespace.options).await {
             Ok(id) => id,
             Err(error) => return (Err(error), None),
         };
-        match namespace.scan_page_of(id, range.clone(), limit, None).await {
+        match fetch(id).await {
             // The client knew only a deleted namespace.
             Err(ClientError::Cluster(Error::Compacted { .. })) if id != outdated => outdated = id,
             page => return (page, id),

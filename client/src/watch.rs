@@ -11,8 +11,8 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_proto::{
-    Class, Entry, Epoch, Error, Hlc, KeyChange, KeyRange, NodeId, Op, Outcome, Place, Token, Watch, WatchEvent,
-    WatchPage, WatchStart, frame, limits,
+    Class, Cleared, ElementChange, Entry, Epoch, Error, Hlc, Item, KeyChange, KeyRange, NodeId, Op, Outcome, Place,
+    Token, Watch, WatchEvent, WatchPage, WatchStart, frame, limits,
 };
 use futures::{FutureExt, Stream, future::BoxFuture};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
@@ -47,6 +47,7 @@ const HOLD_MS: u32 = 20_000;
 pub struct NewWatch {
     namespace: Namespace,
     watch: Watch,
+    types: bool,
     restarts: bool,
     progress: bool,
 }
@@ -67,6 +68,13 @@ pub enum Event {
     /// There was no change, and [`Changes::cursor`] has moved on. Only after
     /// [`NewWatch::with_progress`].
     Progress,
+    /// An element of a counter, set or map that existed when the watch began. This event and the next two come only
+    /// after [`NewWatch::with_types`].
+    PresentItem(Item),
+    /// An element was added, changed or removed.
+    ElementChanged(ElementChange),
+    /// All elements of a key have ended at once: the lifetime of the value is over, or a large value was deleted.
+    Cleared(Cleared),
 }
 
 /// A position in the changes of a namespace, to continue a watch later. Its text can be kept in a
@@ -110,7 +118,7 @@ impl<'de> Deserialize<'de> for WatchCursor {
 impl NewWatch {
     pub(crate) fn new(namespace: Namespace, range: KeyRange) -> NewWatch {
         let watch = Watch { range, start: WatchStart::Now, previous: false, bytes: limits::SCAN_BYTES, hold_ms: 0 };
-        NewWatch { namespace, watch, restarts: false, progress: false }
+        NewWatch { namespace, watch, types: false, restarts: false, progress: false }
     }
 
     /// Begins with the entries that exist.
@@ -122,6 +130,12 @@ impl NewWatch {
     /// Begins after the events that an earlier watch of the same range has returned.
     pub fn after(mut self, cursor: WatchCursor) -> NewWatch {
         self.watch.start = WatchStart::After(cursor.0);
+        self
+    }
+
+    /// Also returns the changes of counters, sets and maps. Their present elements follow the plain entries.
+    pub fn with_types(mut self) -> NewWatch {
+        self.types = true;
         self
     }
 
@@ -157,11 +171,12 @@ impl NewWatch {
     /// # Errors
     /// [`ClientError`]; `Compacted` if the cluster no longer has the changes after the cursor.
     pub async fn start(self) -> Result<Changes, ClientError> {
-        let NewWatch { namespace, watch, restarts, progress } = self;
-        let answer = fetch(&namespace, watch.clone()).await;
+        let NewWatch { namespace, watch, types, restarts, progress } = self;
+        let answer = fetch(&namespace, request(watch.clone(), types)).await;
         let mut changes = Changes {
             namespace,
             watch: Watch { hold_ms: HOLD_MS, ..watch },
+            types,
             restarts,
             progress,
             ready: VecDeque::new(),
@@ -185,6 +200,7 @@ impl NewWatch {
 pub struct Changes {
     namespace: Namespace,
     watch: Watch,
+    types: bool,
     restarts: bool,
     progress: bool,
     ready: VecDeque<Event>,
@@ -237,7 +253,7 @@ impl Changes {
                     if let WatchStart::After(cursor) = &self.watch.start {
                         self.passed = Some(cursor.clone());
                     }
-                    let (namespace, watch) = (self.namespace.clone(), self.watch.clone());
+                    let (namespace, watch) = (self.namespace.clone(), request(self.watch.clone(), self.types));
                     self.next = Next::Fetching(async move { follow(&namespace, watch).await }.boxed());
                 }
                 Next::Fetching(page) => {
@@ -274,6 +290,9 @@ impl Changes {
         self.ready.extend(page.events.into_iter().map(|event| match event {
             WatchEvent::Present(entry) => Event::Present(entry),
             WatchEvent::Changed(change) => Event::Changed(change),
+            WatchEvent::PresentItem(item) => Event::PresentItem(item),
+            WatchEvent::ElementChanged(change) => Event::ElementChanged(change),
+            WatchEvent::Cleared(cleared) => Event::Cleared(cleared),
         }));
         if begins && page.next.scanned.is_none() {
             self.ready.push_back(Event::Complete);
@@ -302,27 +321,27 @@ impl fmt::Debug for Changes {
 
 /// Returns a token for the writes of some events.
 fn seen(epoch: Epoch, events: &[WatchEvent]) -> Token {
-    let stamps = events.iter().map(|event| match event {
-        WatchEvent::Present(entry) => entry.stamp,
-        WatchEvent::Changed(change) => change.stamp,
-    });
     let mut latest = BTreeMap::<NodeId, Hlc>::new();
-    for stamp in stamps.filter(|stamp| stamp.epoch == epoch) {
+    for stamp in events.iter().filter_map(WatchEvent::stamp).filter(|stamp| stamp.epoch == epoch) {
         let known = latest.entry(stamp.node).or_default();
         *known = stamp.hlc.max(*known);
     }
     Token { epoch, seen: latest.into_iter().collect() }
 }
 
-async fn fetch(namespace: &Namespace, watch: Watch) -> Result<WatchPage, ClientError> {
-    match namespace.call(Op::Watch(Box::new(watch))).await? {
+fn request(watch: Watch, types: bool) -> Op {
+    if types { Op::WatchAll(Box::new(watch)) } else { Op::Watch(Box::new(watch)) }
+}
+
+async fn fetch(namespace: &Namespace, watch: Op) -> Result<WatchPage, ClientError> {
+    match namespace.call(watch).await? {
         Outcome::Watched(page) => Ok(*page),
         other => Err(namespace.unexpected(&other)),
     }
 }
 
 /// Asks until the cluster answers, as a watch outlives every outage.
-async fn follow(namespace: &Namespace, watch: Watch) -> Result<WatchPage, ClientError> {
+async fn follow(namespace: &Namespace, watch: Op) -> Result<WatchPage, ClientError> {
     let mut round = 0;
     loop {
         match fetch(namespace, watch.clone()).await {

@@ -58,12 +58,21 @@ pub enum Planted {
     WatchBeforeSync,
     /// Removes the record of a value that has ended, so that other members bring it back (rule 11).
     EndWithoutTombstone,
+    /// Sweeps the rows of typed values without waiting for the other members (rule 12).
+    SweepAlone,
+    /// Breaks a rule of typed values.
+    Typed(duet_typed::Planted),
 }
 
 impl Config {
     #[cfg(feature = "planted")]
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
         self.planted == Some(bug)
+    }
+
+    /// Returns the bug for typed values, if one is planted.
+    pub(crate) fn typed_bug(&self) -> Option<duet_typed::Planted> {
+        duet_typed::Planted::ALL.into_iter().find(|bug| self.has_planted(Planted::Typed(*bug)))
     }
 
     #[cfg(not(feature = "planted"))]

@@ -6,7 +6,7 @@
 //! | `origin` | namespace 8, epoch 4, origin 4, hlc 8 | the key of the live record with that stamp, unless every member has it |
 
 use bytes::Bytes;
-use duet_proto::{Epoch, EpochId, Hlc, KeyRange, NamespaceId, NodeId, Record, Stamp, Summary};
+use duet_proto::{Epoch, EpochId, Hlc, KeyRange, NamespaceId, NodeId, Record, Stamp, Summary, row};
 use duet_store::{Batch, Family, Scan, StoreError, Update, View, layout};
 use serde::{Deserialize, Serialize};
 
@@ -173,13 +173,15 @@ pub(crate) fn beyond(
     for row in Beyond::new(view, (namespace, epoch), known, (NodeId(0), Hlc::ZERO))? {
         let (node, hlc, key) = row?;
         size += key.len() + 64;
-        if range.contains(&key) {
+        if range.contains(&row::owner(&key)) {
             let Some(value) = view.get(Family::Data, &layout::data_key(namespace, &key))? else { return Ok(None) };
             let record = Record::decode(&key, value).map_err(|error| StoreError::corrupt(error.to_string()))?;
             let stamp = Stamp { epoch, hlc, node };
             size += record.body.size();
             let new = Some(record.body).filter(|body| body.value().is_some());
-            updates.push(Update { key, stamp, old: None, new, expired: false });
+            let update = Update { key, stamp, old: None, new, expired: false };
+            // The lifetime before is unknown, so elements may have ended or come back.
+            updates.extend(if row::is_life(&update.key) { Some(update) } else { duet_typed::notice(update) });
         }
         if size > bytes {
             return Ok(None);

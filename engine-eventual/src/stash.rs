@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Body, Epoch, LateState, LateWrite, NamespaceId, Record, Stamp};
+use duet_proto::{Epoch, LateState, LateWrite, NamespaceId, Record, Stamp, row};
 use duet_store::{Batch, Family, StoreError, View, layout};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -182,7 +182,8 @@ pub(crate) fn purge(batch: &mut Batch, namespace: NamespaceId) {
 }
 
 fn late_write(key: Bytes, record: &Record, state: LateState) -> LateWrite {
-    LateWrite { key, stamp: record.stamp, tombstone: record.body == Body::Tombstone, state }
+    let key = if row::is_reserved(&key) { row::owner(&key).into_owned().into() } else { key };
+    LateWrite { key, stamp: record.stamp, tombstone: record.live().is_none(), state }
 }
 
 fn epoch_of(row: &[u8]) -> Result<Epoch, StoreError> {

@@ -22,7 +22,7 @@ use crate::{
     machine::{self, Base, RequestId, Sessions},
 };
 
-pub use reads::{Answers, Past, Present, Recall};
+pub use reads::{Answers, Past, Recall};
 
 /// A replica to create.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -50,8 +50,6 @@ pub mod snapshot;
 
 pub use config::{Config, Offload};
 pub use driver::{PeerLink, Sorter, StrongEngine};
-pub use handle::{
-    Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Present, Recall,
-};
+pub use handle::{Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Recall};
 pub use machine::PastPage;
 pub use planted::Planted;

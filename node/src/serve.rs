@@ -46,14 +46,14 @@ pub(crate) async fn accept(node: Node) {
 
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
-    let mut waiting = FuturesUnordered::new();
+    let (version, mut waiting) = (connection.version, FuturesUnordered::new());
     loop {
         tokio::select! {
             biased;
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
                 Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
-                Some(request) => waiting.push(answer(&node, &requester, request.body, request.reply)),
+                Some(request) => waiting.push(answer(&node, &requester, version, request.body, request.reply)),
                 None => break,
             },
         }
@@ -70,7 +70,7 @@ fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
     }
 }
 
-async fn answer(node: &Node, requester: &Requester, body: Bytes, mut reply: ReplySender) {
+async fn answer(node: &Node, requester: &Requester, version: u32, body: Bytes, mut reply: ReplySender) {
     let arrived = Instant::now();
     let requests = &node.counters().requests;
     // Borrow the request: futures would store a moved value twice.
@@ -86,7 +86,7 @@ async fn answer(node: &Node, requester: &Requester, body: Bytes, mut reply: Repl
                 None => perform(node, requester, request, arrived, wait).await,
             };
             under_way.dec();
-            (*id, asked, response.unwrap_or_else(Response::Error))
+            (*id, asked, response.unwrap_or_else(|error| Response::Error(error.for_version(version))))
         }
         // The frame's length was right, so the next one can be read: this one alone is refused.
         Err(error) => (frame::id_of(&body).unwrap_or_default(), requests.malformed(), Response::Error(error.clone())),
@@ -136,8 +136,7 @@ pub(crate) async fn answer_within(node: &Node, request: &Request, timeout: Durat
 /// Returns how long a request may wait for changes.
 fn held(request: &Request) -> Option<Duration> {
     let (Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. })) = request else { return None };
-    let Op::Watch(watch) = &data.op else { return None };
-    Some(Duration::from_millis(watch.hold_ms.min(limits::WATCH_HOLD_MS).into()))
+    Some(Duration::from_millis(data.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
 }
 
 /// Performs a request that is held, but not longer than its client stays.

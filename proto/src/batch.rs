@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Attributes, Compare, Entry, Error, Expect, Expiry, KeyRange, Record, Resource, Stamp,
+    Attributes, Check, Compare, Element, Entry, Error, Expect, Expiry, KeyRange, Kind, Record, Resource, Stamp,
+    TypedAction,
     bounded::list,
     limits,
     op::{MANY, check, check_key},
@@ -130,7 +131,7 @@ pub enum Action {
         /// The new lifetime, or `None` to keep it.
         lifetime: Option<Lifetime>,
     },
-    /// Deletes the keys of a range.
+    /// Deletes the keys of a range, including those of typed values.
     Delete {
         /// The keys.
         range: KeyRange,
@@ -153,6 +154,8 @@ pub enum Action {
         /// The number of actions after those that run only if a condition fails.
         otherwise: u32,
     },
+    /// Reads or changes a counter, a set or a map. From protocol version 3 on.
+    Typed(TypedAction),
 }
 
 /// A condition of a batch. For a range of several keys, it must hold for each one that exists.
@@ -180,6 +183,8 @@ pub enum Test {
     Writes(Comparison, u64),
     /// Compares the lease; 0 without one.
     Lease(Comparison, u64),
+    /// Checks the element of this type and name. The range must be a single key. From protocol version 3 on.
+    Element(Kind, Bytes, Check),
 }
 
 /// The expected order of the present property and the one in the condition.
@@ -205,6 +210,14 @@ impl Comparison {
             Comparison::Less => present < other,
             Comparison::NotEqual => present != other,
         }
+    }
+}
+
+impl Condition {
+    /// Returns a condition on an element of a typed value.
+    #[must_use]
+    pub fn on(Element { key, kind, name }: Element, check: Check) -> Condition {
+        Condition { range: KeyRange::key(key), test: Test::Element(kind, name, check) }
     }
 }
 
@@ -285,7 +298,31 @@ impl Action {
     /// Returns whether the action can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        matches!(self, Action::Put { .. } | Action::Update { .. } | Action::Delete { .. })
+        match self {
+            Action::Put { .. } | Action::Update { .. } | Action::Delete { .. } => true,
+            Action::Read { .. } | Action::If { .. } => false,
+            Action::Typed(action) => action.is_write(),
+        }
+    }
+
+    /// Returns whether the action concerns a typed value.
+    pub(crate) fn is_typed(&self) -> bool {
+        match self {
+            Action::If { conditions, .. } => conditions.iter().any(|it| matches!(it.test, Test::Element(..))),
+            action => matches!(action, Action::Typed(_)),
+        }
+    }
+
+    /// Returns the size of the key and the value that the action writes, in bytes.
+    pub(crate) fn written_bytes(&self) -> usize {
+        match self {
+            Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
+                key.len() + value.len()
+            }
+            Action::Typed(TypedAction::Put(Element { key, name, .. }, value)) => key.len() + name.len() + value.len(),
+            Action::Typed(TypedAction::Add(Element { key, name, .. }, _)) => key.len() + name.len(),
+            _ => 0,
+        }
     }
 
     /// Returns the keys that the action certainly needs. A range may need more.
@@ -294,6 +331,7 @@ impl Action {
             Action::Read { range, .. } | Action::Delete { range, .. } => (range.only_key(), &[]),
             Action::Put { key, .. } | Action::Update { key, .. } => (Some(key), &[]),
             Action::If { conditions, .. } => (None, conditions),
+            Action::Typed(action) => (Some(action.key()), &[]),
         };
         key.into_iter().chain(conditions.iter().filter_map(|condition| condition.range.only_key()))
     }
@@ -343,10 +381,16 @@ pub(crate) fn validate(actions: &[Action], value_max: usize) -> Result<(), Error
                 bytes += value.as_ref().map_or(0, Bytes::len);
                 lifetime.iter().try_for_each(check_lifetime)?;
             }
+            Action::Typed(action) => bytes += action.validate(value_max)?,
             Action::If { conditions, .. } => {
                 for Condition { range, test } in conditions {
                     range.only_key().map_or_else(|| range.validate(), check_key)?;
-                    if let Test::Value(_, value) = test {
+                    if let Test::Element(kind, name, _) = test {
+                        let key = range.only_key().cloned().unwrap_or_default();
+                        Element { key, kind: *kind, name: name.clone() }.validate()?;
+                        bytes += name.len();
+                    }
+                    if let Test::Value(_, value) | Test::Element(_, _, Check::Is(value)) = test {
                         check(Resource::Value, value.len(), value_max)?;
                         bytes += value.len();
                     }
@@ -361,12 +405,16 @@ pub(crate) fn validate(actions: &[Action], value_max: usize) -> Result<(), Error
 
 fn check_lifetime(lifetime: &Lifetime) -> Result<(), Error> {
     match lifetime {
-        Lifetime::Millis(ms) | Lifetime::Renewable { ttl_ms: ms, .. } if !(1..=limits::LIFETIME_MS).contains(ms) => {
-            let why = "the lifetime of a value must be from 1 millisecond to 100 years".into();
-            Err(Error::InvalidRequest { why })
-        }
-        _ => Ok(()),
+        Lifetime::Millis(ms) | Lifetime::Renewable { ttl_ms: ms, .. } => check_lifetime_ms(*ms),
+        Lifetime::Unlimited | Lifetime::Lease(_) => Ok(()),
     }
+}
+
+pub(crate) fn check_lifetime_ms(ms: u64) -> Result<(), Error> {
+    if (1..=limits::LIFETIME_MS).contains(&ms) {
+        return Ok(());
+    }
+    Err(Error::InvalidRequest { why: "the lifetime of a value must be from 1 millisecond to 100 years".into() })
 }
 
 fn nests(mut actions: &[Action], depth: usize) -> Result<(), Error> {

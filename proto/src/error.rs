@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClockFault, Epoch, InvalidName, LeaseId, Level, Mode, NamespaceName, NodeId, Role, Stamp,
+    ClockFault, Epoch, InvalidName, Kind, LeaseId, Level, Mode, NamespaceName, NodeId, Role, Stamp,
+    readable::quoted,
     readable::{count, moment, size, span},
 };
 
@@ -337,9 +339,33 @@ pub enum Error {
         /// The first revision that is still there, if the namespace counts them.
         first: Option<u64>,
     },
+    /// The key has a value of another type than the write needs. From protocol version 3 on.
+    #[error("the key {} has a {}, which this write cannot change; delete it first, or use another key",
+            quoted(.key), .found.map_or("plain value", Kind::name))]
+    WrongType {
+        /// The key.
+        key: Bytes,
+        /// The type of its value, or `None` for a plain value.
+        found: Option<Kind>,
+    },
 }
 
 impl Error {
+    /// Returns the error for a key whose value has the type `found`.
+    #[must_use]
+    pub fn wrong_type(key: &Bytes, found: Option<Kind>) -> Error {
+        Error::WrongType { key: key.clone(), found }
+    }
+
+    /// Returns the error in a form that clients with a version of the protocol can read.
+    #[must_use]
+    pub fn for_version(self, version: u32) -> Error {
+        match self {
+            Error::WrongType { .. } if version < 3 => Error::InvalidRequest { why: self.to_string() },
+            error => error,
+        }
+    }
+
     /// Returns the class of the error.
     #[must_use]
     pub fn class(&self) -> Class {
@@ -369,6 +395,7 @@ impl Error {
             | E::LeaseNotFound { .. }
             | E::LeaseExists { .. }
             | E::Compacted { .. }
+            | E::WrongType { .. }
             | E::Malformed { .. } => Class::Caller,
             E::DiskFull { .. } | E::Corrupt { .. } | E::Internal { .. } | E::NeedsUpgrade { .. } => Class::Fatal,
             E::OutcomeUnknown { .. } | E::NotEnoughCopies { .. } => Class::Unknown,
@@ -411,6 +438,7 @@ impl Error {
             E::LeaseNotFound { .. } => "lease_not_found",
             E::LeaseExists { .. } => "lease_exists",
             E::Compacted { .. } => "compacted",
+            E::WrongType { .. } => "wrong_type",
         }
     }
 }

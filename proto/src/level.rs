@@ -25,6 +25,8 @@ impl Level {
     pub const REVISIONS: Level = Level::TIMESTAMPS;
     /// Nodes compare their clocks with each other, and refuse a disk that went back in time.
     pub const CLOCKS: Level = Level(3);
+    /// The same level, for counters, sets and maps.
+    pub const TYPES: Level = Level::CLOCKS;
 
     /// Returns the next level.
     #[must_use]

@@ -27,9 +27,11 @@ mod record;
 mod request;
 mod requester;
 mod response;
+pub mod row;
 mod stamp;
 mod status;
 mod switch;
+mod typed;
 mod watch;
 
 pub use address::{InvalidAddress, check_address};
@@ -47,7 +49,7 @@ pub use ids::{
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
-pub use range::next_key;
+pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
 pub use request::{
     Consistency, DataRequest, IdentifiedRequest, RepeatedWrite, Request, SessionId, StampWindow, TimedWrite, Token,
@@ -61,6 +63,7 @@ pub use status::{
     MemberProgress, NamespaceStatus, NodeStatus, PeerStatus, QuorumHealth,
 };
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
+pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
 pub use watch::{KeyChange, LocalPlace, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 
 /// The mode of a namespace: how its members are kept consistent.

@@ -6,6 +6,8 @@ pub const KEY_MIN: usize = 1;
 pub const KEY_MAX: usize = 32 << 10;
 /// The longest key below that level, in bytes. Older nodes refuse longer ones.
 pub const KEY_MAX_BEFORE: usize = 4096;
+/// The longest key of a counter, a set or a map, and the longest member or name of a field, in bytes.
+pub const TYPED_KEY_MAX: usize = 4096;
 /// The largest value by default, in bytes.
 pub const VALUE_DEFAULT: usize = 3 << 19;
 /// The highest limit for values that can be configured, in bytes.
@@ -69,6 +71,7 @@ pub const TIMESTAMPS: u32 = 1 << 20;
 const _: () = {
     assert!(KEY_MIN >= 1 && KEY_MIN <= KEY_MAX_BEFORE && KEY_MAX_BEFORE <= KEY_MAX);
     assert!(2 * KEY_MAX <= INLINE_VALUE, "the bounds of a range do not need a stream of their own");
+    assert!(4 * TYPED_KEY_MAX + 64 <= KEY_MAX, "the key of a row has both, and escaping can double them");
     assert!(VALUE_DEFAULT <= VALUE_MAX);
     assert!(TXN_BYTES >= KEY_MAX + INLINE_VALUE);
     assert!(CLIENT_FRAME >= VALUE_MAX + KEY_MAX + 1024, "a put of the largest value fits a frame");

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Action, Epoch, Error, IntoBytes, LeaseId, Lifetime, Resource, Stamp, Watch, batch, bounded::list, limits,
-    next_key,
+    Action, Epoch, Error, IntoBytes, ItemScan, LeaseId, Lifetime, Resource, Stamp, TypedAction, Watch, batch,
+    bounded::list, limits, next_key, row,
 };
 
 /// The longest list in a request. A frame with a longer one is malformed. For shorter ones,
@@ -95,6 +95,10 @@ pub enum Op {
         /// The revision.
         revision: u64,
     },
+    /// Returns a page of the elements of counters, sets and maps. From protocol version 3 on.
+    Items(Box<ItemScan>),
+    /// Waits for changes, including those of typed values. From protocol version 3 on.
+    WatchAll(Box<Watch>),
 }
 
 /// The change of a lease.
@@ -130,7 +134,7 @@ pub struct Mutation {
 pub enum Change {
     /// Writes a value.
     Put(Bytes),
-    /// Deletes the key. This also succeeds if the key does not exist.
+    /// Deletes the key, also if it has a typed value. This succeeds if the key does not exist.
     Delete,
 }
 
@@ -216,6 +220,7 @@ impl KeyRange {
 
     pub(crate) fn validate(&self) -> Result<(), Error> {
         check(Resource::Key, self.start.len(), limits::KEY_MAX)?;
+        self.only_key().map_or(Ok(()), check_unreserved)?;
         // The end may be the first key after one of the greatest length.
         check(Resource::Key, self.end.as_ref().map_or(0, Bytes::len), limits::KEY_MAX + 1)
     }
@@ -236,6 +241,17 @@ pub struct ScanLimit {
     pub bytes: u32,
     /// Whether to return only keys and versions, without values.
     pub keys_only: bool,
+}
+
+impl ScanLimit {
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        check(Resource::ScanEntries, self.entries as usize, limits::SCAN_ENTRIES as usize)?;
+        check(Resource::ScanBytes, self.bytes as usize, limits::SCAN_BYTES as usize)?;
+        if self.entries == 0 {
+            return Err(Error::InvalidRequest { why: "a scan must ask for at least 1 entry".into() });
+        }
+        Ok(())
+    }
 }
 
 impl Default for ScanLimit {
@@ -266,23 +282,59 @@ impl Op {
             Op::Scan { .. }
             | Op::Past { .. }
             | Op::Batch { .. }
+            | Op::Items(_)
             | Op::Watch(_)
+            | Op::WatchAll(_)
             | Op::Lease { .. }
             | Op::Leases { .. }
             | Op::Compact { .. } => (None, &[], &[], &[], &[]),
         };
-        let actions: &[Action] = if let Op::Batch { actions } = self { actions } else { &[] };
         let compared = compares.iter().map(|compare| &compare.key);
         let changed = then.iter().chain(otherwise).map(|mutation| &mutation.key);
-        let acted = actions.iter().flat_map(Action::keys);
+        let acted = self.actions().iter().flat_map(Action::keys);
         key.into_iter().chain(compared).chain(changed).chain(reads).chain(acted)
+    }
+
+    /// Returns the actions of a batch, and none for other operations.
+    #[must_use]
+    pub fn actions(&self) -> &[Action] {
+        if let Op::Batch { actions } = self { actions } else { &[] }
+    }
+
+    /// Returns the actions on typed values.
+    pub fn typed_actions(&self) -> impl Iterator<Item = &TypedAction> {
+        self.actions()
+            .iter()
+            .filter_map(|action| if let Action::Typed(action) = action { Some(action) } else { None })
+    }
+
+    /// Returns the request for changes, if this is one.
+    #[must_use]
+    pub fn watch(&self) -> Option<&Watch> {
+        if let Op::Watch(watch) | Op::WatchAll(watch) = self { Some(watch) } else { None }
+    }
+
+    /// Returns the size of the keys and values that the operation may write, in bytes.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        match self {
+            Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => mutation.bytes(),
+            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).map(Mutation::bytes).sum(),
+            op => op.actions().iter().map(Action::written_bytes).sum(),
+        }
     }
 
     /// Returns whether the operation can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
         match self {
-            Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Watch(_) => false,
+            Op::Get { .. }
+            | Op::Scan { .. }
+            | Op::Past { .. }
+            | Op::Leases { .. }
+            | Op::Items(_)
+            | Op::Watch(_)
+            | Op::WatchAll(_) => false,
             Op::Batch { actions } => actions.iter().any(Action::is_write),
             Op::Write { .. }
             | Op::CompareAndSet { .. }
@@ -296,10 +348,10 @@ impl Op {
     #[must_use]
     pub fn has_lifetime(&self) -> bool {
         let ends = |lifetime: &Lifetime| matches!(lifetime, Lifetime::Millis(_) | Lifetime::Renewable { .. });
-        let Op::Batch { actions } = self else { return false };
-        actions.iter().any(|action| match action {
+        self.actions().iter().any(|action| match action {
             Action::Put { lifetime, .. } => ends(lifetime),
             Action::Update { lifetime, .. } => lifetime.as_ref().is_some_and(ends),
+            Action::Typed(action) => matches!(action, TypedAction::Expire { after_ms: Some(_), .. }),
             Action::Read { .. } | Action::Delete { .. } | Action::If { .. } => false,
         })
     }
@@ -313,6 +365,8 @@ impl Op {
             | Op::Write { .. }
             | Op::CompareAndSet { .. }
             | Op::Transaction { .. } => 1,
+            Op::Batch { actions } if actions.iter().any(Action::is_typed) => 3,
+            Op::Items(_) | Op::WatchAll(_) => 3,
             Op::Batch { .. }
             | Op::Watch(_)
             | Op::Lease { .. }
@@ -345,7 +399,9 @@ impl Op {
             | Op::Scan { .. }
             | Op::Past { .. }
             | Op::Write { .. }
+            | Op::Items(_)
             | Op::Watch(_)
+            | Op::WatchAll(_)
             | Op::Lease { .. }
             | Op::Leases { .. } => false,
         }
@@ -363,13 +419,9 @@ impl Op {
                 check(Resource::Key, range.start.len(), limits::KEY_MAX)?;
                 check(Resource::Key, range.end.as_ref().map_or(0, Bytes::len), limits::KEY_MAX)?;
                 check(Resource::Key, cursor.as_ref().map_or(0, |c| c.last.len()), limits::KEY_MAX)?;
-                check(Resource::ScanEntries, limit.entries as usize, limits::SCAN_ENTRIES as usize)?;
-                check(Resource::ScanBytes, limit.bytes as usize, limits::SCAN_BYTES as usize)?;
-                if limit.entries == 0 {
-                    return Err(Error::InvalidRequest { why: "a scan must ask for at least 1 entry".into() });
-                }
-                Ok(())
+                limit.validate()
             }
+            Op::Items(scan) => scan.validate(),
             Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => mutation.validate(value_max),
             Op::Transaction { compares, then, otherwise, reads } => {
                 let ops = compares.len() + then.len() + otherwise.len() + reads.len();
@@ -390,7 +442,7 @@ impl Op {
                 check(Resource::TransactionBytes, bytes, limits::TXN_BYTES)
             }
             Op::Batch { actions } => batch::validate(actions, value_max),
-            Op::Watch(watch) => watch.range.validate(),
+            Op::Watch(watch) | Op::WatchAll(watch) => watch.range.validate(),
             Op::Past { range, .. } => range.validate(),
             Op::Lease { change: LeaseChange::Grant { ttl_ms } | LeaseChange::Create { ttl_ms }, .. } => {
                 if (limits::LEASE_MIN_MS..=limits::LEASE_MS).contains(ttl_ms) {
@@ -431,7 +483,16 @@ pub(crate) fn check_key(key: &Bytes) -> Result<(), Error> {
     if key.len() < limits::KEY_MIN {
         return Err(Error::InvalidRequest { why: "the key is empty; it needs at least 1 byte".into() });
     }
+    check_unreserved(key)?;
     check(Resource::Key, key.len(), limits::KEY_MAX)
+}
+
+fn check_unreserved(key: &Bytes) -> Result<(), Error> {
+    if row::is_reserved(key) {
+        let why = format!("keys that begin with {} are reserved for typed values", row::RESERVED.escape_ascii());
+        return Err(Error::InvalidRequest { why });
+    }
+    Ok(())
 }
 
 pub(crate) fn check(what: Resource, size: usize, limit: usize) -> Result<(), Error> {

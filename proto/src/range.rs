@@ -1,4 +1,6 @@
-//! The next key: where to continue in a range.
+//! The order of keys: where to continue in a range, and keys within longer ones.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 
@@ -8,6 +10,34 @@ use crate::{KeyRange, limits};
 #[must_use]
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
+}
+
+/// Appends a key to a longer one, so that the longer keys sort by it, whatever follows. A zero byte becomes `00 ff`, and
+/// `00 00` ends the key.
+pub fn escape(key: &[u8], into: &mut Vec<u8>) {
+    for part in key.split_inclusive(|byte| *byte == 0) {
+        into.extend_from_slice(part);
+        into.extend(part.ends_with(&[0]).then_some(0xff));
+    }
+    into.extend([0, 0]);
+}
+
+/// Returns the key that [`escape`] has written at the beginning of some bytes, and the bytes after it.
+#[must_use]
+pub fn unescape(mut bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
+    let mut key = Vec::new();
+    loop {
+        let (part, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == 0)?);
+        match rest {
+            [0, 0, rest @ ..] if key.is_empty() => return Some((part.into(), rest)),
+            [0, 0, rest @ ..] => return Some(([&key, part].concat().into(), rest)),
+            [0, 0xff, rest @ ..] => {
+                key.extend(part.iter().chain(&[0]));
+                bytes = rest;
+            }
+            _ => return None,
+        }
+    }
 }
 
 impl KeyRange {

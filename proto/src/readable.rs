@@ -102,6 +102,16 @@ pub fn moment(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)
 }
 
+/// Returns a key in quotes, for messages. Bytes that are no text are escaped, and a long key is cut.
+#[must_use]
+pub fn quoted(key: &[u8]) -> String {
+    const SHOWN: usize = 80;
+    let text = std::str::from_utf8(key)
+        .map_or_else(|_| key.escape_ascii().to_string(), |text| text.escape_debug().to_string());
+    let rest = if text.chars().count() > SHOWN { "…" } else { "" };
+    format!("\"{}{rest}\"", text.chars().take(SHOWN).collect::<String>())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

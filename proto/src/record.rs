@@ -5,13 +5,14 @@
 //!
 //! | offset | bytes | content |
 //! | --- | --- | --- |
-//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes |
+//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes, 4 removal |
 //! | 1 | 4 | CRC-32C of the kind, the key, the stamp and the rest, little-endian |
 //! | 5 | 16 | stamp, big-endian |
 //! | 21 | 2 to 63 | only in kind 3: the [`Attributes`], in postcard |
-//! | then | rest | the value; absent in a tombstone |
+//! | 21 | 4 to 21 | only in kind 4: the removed version and whether it was swept, in postcard |
+//! | then | rest | the value; absent in a tombstone and a removal |
 //!
-//! Kind 3 exists from feature level 2 on.
+//! Kind 3 exists from feature level 2 on, kind 4 from level 3 on.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use crate::{LeaseId, Stamp};
 const KIND_VALUE: u8 = 1;
 const KIND_TOMBSTONE: u8 = 2;
 const KIND_EXTENDED: u8 = 3;
+const KIND_REMOVAL: u8 = 4;
 const HEADER: usize = 5 + Stamp::LEN;
 /// The largest encoded [`Attributes`]: six numbers of at most ten bytes, and three marks.
 const ATTRIBUTES: usize = 63;
@@ -34,6 +36,13 @@ pub enum Body {
     Tombstone,
     /// A value with attributes.
     Extended(Bytes, Attributes),
+    /// The tombstone of a [row](crate::row) of a typed value. It wins only against the versions that it has seen.
+    Removal {
+        /// The latest version that it removes.
+        version: Stamp,
+        /// Whether readers had already stopped seeing the row.
+        swept: bool,
+    },
 }
 
 /// The attributes of a value.
@@ -107,7 +116,7 @@ impl Body {
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Body::Value(value) | Body::Extended(value, _) => Some(value),
-            Body::Tombstone => None,
+            Body::Tombstone | Body::Removal { .. } => None,
         }
     }
 
@@ -122,7 +131,7 @@ impl Body {
     pub fn with(self, attributes: Attributes) -> Body {
         match self {
             Body::Value(value) | Body::Extended(value, _) => Body::new(value, attributes),
-            Body::Tombstone => Body::Tombstone,
+            tombstone => tombstone,
         }
     }
 
@@ -192,16 +201,15 @@ impl Record {
     /// Encodes the record for `key`, as it is stored.
     #[must_use]
     pub fn encode(&self, key: &[u8]) -> Bytes {
-        let (kind, attributes, value): (u8, Option<&Attributes>, &[u8]) = match &self.body {
-            Body::Value(value) => (KIND_VALUE, None, value),
-            Body::Tombstone => (KIND_TOMBSTONE, None, &[]),
-            Body::Extended(value, attributes) => (KIND_EXTENDED, Some(attributes), value),
-        };
         let mut space = [0; ATTRIBUTES];
-        let attributes: &[u8] = match attributes {
-            Some(attributes) => postcard::to_slice(attributes, &mut space).expect("they fit the space"),
-            None => &[],
+        let (kind, attributes) = match &self.body {
+            Body::Value(_) => (KIND_VALUE, Ok(&mut space[..0])),
+            Body::Tombstone => (KIND_TOMBSTONE, Ok(&mut space[..0])),
+            Body::Extended(_, attributes) => (KIND_EXTENDED, postcard::to_slice(attributes, &mut space)),
+            Body::Removal { version, swept } => (KIND_REMOVAL, postcard::to_slice(&(version, swept), &mut space)),
         };
+        let attributes: &[u8] = attributes.expect("they fit the space");
+        let value = self.live().map_or(&[][..], |value| value);
         let stamp = self.stamp.to_bytes();
         let mut bytes = BytesMut::with_capacity(HEADER + attributes.len() + value.len());
         bytes.put_u8(kind);
@@ -235,6 +243,10 @@ impl Record {
             KIND_EXTENDED => {
                 let (attributes, rest) = postcard::take_from_bytes(&value).map_err(|_| RecordError::Attributes)?;
                 Body::Extended(value.slice(value.len() - rest.len()..), attributes)
+            }
+            KIND_REMOVAL => {
+                let (version, swept) = postcard::from_bytes(&value).map_err(|_| RecordError::Attributes)?;
+                Body::Removal { version, swept }
             }
             other => return Err(RecordError::Kind(other)),
         };
@@ -272,6 +284,8 @@ mod tests {
         let body = prop_oneof![
             value().prop_map(Body::Value),
             Just(Body::Tombstone),
+            any::<([u8; Stamp::LEN], bool)>()
+                .prop_map(|(version, swept)| Body::Removal { version: Stamp::from_bytes(version), swept }),
             (value(), attributes).prop_map(|(value, attributes)| Body::new(value, attributes))
         ];
         (any::<u32>(), any::<u64>(), any::<u32>(), body).prop_map(|(epoch, hlc, node, body)| Record {

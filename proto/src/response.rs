@@ -4,8 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, LateWrite, LeaseInfo, Mode, NamespaceId,
-    NamespaceName, NodeId, NodeStatus, PeerStatus, Retention, Stamp, SwitchInfo, Token, UpgradeInfo, WatchPage,
+    BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo, Mode,
+    NamespaceId, NamespaceName, NodeId, NodeStatus, PeerStatus, Retention, Stamp, SwitchInfo, Token, UpgradeInfo,
+    WatchPage,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -107,6 +108,8 @@ pub enum Outcome {
         /// The revision.
         revision: u64,
     },
+    /// A page of elements.
+    Items(ItemPage),
 }
 
 /// The result of a transaction.

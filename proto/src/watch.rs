@@ -8,7 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Attributes, Boot, Entry, Epoch, Hlc, KeyRange, NamespaceId, NodeId, Stamp, Token, bounded::list, op::MANY,
+    Attributes, Boot, Cleared, ElementChange, Entry, Epoch, Hlc, Item, KeyRange, NamespaceId, NodeId, Stamp, Token,
+    bounded::list, op::MANY,
 };
 
 /// A request for changes.
@@ -110,6 +111,27 @@ pub enum WatchEvent {
     Present(Entry),
     /// A key was changed.
     Changed(KeyChange),
+    /// An element that existed when the watch began. This and the next two answer only
+    /// [`Op::WatchAll`](crate::Op::WatchAll).
+    PresentItem(Item),
+    /// An element was changed.
+    ElementChanged(ElementChange),
+    /// All elements of a key have ended.
+    Cleared(Cleared),
+}
+
+impl WatchEvent {
+    /// Returns the version that the event shows, if it has one.
+    #[must_use]
+    pub fn stamp(&self) -> Option<Stamp> {
+        match self {
+            WatchEvent::Present(Entry { stamp, .. })
+            | WatchEvent::Changed(KeyChange { stamp, .. })
+            | WatchEvent::PresentItem(Item { stamp, .. })
+            | WatchEvent::ElementChanged(ElementChange { stamp, .. }) => Some(*stamp),
+            WatchEvent::Cleared(_) => None,
+        }
+    }
 }
 
 /// The change of a key.

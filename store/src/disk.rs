@@ -53,14 +53,15 @@ impl DiskFull {
 fn only_deletes(op: &Op) -> bool {
     let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
     match op {
-        Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } => false,
+        Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Items(_) => false,
         Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
         Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).all(deletes),
-        Op::Batch { actions } => {
-            !actions.iter().any(|action| matches!(action, Action::Put { .. } | Action::Update { .. }))
-        }
+        Op::Batch { actions } => actions.iter().all(|action| match action {
+            Action::Typed(action) => action.removes() || !action.is_write(),
+            action => !matches!(action, Action::Put { .. } | Action::Update { .. }),
+        }),
         // Leases are small, and their end frees space, as a compaction does.
-        Op::Watch(_) | Op::Lease { .. } | Op::Compact { .. } => true,
+        Op::Watch(_) | Op::WatchAll(_) | Op::Lease { .. } | Op::Compact { .. } => true,
     }
 }
 

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Body, KeyRange, NamespaceId, Place, Record, Stamp};
+use duet_proto::{Body, KeyRange, NamespaceId, Place, Record, Stamp, row};
 use tokio::sync::oneshot;
 
 use self::{packed::Packed, waiting::Waiting};
@@ -47,7 +47,7 @@ pub struct Update {
     pub old: Option<Body>,
     /// The value after, or `None` if the key was deleted.
     pub new: Option<Body>,
-    /// Whether the value was deleted at its end.
+    /// Whether the value was deleted at its end. For a row of a typed value: whether it was swept.
     pub expired: bool,
 }
 
@@ -60,7 +60,8 @@ impl Update {
         let (before, after) = (value(old), value(new));
         let stamp = new.map_or(stamp, |new| new.stamp);
         let changes = before.is_some() || after.is_some();
-        changes.then(|| Update { key: key.clone(), stamp, old: before, new: after, expired: false })
+        let expired = new.is_some_and(|new| matches!(new.body, Body::Removal { swept: true, .. }));
+        changes.then(|| Update { key: key.clone(), stamp, old: before, new: after, expired })
     }
 
     /// Returns whether the change only renews the lease of a value. An eventual epoch writes the value again for that.
@@ -220,7 +221,7 @@ impl Feed {
         let number = state.end() + 1;
         state.bytes += bytes;
         for update in &updates {
-            state.waiting.wake(&update.key, number - 1);
+            state.waiting.wake(&row::owner(&update.key), number - 1);
         }
         state.place = Some(place);
         state.commits.push_back(kept);
@@ -322,7 +323,7 @@ impl Feed {
             let mut updates = Vec::new();
             for update in commit.updates.iter() {
                 looked += 1;
-                if range.contains(update.key)
+                if range.contains(&row::owner(update.key))
                     && state.latest.get(update.key).is_none_or(|latest| *latest <= part.next)
                 {
                     size += UPDATE_BYTES + update.key.len() + update.rest.len();

@@ -98,7 +98,7 @@ pub fn split_data_key(bytes: &Bytes) -> Result<(NamespaceId, Bytes), StoreError>
 /// its first byte.
 #[must_use]
 pub fn is_tombstone(row: &[u8]) -> bool {
-    row.first() == Some(&2)
+    matches!(row.first(), Some(2 | 4))
 }
 
 /// In `raft_log`: returns the key of a log entry.
@@ -179,11 +179,13 @@ pub fn expiry_key(namespace: NamespaceId, deadline_ms: u64, key: &[u8]) -> Bytes
     namespace_key(namespace, EXPIRY, &[&deadline_ms.to_be_bytes(), key].concat())
 }
 
-/// Returns the rows that list a record: a tombstone by its stamp, and a value with a deadline by that.
+/// Returns the rows that list a record: a tombstone by its stamp, a value with a deadline by that, and a row that calls
+/// for a sweep by its time.
 pub fn lists(namespace: NamespaceId, key: &[u8], record: &Record) -> impl Iterator<Item = Bytes> {
     let tombstone = record.live().is_none().then(|| tombstone_key(namespace, record.stamp, key));
     let deadline = record.deadline().map(|deadline_ms| expiry_key(namespace, deadline_ms, key));
-    tombstone.into_iter().chain(deadline)
+    let litter = record.litter(key).map(|time| litter_key(namespace, time, key));
+    tombstone.into_iter().chain(deadline).chain(litter)
 }
 
 /// Returns the prefix of a namespace's list of deadlines.
@@ -208,6 +210,29 @@ const SIZE: u8 = 0x24;
 #[must_use]
 pub fn size_key(namespace: NamespaceId) -> Bytes {
     namespace_key(namespace, SIZE, &[])
+}
+
+const LITTER: u8 = 0x25;
+
+/// In `namespace`: returns the key that lists a row of a typed value that [calls for a sweep](Record::litter). The row
+/// has an empty value.
+#[must_use]
+pub fn litter_key(namespace: NamespaceId, time: Hlc, key: &[u8]) -> Bytes {
+    namespace_key(namespace, LITTER, &[&time.0.to_be_bytes(), key].concat())
+}
+
+/// Returns the prefix of a namespace's list of rows that call for a sweep.
+#[must_use]
+pub fn litter_prefix(namespace: NamespaceId) -> Bytes {
+    namespace_key(namespace, LITTER, &[])
+}
+
+/// Splits a key of [`litter_key`] into the time and the key of the row.
+///
+/// # Errors
+/// If there are too few bytes.
+pub fn split_litter_key(bytes: &Bytes) -> Result<(Hlc, Bytes), StoreError> {
+    split_expiry_key(bytes).map(|(time, key)| (Hlc(time), key))
 }
 
 /// In `origin`: returns the key of a write of a node.

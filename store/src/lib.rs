@@ -41,6 +41,7 @@ mod feed;
 mod identity;
 pub mod layout;
 pub mod memory;
+mod page;
 mod prefetch;
 mod records;
 #[cfg(feature = "rocks")]
@@ -63,7 +64,8 @@ pub use identity::{
     Founders, NodeIdentity, Start, check_refusal, founders_batch, level_batch, open_node, read_identity,
     refusal_batch,
 };
+pub use page::scan_page;
 pub use prefetch::{prefetch, prefetch_soon};
-pub use records::{Overlay, Records, records};
+pub use records::{Found, Overlay, Records, plain_records, records};
 pub use store::{FamilyTables, Level, Scan, Snapshot, Store, StoreStats, Tables, View};
 pub use table::{ReadError, Table, read_record, stored_size};

@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeMap, iter::Peekable};
 
 use bytes::Bytes;
-use duet_proto::{KeyRange, NamespaceId, Record, RecordError};
+use duet_proto::{KeyRange, NamespaceId, Record, RecordError, row};
 
 use crate::{Family, Scan, StoreError, View, layout};
 
@@ -36,8 +36,25 @@ pub fn records<'a>(
     Ok(Records { stored: stored.peekable(), over: over.into_iter().peekable() })
 }
 
+/// Returns the records of a range without the rows of typed values. `over` contains the changes in this range.
+pub fn plain_records<'a>(
+    view: &'a dyn View,
+    namespace: NamespaceId,
+    range: &KeyRange,
+    mut over: Overlay,
+) -> impl Iterator<Item = Result<Found, StoreError>> + use<'a> {
+    row::plain_parts(range).flat_map(move |part| {
+        let over = over.extract_if(.., |key, _| part.contains(key)).collect();
+        let (found, error) = match records(view, namespace, &part, over) {
+            Ok(found) => (Some(found), None),
+            Err(error) => (None, Some(Err(error))),
+        };
+        found.into_iter().flatten().chain(error)
+    })
+}
+
 /// A key and its record. The inner error means that the record is damaged.
-type Found = (Bytes, Result<Record, RecordError>);
+pub type Found = (Bytes, Result<Record, RecordError>);
 
 impl Records<'_> {
     fn find(&mut self) -> Result<Option<Found>, StoreError> {

@@ -7,6 +7,7 @@
 //!   replace ─┬─► the record
 //!            ├─► the list of tombstones, by stamp
 //!            ├─► the list of deadlines, by time
+//!            ├─► the list of rows that call for a sweep, by time
 //!            ├─► the size in bytes
 //!            └─► the summary: digest and counts, which the engine stores with its own state
 //! ```
@@ -18,7 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key};
+use duet_proto::{Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 
 use self::size::Size;
 pub use self::size::stored_size;
@@ -59,6 +60,10 @@ pub struct Table {
     /// store's markers of deleted rows.
     tombstones_from: Stamp,
     next_deadline: Option<u64>,
+    /// Whether some record may be a row of a typed value.
+    typed: bool,
+    /// The search for rows that call for a sweep begins here. `None` if it would find none.
+    litter_from: Option<Bytes>,
     size: Size,
 }
 
@@ -74,18 +79,34 @@ impl Table {
             rows: BTreeMap::new(),
             tombstones_from: Stamp::default(),
             next_deadline: None,
+            typed: crate::records(view, namespace, &row::rows_of(&KeyRange::all()), Overlay::new())?.next().is_some(),
+            litter_from: None,
             size: Size::open(view, namespace, summary)?,
         };
         table.find_deadline(view, &layout::expiry_prefix(namespace))?;
+        table.litter_from = table.typed.then(|| layout::litter_prefix(namespace));
+        table.litter(view, 1)?;
         Ok(table)
+    }
+
+    /// Returns the namespace.
+    #[must_use]
+    pub fn namespace(&self) -> NamespaceId {
+        self.namespace
+    }
+
+    /// Returns `false` if the namespace certainly has no typed value. A plain write then need not look for one.
+    #[must_use]
+    pub fn may_have_types(&self) -> bool {
+        self.typed
     }
 
     /// Deletes all records of a namespace, and the rows that describe them.
     pub fn clear(namespace: NamespaceId, batch: &mut Batch) {
         let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
         batch.delete_range(Family::Data, from, to);
-        for list in [layout::tombstone_prefix(namespace), layout::expiry_prefix(namespace)] {
-            let (from, to) = layout::prefix_range(list);
+        for list in [layout::tombstone_prefix, layout::expiry_prefix, layout::litter_prefix] {
+            let (from, to) = layout::prefix_range(list(namespace));
             batch.delete_range(Family::Namespace, from, to);
         }
         batch.delete(Family::Namespace, layout::size_key(namespace));
@@ -131,6 +152,11 @@ impl Table {
             self.next_deadline = self.next_deadline.into_iter().chain(new.deadline()).min();
             if new.live().is_none() {
                 self.tombstones_from = self.tombstones_from.min(new.stamp);
+            }
+            self.typed |= row::is_reserved(&key);
+            if let Some(time) = new.litter(&key).filter(|time| old.and_then(|old| old.litter(&key)) != Some(*time)) {
+                let row = layout::litter_key(self.namespace, time, &key);
+                self.litter_from = self.litter_from.take().into_iter().chain([row]).min();
             }
         }
         summary.replace(&key, old, new.as_ref());
@@ -221,6 +247,28 @@ impl Table {
         let first = self.rows(view, from, &end, 1)?.first().map(layout::split_expiry_key).transpose()?;
         self.next_deadline = first.map(|(deadline_ms, _)| deadline_ms);
         Ok(())
+    }
+
+    /// Returns whether [`Table::litter`] may find something.
+    #[must_use]
+    pub fn may_have_litter(&self) -> bool {
+        self.litter_from.is_some()
+    }
+
+    /// Returns the times and keys of the first rows that call for a sweep, except for those that were passed.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn litter(&mut self, view: &dyn View, most: usize) -> Result<Vec<(Hlc, Bytes)>, StoreError> {
+        let Some(from) = &self.litter_from else { return Ok(Vec::new()) };
+        let rows = self.rows(view, from, &layout::after_prefix(&layout::litter_prefix(self.namespace)), most)?;
+        self.litter_from = rows.first().cloned();
+        rows.iter().map(layout::split_litter_key).collect()
+    }
+
+    /// Lets [`Table::litter`] continue after a row. It returns to earlier ones if a row is listed among them.
+    pub fn pass_litter(&mut self, time: Hlc, key: &[u8]) {
+        self.litter_from = Some(next_key(&layout::litter_key(self.namespace, time, key)));
     }
 
     // --- the size

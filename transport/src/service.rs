@@ -146,6 +146,8 @@ pub struct ClientConnection {
     pub identity: Identity,
     /// Its address.
     pub remote: SocketAddr,
+    /// The version of the protocol that it speaks.
+    pub version: u32,
     reader: FrameReader,
     large: mpsc::Receiver<Request>,
     /// When the client is asked to leave. `None` afterwards.
@@ -458,6 +460,7 @@ pub(crate) async fn admit(
     Ok(ClientConnection {
         identity,
         remote: connection.remote_address(),
+        version,
         reader,
         large,
         goodbye: Some(service.goodbye_time(began)),

@@ -11,7 +11,7 @@ use crate::{
     args::{Bench, Globals},
     connection::connect,
     connection::open,
-    entries::first_entry,
+    entries::first_key,
     failure::{Exit, Failure},
     output::{Printer, count, counted, say, table},
     prompt::confirm,
@@ -74,8 +74,8 @@ async fn prepare(client: &Client, verb: &Bench) -> Result<bool, Failure> {
 
 /// Asks for confirmation before test data is written into a namespace with other data.
 async fn spare(client: &Client, verb: &Bench) -> Result<(), Failure> {
-    match first_entry(client, &verb.namespace).await? {
-        Some(entry) if !duet_bench::is_key(&entry.key) => {
+    match first_key(client, &verb.namespace).await? {
+        Some(key) if !duet_bench::is_key(&key) => {
             let what = format!(
                 "{} already contains data. The benchmark writes up to {} into it and does not delete them.",
                 verb.namespace,

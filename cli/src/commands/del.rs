@@ -1,7 +1,7 @@
 //! `duet del`: deletes single keys, or all keys of a range.
 
 use bytes::Bytes;
-use duet_client::{Client, Namespace, Stamp};
+use duet_client::{Client, Namespace, Stamp, limits};
 use futures::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, FuturesUnordered},
@@ -13,7 +13,7 @@ use super::import::bar;
 use crate::{
     args::Del,
     connection::open,
-    entries::Row,
+    entries::{Listing, Row},
     failure::{Failure, keep_worst},
     output::{Printer, count, counted, say},
     prompt::confirm,
@@ -53,8 +53,9 @@ async fn range(client: &Client, verb: &Del, printer: Printer) -> Result<(), Fail
         confirm(&verb.namespace, &format!("This deletes all keys in {}.", verb.namespace))?;
     }
     let started = Instant::now();
-    let keys = open(client, &verb.namespace, verb.dry_run)?.scan(range).keys_only();
-    let mut keys = keys.map_ok(|entry| entry.key).map_err(Failure::from);
+    let listing = Listing::new(&open(client, &verb.namespace, verb.dry_run)?, range, limits::SCAN_ENTRIES, true);
+    let next = async |mut listing: Listing| Ok::<_, Failure>(listing.next().await?.map(|row| (row.key.0, listing)));
+    let mut keys = std::pin::pin!(stream::try_unfold(listing, next));
     let mut number = 0;
     if verb.dry_run {
         while let Some(key) = keys.try_next().await? {

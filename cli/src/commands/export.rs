@@ -6,17 +6,17 @@ use std::{
     path::Path,
 };
 
-use bytes::Bytes;
-use duet_client::Client;
+use duet_client::{Client, Element};
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::import::{RECORD_MAX, bar};
-use super::records::{End, Records};
+use super::records::{Name, Record, Records};
 use crate::{
     args::{Export, ExportFormat},
     connection::open,
+    entries::next_item,
     failure::{Failure, about},
     output::{Printer, counted, say, size},
     text::{Text, escape, shorten, unescape},
@@ -42,20 +42,22 @@ impl ExportFormat {
     }
 
     /// One record with its newline.
-    fn record(self, key: Bytes, value: Bytes, expires_ms: Option<u64>) -> Result<Vec<u8>, Failure> {
-        Ok(match self {
-            ExportFormat::Jsonl => json_line(key, value, expires_ms).into_bytes(),
-            ExportFormat::Tsv => format!("{}\t{}\n", escape(&key), escape(&value)).into_bytes(),
-            ExportFormat::Csv => {
-                for (what, text) in [("its key", &key), ("its value", &value)] {
+    fn record(self, record: Record) -> Result<Vec<u8>, Failure> {
+        let (key, value) = (record.name.key(), &record.value);
+        Ok(match (self, &record.name) {
+            (ExportFormat::Jsonl, _) => record.json_line().into_bytes(),
+            (_, Name::Element(element)) => return Err(needs_json(element)),
+            (ExportFormat::Tsv, _) => format!("{}\t{}\n", escape(key), escape(value)).into_bytes(),
+            (ExportFormat::Csv, _) => {
+                for (what, text) in [("its key", key), ("its value", value)] {
                     if std::str::from_utf8(text).is_err() || text.contains(&0) {
                         return Err(Failure::failed(format!(
                             "key {}: {what} is not text, which a CSV file cannot hold; export to a .jsonl or .tsv file",
-                            shorten(&key, 40)
+                            shorten(key, 40)
                         )));
                     }
                 }
-                csv_row(&key, &value)
+                csv_row(key, value)
             }
         })
     }
@@ -66,11 +68,9 @@ impl ExportFormat {
     }
 }
 
-/// A record in JSON lines.
-pub(crate) fn json_line(key: Bytes, value: Bytes, expires_ms: Option<u64>) -> String {
-    let text = |text| serde_json::to_string(&Text(text)).unwrap_or_default();
-    let expires = expires_ms.map_or_else(String::new, |at| format!(",\"expires_ms\":{at}"));
-    format!("{{\"key\":{},\"value\":{}{expires}}}\n", text(key), text(value))
+fn needs_json(Element { key, kind, .. }: &Element) -> Failure {
+    let key = shorten(key, 40);
+    Failure::failed(format!("key {key} has a {kind}, which TSV and CSV files cannot hold; export to a .jsonl file"))
 }
 
 fn csv_row(key: &[u8], value: &[u8]) -> Vec<u8> {
@@ -124,10 +124,15 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
     let (mut file, mut after) = (None, None);
     if verb.resume {
         let mut begun = options.open(&verb.file).map_err(about(&verb.file))?;
-        after = last_key(&mut begun, format)?;
+        after = last_name(&mut begun, format)?;
         file = Some(begun);
     }
     let namespace = open(client, &verb.namespace, verb.local)?;
+    if format != ExportFormat::Jsonl
+        && let Some(item) = next_item(&mut namespace.items(range.clone()).page(1)).await?
+    {
+        return Err(needs_json(&item.element));
+    }
     let mut records = Records::new(namespace, range, after, !verb.local).await;
     let started = Instant::now();
     let mut done = Exported::default();
@@ -145,20 +150,11 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
     };
     let mut to = Out::new(out, is_gzip(&verb.file));
     to.write_all(format.heading().as_bytes()).map_err(about(&verb.file))?;
-    while let Some((entry, end)) = next {
+    while let Some(record) = next {
         if let Some(notice) = records.notice() {
             bar.suspend(|| say(notice));
         }
-        let expires_ms = match end {
-            End::Never => None,
-            End::At(at) => Some(at),
-            // Nobody would delete it in another namespace.
-            End::Lease => {
-                next = records.next().await?;
-                continue;
-            }
-        };
-        let record = format.record(entry.key, entry.value, expires_ms).map_err(|mut failure| {
+        let record = format.record(record).map_err(|mut failure| {
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
         })?;
@@ -210,8 +206,8 @@ impl Out {
     }
 }
 
-/// Cuts off an incomplete last record of an export, and returns the key of the record before it.
-fn last_key(file: &mut fs::File, format: ExportFormat) -> Result<Option<Bytes>, Failure> {
+/// Cuts off an incomplete last record of an export, and returns the name of the record before it.
+fn last_name(file: &mut fs::File, format: ExportFormat) -> Result<Option<Name>, Failure> {
     file.rewind()?;
     let (mut last, mut end) = (None, 0);
     let mut lines = io::BufReader::new(&mut *file);
@@ -225,7 +221,7 @@ fn last_key(file: &mut fs::File, format: ExportFormat) -> Result<Option<Bytes>, 
             let other = |why: String| {
                 Failure::failed(format!("the file is not an export of this format: {why} (before byte {end})"))
             };
-            last = Some(key(text, format).map_err(other)?);
+            last = Some(name(text, format).map_err(other)?);
         }
     }
     drop(lines);
@@ -234,21 +230,29 @@ fn last_key(file: &mut fs::File, format: ExportFormat) -> Result<Option<Bytes>, 
     Ok(last)
 }
 
-/// The key of a line.
-fn key(line: &[u8], format: ExportFormat) -> Result<Bytes, String> {
+/// Returns the name of the record in a line.
+fn name(line: &[u8], format: ExportFormat) -> Result<Name, String> {
     #[derive(serde::Deserialize)]
     struct Line {
         key: Text,
-        #[serde(rename = "value")]
-        _value: Text,
+        value: Option<Text>,
+        counter: Option<Text>,
+        member: Option<Text>,
+        field: Option<Text>,
     }
     if format == ExportFormat::Jsonl {
-        return serde_json::from_slice(line).map(|Line { key, .. }| key.0).map_err(|error| error.to_string());
+        return match serde_json::from_slice(line).map_err(|error| error.to_string())? {
+            Line { key, value: Some(_), .. } => Ok(Name::Key(key.0)),
+            Line { key, counter: Some(_), .. } => Ok(Name::Element(Element::counter(key.0))),
+            Line { key, member: Some(member), .. } => Ok(Name::Element(Element::member(key.0, member.0))),
+            Line { key, field: Some(field), .. } => Ok(Name::Element(Element::field(key.0, field.0))),
+            Line { .. } => Err("missing field `value`".into()),
+        };
     }
     let tab = line.iter().position(|byte| *byte == b'\t').ok_or("the line has no tab")?;
     unescape(&line[tab + 1..])
         .and_then(|_| unescape(&line[..tab]))
-        .map(Bytes::from)
+        .map(|key| Name::Key(key.into()))
         .map_err(|error| error.to_string())
 }
 
@@ -265,13 +269,16 @@ mod tests {
             cut in any::<prop::sample::Index>(),
             format in prop_oneof![Just(ExportFormat::Jsonl), Just(ExportFormat::Tsv)],
         ) {
-            let record = |key: &Vec<u8>| format.record(key.clone().into(), Bytes::from_static(b"v"), None).unwrap();
+            let elements = |key: &Vec<u8>| [Element::counter(key.clone()), Element::field(key.clone(), ""), Element::member(key.clone(), "m")];
+            let elements = keys.iter().filter(|_| format == ExportFormat::Jsonl).flat_map(elements).map(Name::Element);
+            let keys: Vec<Name> = keys.iter().map(|key| Name::Key(key.clone().into())).chain(elements).collect();
+            let record = |name: &Name| format.record(Record { name: name.clone(), value: "1".into(), expires_ms: None }).unwrap();
             let text: Vec<u8> = keys.iter().flat_map(record).collect();
             let cut = cut.index(text.len() + 1);
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&text[..cut]).unwrap();
-            let last = last_key(&mut file, format).unwrap();
-            let done = keys.iter().filter(|k| last.as_ref().is_some_and(|l| k[..] <= l[..])).count();
+            let last = last_name(&mut file, format).unwrap();
+            let done = keys.iter().filter(|k| last.as_ref().is_some_and(|l| *k <= l)).count();
             for key in keys.iter().skip(done) {
                 file.write_all(&record(key)).unwrap();
             }
@@ -301,12 +308,12 @@ mod tests {
     #[test]
     fn csv_quotes_cells_that_need_it_and_refuses_binary_ones() {
         let row = |key: &'static str, value: &'static str| {
-            String::from_utf8(ExportFormat::Csv.record(key.into(), value.into(), None).unwrap()).unwrap()
+            String::from_utf8(ExportFormat::Csv.record(Record::plain(key.into(), value.into())).unwrap()).unwrap()
         };
         assert_eq!(row("a", "1"), "a,1\n");
         assert_eq!(row("a,b", "say \"hi\"\n"), "\"a,b\",\"say \"\"hi\"\"\n\"\n");
         assert_eq!(row("\"\"\"", ""), "\"\"\"\"\"\"\"\",\n");
-        let refused = ExportFormat::Csv.record("photo".into(), Bytes::from_static(b"\xff"), None).unwrap_err();
+        let refused = ExportFormat::Csv.record(Record::plain("photo".into(), b"\xff"[..].into())).unwrap_err();
         assert!(refused.message.contains("key photo: its value is not text"), "{refused}");
     }
 }

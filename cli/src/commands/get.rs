@@ -1,8 +1,16 @@
-//! `duet get`: reads a value.
+//! `duet get`: reads a value of any type.
 
-use duet_client::{Client, Value};
+use duet_client::{Client, KeyRange, Kind, Value};
 
-use crate::{args::Get, connection::open, entries::Row, failure::Failure, output::Printer, text::escape};
+use super::typed::list;
+use crate::{
+    args::Get,
+    connection::open,
+    entries::{Row, next_item},
+    failure::Failure,
+    output::Printer,
+    text::{Text, escape},
+};
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result<(), Failure> {
@@ -11,16 +19,24 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
         namespace = namespace.at(revision);
     }
     let key = verb.escapes.bytes(&verb.key)?;
-    let Some(Value { value, stamp }) = namespace.get(key.clone()).await? else {
-        return Err(Failure::not_found(format!(
-            "the key {} does not exist in namespace {}",
-            escape(&key),
-            verb.namespace
-        )));
+    let row = match namespace.get(key.clone()).await? {
+        Some(Value { value, stamp }) => Row::new(key, Some(value), Some(stamp)),
+        None => {
+            let mut items = namespace.items(KeyRange::key(key.clone()));
+            match next_item(&mut items).await? {
+                Some(item) if item.element.kind == Kind::Counter => Row::item(item),
+                Some(item) => return list(item.element.kind, key, Some(item), items, u64::MAX, printer).await,
+                None => {
+                    let (key, namespace) = (escape(&key), &verb.namespace);
+                    return Err(Failure::not_found(format!("the key {key} does not exist in namespace {namespace}")));
+                }
+            }
+        }
     };
     if printer.json() {
-        return printer.answer(&Row::new(key, Some(value), Some(stamp)), String::new);
+        return printer.answer(&row, String::new);
     }
+    let (stamp, Text(value)) = (row.version.unwrap_or_default(), row.value.or(row.counter).unwrap_or_default());
     let mut bytes = if verb.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };
     bytes.extend_from_slice(&value);
     if !verb.raw {

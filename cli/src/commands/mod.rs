@@ -23,6 +23,7 @@ mod switch;
 mod timestamp;
 mod top;
 mod txn;
+mod typed;
 mod upgrade;
 mod verify;
 mod watch;
@@ -84,6 +85,10 @@ async fn with_cluster(
         Command::Put(verb) => put::run(client, &verb, printer).await,
         Command::Del(verb) => del::run(client, &verb, printer).await,
         Command::Scan(verb) => scan::run(client, &verb, printer).await,
+        Command::Add(verb) => typed::add(client, &verb, printer).await,
+        Command::Set(verb) => typed::set(client, &verb, printer).await,
+        Command::Map(verb) => typed::map(client, &verb, printer).await,
+        Command::Expire(verb) => typed::expire(client, &verb, printer).await,
         Command::Cas(verb) => cas::run(client, &verb, printer).await,
         Command::Import(verb) => import::run(client, &verb, printer).await,
         Command::Export(verb) => export::run(client, &verb, printer).await,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     args::{Import, ImportFormat, Restore},
-    entries::first_entry,
+    entries::first_key,
     failure::{Failure, about},
     output::{Printer, count, counted, say},
     prompt::confirm,
@@ -55,7 +55,7 @@ fn read_list(dir: &Path) -> Result<List, Failure> {
 async fn put_back(client: &Client, verb: &Restore, kept: &Kept) -> Result<(), Failure> {
     let is_new = match create(client, kept).await {
         Err(error) if matches!(error.cluster(), Some(Error::NamespaceExists { .. })) => {
-            let is_empty = first_entry(client, &kept.name).await?.is_none();
+            let is_empty = first_key(client, &kept.name).await?.is_none();
             if !verb.yes && !is_empty {
                 let records = counted(kept.records, "record");
                 let what = format!(

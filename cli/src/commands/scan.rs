@@ -2,12 +2,11 @@
 
 use duet_client::Client;
 use duet_proto::limits;
-use futures::TryStreamExt;
 
 use crate::{
     args::Scan,
     connection::open,
-    entries::{Row, crossing},
+    entries::{Listing, crossing},
     failure::Failure,
     output::{Printer, say},
     text::escape,
@@ -20,14 +19,11 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
         namespace = namespace.at(revision);
     }
     let page = u32::try_from(verb.limit.saturating_add(1)).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
-    let mut entries = namespace.scan(verb.range.resolve()?).page(page).limit(verb.limit.saturating_add(1));
-    if verb.keys_only {
-        entries = entries.keys_only();
-    }
+    let mut entries = Listing::new(&namespace, verb.range.resolve()?, page, verb.keys_only);
     let (mut rows, mut shown, mut more) = (Vec::new(), 0, false);
     let mut lines = String::new();
-    while let Some(entry) = entries.try_next().await? {
-        if let Some(crossed) = entries.crossed() {
+    while let Some(row) = entries.next().await? {
+        if let Some(crossed) = entries.plain.crossed() {
             say(crossing(&verb.namespace, &crossed));
         }
         if shown == verb.limit {
@@ -36,13 +32,13 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
         }
         shown += 1;
         if printer.json() {
-            rows.push(Row::new(entry.key, (!verb.keys_only).then_some(entry.value), Some(entry.stamp)));
+            rows.push(row);
             continue;
         }
-        lines += &escape(&entry.key);
+        lines += &escape(&row.key.0);
         if !verb.keys_only {
             lines.push('\t');
-            lines += &escape(&entry.value);
+            lines += &row.cells().next().or_else(|| row.kind.map(|kind| format!("({kind})"))).unwrap_or_default();
         }
         lines.push('\n');
         if lines.len() > 1 << 16 {

@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use duet_client::{Client, Event, KeyChange, KeyRange, WatchCursor};
+use duet_client::{Cleared, Client, ClientError, ElementChange, Error, Event, KeyChange, KeyRange, WatchCursor};
 use serde::Serialize;
 
 use crate::{
@@ -34,6 +34,7 @@ struct Line {
 impl Line {
     fn new(event: Event) -> Line {
         let plain = |event| Line { event, row: None, previous: None, revision: None, cursor: None };
+        let counted = |revision: u64| Some(revision).filter(|revision| *revision > 0);
         match event {
             Event::Present(entry) => {
                 let row = Row::new(entry.key, Some(entry.value), Some(entry.stamp));
@@ -46,8 +47,15 @@ impl Line {
                     None => "deleted",
                 };
                 let row = Row::new(key, value, Some(stamp));
-                let revision = Some(revision).filter(|revision| *revision > 0);
-                Line { row: Some(row), previous: previous.map(Text), revision, ..plain(event) }
+                Line { row: Some(row), previous: previous.map(Text), revision: counted(revision), ..plain(event) }
+            }
+            Event::PresentItem(item) => Line { row: Some(Row::item(item)), ..plain("element") },
+            Event::ElementChanged(ElementChange { element, value, stamp, revision, .. }) => {
+                let event = plain(if value.is_some() { "element" } else { "removed" });
+                Line { row: Some(Row::element(element, value, Some(stamp))), revision: counted(revision), ..event }
+            }
+            Event::Cleared(Cleared { key, revision, .. }) => {
+                Line { row: Some(Row::new(key, None, None)), revision: counted(revision), ..plain("cleared") }
             }
             Event::Complete => plain("complete"),
             Event::Restarted => plain("restarted"),
@@ -55,16 +63,14 @@ impl Line {
         }
     }
 
-    /// The event as text: its name, the key and the value, separated by tabs.
+    /// Returns the event as text: its name, the key, the type and the name of an element, and the value, separated by tabs.
     fn text(&self) -> String {
-        let mut text = self.event.to_owned();
+        let mut cells = vec![self.event.to_owned()];
         if let Some(row) = &self.row {
-            for part in [Some(&row.key), row.value.as_ref()].into_iter().flatten() {
-                text.push('\t');
-                text += &escape(&part.0);
-            }
+            cells.push(escape(&row.key.0));
+            cells.extend(row.kind.map(|kind| kind.to_string()).into_iter().chain(row.cells()));
         }
-        text
+        cells.join("\t")
     }
 }
 
@@ -89,7 +95,10 @@ pub(super) async fn run(client: &Client, verb: &Watch, printer: Printer) -> Resu
     if verb.progress {
         watch = watch.with_progress();
     }
-    let mut changes = watch.start().await?;
+    let mut changes = match watch.clone().with_types().start().await {
+        Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) => watch.start().await?,
+        changes => changes?,
+    };
     // A run that is stopped before the first event has a position, too.
     let mut kept = changes.cursor();
     if let (Some(file), Some(cursor)) = (&verb.state, &kept) {

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, BatchResult, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome, Record,
-    Resource, Stamp, StampWindow, limits,
+    Resource, Stamp, StampWindow, TypedAction, limits,
 };
-use duet_store::{Overlay, ReadError, StoreError, View, records};
+use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
 use super::{
     Step,
@@ -28,7 +28,7 @@ pub(super) fn live_records(
 ) -> Result<Live, (Bytes, ReadError)> {
     let unreadable = |error: StoreError| (Bytes::new(), error.into());
     let (mut found, mut size) = (Vec::new(), 0);
-    for next in records(view, id.namespace, range, over).map_err(unreadable)? {
+    for next in plain_records(view, id.namespace, range, over) {
         let (key, record) = next.map_err(unreadable)?;
         let record = record.map_err(|error| (key.clone(), error.into()))?;
         let Some(value) = record.live() else {
@@ -92,27 +92,21 @@ pub(super) fn run(
                     ActionResult::Put
                 })
             }
-            Action::Delete { range, limit } => {
-                match live(writer.step, &range, deleted(limit)).and_then(complete(limit)) {
-                    Ok((found, more)) => {
-                        let keys = found.len() as u32;
-                        let mut deleted = Ok(());
-                        for (key, _) in found {
-                            deleted = writer.stamp_and_merge(key, None, window)?.map(|written| stamp = written);
-                            if deleted.is_err() {
-                                break;
-                            }
-                        }
-                        deleted.map(|()| ActionResult::Deleted { keys, more })
-                    }
-                    Err(error) => Err(error),
-                }
+            Action::Delete { range, limit } => delete(writer, &range, limit, window, &mut stamp)?,
+            Action::Typed(TypedAction::Clear { key }) => {
+                writer.delete_typed(&KeyRange::key(key), Some(1), window)?.map(|(written, deleted)| {
+                    stamp = written.unwrap_or(stamp);
+                    ActionResult::Deleted { keys: deleted.keys as u32, more: deleted.rest.is_some() }
+                })
             }
+            Action::Typed(action) => writer.edit(window, |editor| editor.run(&action))?.map(|(written, result)| {
+                stamp = written.unwrap_or(stamp);
+                result
+            }),
             Action::If { .. } | Action::Update { .. } => Err(unsupported()),
         };
         match result {
             Ok(result) => results.push(result),
-            // The clock was checked for the first change, so this is very rare.
             Err(error) if stamp.hlc > Hlc::ZERO => {
                 let why = format!("a part of the batch was written, and then: {error}");
                 return Ok(Err(Error::OutcomeUnknown { why }));
@@ -121,6 +115,36 @@ pub(super) fn run(
         }
     }
     Ok(Ok((stamp, Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results }))))
+}
+
+/// Deletes the plain and the typed values of a range. `stamp` becomes that of the last change.
+fn delete(
+    writer: &mut Writer<'_, '_>,
+    range: &KeyRange,
+    limit: u32,
+    window: StampWindow,
+    stamp: &mut Stamp,
+) -> Result<Result<ActionResult, Error>, StoreError> {
+    let (most, _) = deleted(limit);
+    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(complete(limit)) {
+        Ok(found) => found,
+        Err(error) => return Ok(Err(error)),
+    };
+    let typed = match writer.delete_typed(range, (limit > 0).then(|| most - found.len()), window)? {
+        Ok((written, typed)) => {
+            *stamp = written.unwrap_or(*stamp);
+            typed
+        }
+        Err(error) => return Ok(Err(error)),
+    };
+    let keys = (found.len() + typed.keys) as u32;
+    for (key, _) in found {
+        match writer.stamp_and_merge(key, None, window)? {
+            Ok(written) => *stamp = written,
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    Ok(Ok(ActionResult::Deleted { keys, more: more || typed.rest.is_some() }))
 }
 
 /// Returns the live records of a range within the step.
@@ -136,7 +160,7 @@ fn live(step: &mut Step<'_>, range: &KeyRange, room: (usize, usize)) -> Result<L
     })
 }
 
-fn corrupt(node: NodeId, key: &Bytes, error: duet_proto::RecordError) -> Error {
+pub(super) fn corrupt(node: NodeId, key: &Bytes, error: duet_proto::RecordError) -> Error {
     Error::Corrupt { node, what: format!("key {}: {error}", key.escape_ascii()) }
 }
 

@@ -82,7 +82,7 @@ impl Comparisons {
                 None => theirs.stamp.hlc > forgotten && theirs.stamp.epoch == step.state.epoch,
                 // If two values have the same stamp, both replicas keep the greater value.
                 Some(mine) if mine.stamp == theirs.stamp => theirs.live() > mine.live(),
-                Some(mine) => theirs.stamp > mine.stamp,
+                Some(mine) => theirs.rank(&key) > mine.rank(&key),
             };
             if take {
                 step.state.counters.healed += 1;

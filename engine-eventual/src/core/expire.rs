@@ -13,7 +13,7 @@
 //! Writes raise the frontier. If there are none, a member whose clock has reached the next deadline
 //! raises its own part: it has made no write up to then.
 
-use duet_proto::{HlcState, Record};
+use duet_proto::{HlcState, row};
 use duet_store::{ReadError, Standing, StoreError, Table, layout};
 
 use super::Step;
@@ -46,10 +46,10 @@ pub(super) fn end_values(step: &mut Step<'_>) -> Result<bool, StoreError> {
 fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Result<(), StoreError> {
     match step.registers.get(key) {
         Ok(Some(record)) if record.deadline() == Some(deadline_ms) => {
-            let mut end = Some(Record::tombstone(record.stamp));
+            let mut end = Some(record.ended(key));
             planted_bug!(step.state.config, EndWithoutTombstone, end = None);
             step.registers.replace(&mut step.state.meta, key, Some(&record), end);
-            if let Some(update) = step.registers.updates.last_mut() {
+            if let Some(update) = step.registers.updates.last_mut().filter(|_| !row::is_reserved(key)) {
                 update.expired = true;
             }
         }

@@ -2,7 +2,7 @@
 //! on a timer.
 
 use bytes::Bytes;
-use duet_proto::{Body, Stamp};
+use duet_proto::Stamp;
 use duet_store::{ReadError, StoreError};
 
 use super::{Refused, Step, fence::refused};
@@ -78,7 +78,7 @@ pub(super) fn drop_tombstones(
 /// replica that has not seen it. Returns false if the record is damaged.
 fn forget_one(step: &mut Step<'_>, stamp: Stamp, key: &Bytes) -> Result<bool, StoreError> {
     match step.registers.get(key) {
-        Ok(Some(record)) if record.stamp == stamp && record.body == Body::Tombstone => {
+        Ok(Some(record)) if record.stamp == stamp && record.live().is_none() => {
             step.registers.replace(&mut step.state.meta, key, Some(&record), None);
             step.state.counters.forgotten += 1;
             planted_bug!(step.state.config, ForgetByAge, return Ok(true));
@@ -142,7 +142,7 @@ impl IndexRows {
 
 /// Returns the frontier that every member has durably reached, or `None` if a member has not
 /// reported it in this version of the members.
-fn horizon(step: &Step<'_>) -> Option<Frontier> {
+pub(super) fn horizon(step: &Step<'_>) -> Option<Frontier> {
     let (members, mut horizon) = (&step.state.synced.members, step.state.synced.frontier.clone());
     if members.keep_tombstones
         || step.state.synced.copy_state != CopyState::Whole

@@ -85,7 +85,9 @@ impl Heal {
         let mut listed = listed(step, &found)?;
         found.retain(|key, record| {
             let lost = listed.get(key).and_then(|stamps| stamps.iter().max());
-            let later = record.as_ref().zip(lost).is_some_and(|(record, lost)| record.stamp >= *lost);
+            // A removal with a later stamp may not have seen the lost record.
+            let replaces = |record: &Record, lost: &Stamp| record.stamp == *lost || record.rank(key).0 >= *lost;
+            let later = record.as_ref().zip(lost).is_some_and(|(record, lost)| replaces(record, lost));
             // The lost record may be newer than the frontier at that time, and may have been
             // covered since.
             let held = |claimed| frontier.covers(claimed) && lost.is_none_or(|lost| frontier.includes(*lost));

@@ -14,6 +14,7 @@
 //! | `compare.rs` | `Comparisons`: finds the records in which equal replicas differ |
 //! | `departed.rs` | `Departed`: adopts the records of former members |
 //! | `forget.rs` | `Tombstones`, `IndexRows`: removes the rows that no member needs |
+//! | `sweep.rs` | `Sweeper`: removes the rows of typed values that no reader needs |
 //! | `converge.rs` | `Convergence`: makes the members equal at the end of the epoch |
 
 mod batch;
@@ -36,6 +37,8 @@ mod session;
 mod state;
 mod status;
 mod step;
+mod sweep;
+mod typed;
 mod write;
 
 use std::{collections::BTreeMap, sync::Arc};

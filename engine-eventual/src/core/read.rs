@@ -1,11 +1,14 @@
 //! Local reads of durable data, and the tokens in their answers.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, Cursor, Entry, EpochId, Error, Hlc, KeyRange, LeaseId, LeaseInfo,
-    Meta as AnswerMeta, NodeId, Op, Outcome, Record, Resource, ScanLimit, Stamp, Token, limits, next_key,
+    Action, ActionResult, Answer, BatchResult, EpochId, Error, Hlc, LeaseId, LeaseInfo, Meta as AnswerMeta, NodeId,
+    Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
-use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record};
+use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record, scan_page};
+use duet_typed::{Fault, Observed, Rows, Stored};
 
 use super::{
     Replica,
@@ -102,12 +105,21 @@ impl Reader {
         let outcome = match op {
             Op::Get { key } => {
                 let record = read_record(view, namespace, key).map_err(|e| self.unreadable(key, &e, damaged))?;
-                record.iter().try_for_each(|record| self.of_this_epoch(record))?;
+                record.iter().try_for_each(|record| self.of_this_epoch(record.stamp))?;
                 record.iter().for_each(|record| returned(record.stamp));
                 Outcome::Value(record.and_then(|r| r.live().cloned().map(|value| (r.stamp, value))))
             }
             Op::Scan { range, limit, cursor } => {
-                self.scan_page(view, range, limit, cursor.as_ref(), &mut returned, damaged)?
+                let mut latest = Stamp::default();
+                let page = scan_page(view, self.id, (range, *limit, cursor.as_ref()), |record| {
+                    latest = latest.max(record.stamp);
+                    returned(record.stamp);
+                });
+                self.of_this_epoch(latest)?;
+                page.map_err(|(key, error)| self.unreadable(&key, &error, damaged))?
+            }
+            Op::Items(scan) => {
+                Outcome::Items(self.read_typed(view, &mut returned, damaged, |rows| duet_typed::page(rows, scan))?)
             }
             Op::Batch { actions } if !op.is_write() && !op.is_conditional() => {
                 self.read_batch(view, actions, &mut returned, damaged)?
@@ -149,18 +161,27 @@ impl Reader {
     ) -> Result<Outcome, Error> {
         let (mut results, mut size) = (Vec::with_capacity(actions.len()), 0);
         for action in actions {
-            let Action::Read { range, limit, keys_only } = action else { continue };
-            let found = live_records(view, self.id, range, Overlay::new(), room(*limit), returned)
-                .map_err(|(key, error)| self.unreadable(&key, &error, damaged))?;
-            let (found, more) = complete(*limit)(found)?;
-            found.iter().try_for_each(|(_, record)| self.of_this_epoch(record))?;
-            let bytes = found.iter().map(|(key, record)| key.len() + record.body.size()).sum::<usize>();
+            let result = match action {
+                Action::Read { range, limit, keys_only } => {
+                    let found = live_records(view, self.id, range, Overlay::new(), room(*limit), returned)
+                        .map_err(|(key, error)| self.unreadable(&key, &error, damaged))?;
+                    let (found, more) = complete(*limit)(found)?;
+                    found.iter().try_for_each(|(_, record)| self.of_this_epoch(record.stamp))?;
+                    ActionResult::read(found, more, *keys_only)
+                }
+                Action::Typed(action) => {
+                    self.read_typed(view, returned, damaged, |rows| duet_typed::read(rows, action))?
+                }
+                _ => continue,
+            };
+            let entries = if let ActionResult::Read { entries, .. } = &result { &entries[..] } else { &[] };
+            let bytes = entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
             size += bytes;
             if size > limits::TXN_BYTES && bytes < size {
                 let (what, limit) = (Resource::TransactionBytes, limits::TXN_BYTES as u64);
                 return Err(Error::TooLarge { what, size: size as u64, limit });
             }
-            results.push(ActionResult::read(found, more, *keys_only));
+            results.push(result);
         }
         let last = self.frontier.iter().max_by_key(|(_, hlc)| *hlc).unwrap_or_default();
         let stamp = Stamp { epoch: self.id.epoch, hlc: last.1, node: last.0 };
@@ -170,8 +191,8 @@ impl Reader {
     /// Checks that a record does not belong to the next epoch, which changes the same records in
     /// place. After a restart, the replica may not know about that epoch yet and must not serve its
     /// records.
-    fn of_this_epoch(&self, record: &Record) -> Result<(), Error> {
-        if record.stamp.epoch <= self.id.epoch {
+    fn of_this_epoch(&self, stamp: Stamp) -> Result<(), Error> {
+        if stamp.epoch <= self.id.epoch {
             return Ok(());
         }
         let why = format!("it is still in epoch {}, which has ended", self.id.epoch);
@@ -198,53 +219,24 @@ impl Reader {
         })
     }
 
-    fn scan_page(
+    /// Runs a read of typed values.
+    fn read_typed<T>(
         &self,
         view: &dyn View,
-        range: &KeyRange,
-        limit: &ScanLimit,
-        cursor: Option<&Cursor>,
         returned: &mut dyn FnMut(Stamp),
         damaged: &mut Option<Bytes>,
-    ) -> Result<Outcome, Error> {
-        let EpochId { namespace, epoch } = self.id;
-        let broken = |error: duet_store::StoreError| error.at(self.node);
-        let from = match cursor.filter(|cursor| cursor.last >= range.start) {
-            Some(cursor) => next_key(&layout::data_key(namespace, &cursor.last)),
-            None => layout::data_key(namespace, &range.start),
-        };
-        let to = match &range.end {
-            Some(end) => layout::data_key(namespace, end),
-            None => layout::after_prefix(&layout::namespace_prefix(namespace)),
-        };
-        let most = limit.entries.clamp(1, limits::SCAN_ENTRIES) as usize;
-        let (mut entries, mut bytes, mut passed) = (Vec::<Entry>::new(), 0, 0);
-        for row in view.scan(Family::Data, &from, Some(&to)).map_err(broken)? {
-            let (place, value) = row.map_err(broken)?;
-            let (_, key) = layout::split_data_key(&place).map_err(broken)?;
-            let record = Record::decode(&key, value).map_err(|e| self.unreadable(&key, &e.into(), damaged))?;
-            self.of_this_epoch(&record)?;
-            if let Some(value) = record.live() {
-                let value = if limit.keys_only { Bytes::new() } else { value.clone() };
-                bytes += key.len() + value.len();
-                if entries.len() == most
-                    || !entries.is_empty() && bytes > limit.bytes.min(limits::SCAN_BYTES) as usize
-                {
-                    let next = entries.last().map(|e| Cursor { epoch, last: e.key.clone() });
-                    return Ok(Outcome::Page { entries, next });
-                }
-                returned(record.stamp);
-                entries.push(Entry { key, stamp: record.stamp, value });
-                continue;
-            }
-            // The absence of a key is an observation too.
-            returned(record.stamp);
-            passed += 1;
-            if passed == limits::SCAN_PASSED {
-                return Ok(Outcome::Page { entries, next: Some(Cursor { epoch, last: key }) });
-            }
-        }
-        Ok(Outcome::Page { entries, next: None })
+        read: impl FnOnce(&dyn Rows) -> Result<T, Fault>,
+    ) -> Result<T, Error> {
+        let returned = RefCell::new(returned);
+        let rows = Observed(Stored::new(view, self.id.namespace), |record: &Record| {
+            returned.borrow_mut()(record.stamp);
+            self.of_this_epoch(record.stamp)
+        });
+        read(&rows).map_err(|fault| match fault {
+            Fault::Refused(error) => error,
+            Fault::Store(error) => error.at(self.node),
+            Fault::Damaged(key, error) => self.unreadable(&key, &error.into(), damaged),
+        })
     }
 
     fn unreadable(&self, key: &Bytes, error: &ReadError, damaged: &mut Option<Bytes>) -> Error {

@@ -65,7 +65,7 @@ impl<'a> Registers<'a> {
         self.table.get(self.view, key)
     }
 
-    /// Merges a record. The later stamp wins, in any order of arrival.
+    /// Merges a record. The higher rank wins, in any order of arrival. For plain values, that is the later stamp.
     pub(crate) fn merge(&mut self, meta: &mut Meta, key: &Bytes, new: Record) -> Result<Merge, StoreError> {
         match self.get(key) {
             Ok(old) => Ok(self.merge_with(meta, key, old, new)),
@@ -80,34 +80,35 @@ impl<'a> Registers<'a> {
             self.replace(meta, key, None, Some(new));
             return Merge::Won;
         };
-        let new = as_of(meta, new);
-        if old.stamp == new.stamp && (ends(&old, &new) || ends(&new, &old)) {
+        let new = as_of(meta, key, new);
+        if ends(key, &old, &new) || ends(key, &new, &old) {
             // Another replica has seen the end of this value. Here, the time of the frontier decides.
-            if new.live().is_some() {
+            if new.deadline().is_some() {
                 self.replace(meta, key, Some(&old), Some(new));
             }
             return Merge::Same;
         }
-        let theirs = LWWReg { val: new.body, marker: new.stamp };
-        let mut register = LWWReg { val: old.body.clone(), marker: old.stamp };
+        let (mine, stamp) = (old.rank(key), new.stamp);
+        let theirs = LWWReg { marker: new.rank(key), val: new.body };
+        let mut register = LWWReg { val: old.body.clone(), marker: mine };
         if register.validate_merge(&theirs).is_err() {
             return Merge::Conflict;
         }
-        let same = theirs.marker == old.stamp;
+        let same = theirs.marker == mine;
         register.merge(theirs);
-        if register.marker == old.stamp {
+        if register.marker == mine {
             return if same { Merge::Same } else { Merge::Lost };
         }
-        let won = Record { stamp: register.marker, body: register.val };
+        let won = Record { stamp, body: register.val };
         self.replace(meta, key, Some(&old), Some(won));
         Merge::Won
     }
 
     /// Replaces a record. Either side may be `None`.
     pub(crate) fn replace(&mut self, meta: &mut Meta, key: &Bytes, old: Option<&Record>, new: Option<Record>) {
-        let new = new.map(|new| as_of(meta, new));
+        let new = new.map(|new| as_of(meta, key, new));
         let stamp = old.map_or_else(Stamp::default, |old| old.stamp);
-        self.updates.extend(Update::between(key, old, new.as_ref(), stamp));
+        self.updates.extend(Update::between(key, old, new.as_ref(), stamp).and_then(duet_typed::notice));
         if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
             self.batch.delete(Family::Origin, self.index_key(old.stamp));
         }
@@ -164,16 +165,16 @@ impl<'a> Registers<'a> {
 /// Returns a record as it is at the time of the replica's frontier: a value that has ended is a
 /// tombstone with the same stamp. So replicas with equal frontiers have equal data, whatever their
 /// clocks say (rule 11).
-fn as_of(meta: &Meta, record: Record) -> Record {
+fn as_of(meta: &Meta, key: &[u8], record: Record) -> Record {
     match record.deadline() {
-        Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => Record::tombstone(record.stamp),
+        Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => record.ended(key),
         _ => record,
     }
 }
 
 /// Returns whether one record is the end of the other.
-fn ends(one: &Record, other: &Record) -> bool {
-    one.live().is_none() && other.deadline().is_some()
+fn ends(key: &[u8], one: &Record, other: &Record) -> bool {
+    one.stamp == other.stamp && other.deadline().is_some() && *one == other.ended(key)
 }
 
 #[cfg(test)]

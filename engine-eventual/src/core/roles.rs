@@ -18,6 +18,7 @@ use super::{
     peers::{Finding, Reports, reported},
     serve::{Walks, serve_compare, serve_copy, serve_fetch},
     session::Sessions,
+    sweep::Sweeper,
     write::{OwnWrites, Writer},
 };
 use crate::{Envelope, Frontier, Members, message::Message, planted::planted_bug};
@@ -30,6 +31,7 @@ pub(super) struct Roles {
     pub(super) reports: Reports,
     pub(super) comparisons: Comparisons,
     pub(super) convergence: Convergence,
+    pub(super) sweeper: Sweeper,
     heal: Heal,
     departed: Departed,
     tombstones: Tombstones,
@@ -45,6 +47,7 @@ impl Roles {
             reports: Reports::default(),
             comparisons: Comparisons::default(),
             convergence: Convergence::default(),
+            sweeper: Sweeper::default(),
             heal: Heal::default(),
             departed: Departed::default(),
             tombstones: Tombstones::default(),
@@ -92,6 +95,7 @@ impl Roles {
             self.departed.adopt(step, &mut self.sessions)?;
             self.index.clear(step)?;
             self.tombstones.forget(step)?;
+            self.sweeper.advance(&mut Writer { step, own: &mut self.writes, heal: &mut self.heal })?;
             step.registers.table.measure(step.cx.view)?;
         }
         self.heal.recount.advance(step)

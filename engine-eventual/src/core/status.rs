@@ -25,6 +25,13 @@ impl Replica {
             || state.synced.miscounted
             || state.synced.copy_state != CopyState::Whole
             || table.as_ref().is_some_and(|table| expire::are_left(table, &state.meta) || measuring(table))
+            || table.as_ref().is_some_and(|table| roles.sweeper.is_open(state, table, &roles.sessions))
+    }
+
+    /// Returns whether the next tick would sweep rows of typed values.
+    #[must_use]
+    pub fn is_sweeping(&self) -> bool {
+        self.roles.sweeper.is_sweeping(&self.state)
     }
 
     /// Returns a time before which no value ends, in milliseconds since 1970. `None` if no value has

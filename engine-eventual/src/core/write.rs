@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, Lifetime,
-    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token,
+    ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
+    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
@@ -16,6 +16,7 @@ use super::{
     heal::{Heal, lost},
     leases::{self, Leased},
     read::note_seen,
+    typed::Clearing,
 };
 use crate::{
     core::registers::Merge,
@@ -110,6 +111,7 @@ pub(super) struct OwnWrites {
     pushed: Hlc,
     waiting: WaitingWrites,
     pub(super) leased: Leased,
+    pub(super) clearing: Option<Clearing>,
 }
 
 impl OwnWrites {
@@ -248,26 +250,66 @@ impl Writer<'_, '_> {
             Op::Write { mutation: Mutation { key, change } } => {
                 let value =
                     if let Change::Put(value) = change { Some(Value::new(value, Lifetime::Unlimited)) } else { None };
+                let mut window = window;
+                if value.is_none() {
+                    match self.delete_typed(&KeyRange::key(key.clone()), None, window)? {
+                        // The write has begun, so it must be completed.
+                        Ok((Some(_), _)) => window.before = Hlc::MAX,
+                        Ok((None, _)) => {}
+                        Err(error) => return Ok(Err(error)),
+                    }
+                }
                 let written = self.stamp_and_merge(key, value, window)?;
                 Ok(written.map(|stamp| (stamp, Outcome::Written(stamp))))
             }
             Op::Batch { actions } => batch::run(self, actions, window),
             Op::Lease { id, change } => leases::change(self, id, change, window),
             Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Compact { .. } => Ok(Err(unsupported())),
-            Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Watch(_) => {
-                Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() }))
-            }
+            Op::Get { .. }
+            | Op::Scan { .. }
+            | Op::Past { .. }
+            | Op::Leases { .. }
+            | Op::Items(_)
+            | Op::Watch(_)
+            | Op::WatchAll(_) => Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() })),
         }
     }
 
-    /// Stamps a write within its window and above the record that it replaces. The value may have a
-    /// lifetime; without a value, the key is deleted. An inner error means that
+    /// Writes a plain value, which may have a lifetime. Without a value, the key is deleted. An inner error means that
     /// nothing was done.
     pub(super) fn stamp_and_merge(
         &mut self,
         key: Bytes,
         value: Option<Value>,
         window: StampWindow,
+    ) -> Result<Result<Stamp, Error>, StoreError> {
+        if value.is_some()
+            && let Err(error) = self.check_plain(&key)?
+        {
+            return Ok(Err(error));
+        }
+        self.write_record(key, window, self.step.cx.clock.now_ms(), |hlc| {
+            let Some(Value { value, lifetime, revisions }) = value else { return Body::Tombstone };
+            let after = |ms| hlc.millis().saturating_add(ms);
+            let expiry = match lifetime {
+                Lifetime::Millis(ms) => Some(Expiry::At(after(ms))),
+                Lifetime::Renewable { lease, ttl_ms } => {
+                    Some(Expiry::Renewable { at_ms: after(ttl_ms), lease, ttl_ms })
+                }
+                Lifetime::Unlimited | Lifetime::Lease(_) => None,
+            };
+            Body::new(value, Attributes { expiry, revisions })
+        })
+    }
+
+    /// Stamps a record at a time, within its window and above the record that it replaces. An inner error means that
+    /// nothing was done.
+    pub(super) fn write_record(
+        &mut self,
+        key: Bytes,
+        window: StampWindow,
+        now_ms: u64,
+        body: impl FnOnce(Hlc) -> Body,
     ) -> Result<Result<Stamp, Error>, StoreError> {
         let node = self.step.state.config.node;
         let held = self.step.state.meta.frontier.get(node);
@@ -292,7 +334,7 @@ impl Writer<'_, '_> {
             MarkerTwice,
             used = Some(held).filter(|held| held.0 > 0 && held.0.is_multiple_of(3))
         );
-        let hlc = used.unwrap_or_else(|| stamps.tick(self.step.cx.clock.now_ms()));
+        let hlc = used.unwrap_or_else(|| stamps.tick(now_ms));
         let mut late = hlc >= window.before;
         planted_bug!(self.step.state.config, StampTooLate, late = false);
         if late {
@@ -303,18 +345,7 @@ impl Writer<'_, '_> {
         }
         self.step.state.stamps = stamps;
         let stamp = Stamp { epoch: self.step.state.epoch, hlc, node };
-        let after = |ms| hlc.millis().saturating_add(ms);
-        let expiry = |lifetime| match lifetime {
-            Lifetime::Millis(ms) => Some(Expiry::At(after(ms))),
-            Lifetime::Renewable { lease, ttl_ms } => Some(Expiry::Renewable { at_ms: after(ttl_ms), lease, ttl_ms }),
-            Lifetime::Unlimited | Lifetime::Lease(_) => None,
-        };
-        let body = match value {
-            Some(Value { value, lifetime, revisions }) => {
-                Body::new(value, Attributes { expiry: expiry(lifetime), revisions })
-            }
-            None => Body::Tombstone,
-        };
+        let body = body(hlc);
         let record = duet_proto::Record { stamp, body: body.clone() };
         let merge = match lost {
             None => self.step.registers.merge_with(&mut self.step.state.meta, &key, old, record),
@@ -323,6 +354,8 @@ impl Writer<'_, '_> {
         match merge {
             Merge::Won | Merge::Same => {}
             Merge::Conflict => self.step.state.counters.conflicting_markers += 1,
+            // The row has a removal of a later version already.
+            Merge::Lost if row::is_reserved(&key) => return Ok(Ok(Stamp { hlc: held, ..stamp })),
             // The new stamp is higher than that of the record, so this cannot happen.
             Merge::Lost | Merge::Damaged => {
                 return Ok(Err(Error::Internal { node, why: "the clock went backwards".into() }));
@@ -358,7 +391,7 @@ fn overwritten(step: &Step<'_>, op: &Op, since: Hlc) -> Result<Option<(Stamp, Ou
 }
 
 /// Checks that the replica may accept writes now.
-fn admit(step: &Step<'_>) -> Result<(), Error> {
+pub(super) fn admit(step: &Step<'_>) -> Result<(), Error> {
     let node = step.state.config.node;
     let unavailable = |why: &str| Err(Error::Unavailable { node, why: why.into() });
     if !step.state.meta.members.nodes.contains(&node) {

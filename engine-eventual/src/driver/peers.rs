@@ -11,7 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Body, EpochId, NodeId};
+use duet_proto::{
+    Body, EpochId, NodeId,
+    row::{self, Slot},
+};
 use duet_store::{DiskFull, prefetch_soon};
 use tokio::{
     sync::mpsc::{self, error::TrySendError},
@@ -262,10 +265,14 @@ impl Driver {
 
 /// Returns whether the message needs disk space that a full disk lacks. Deletes free space.
 fn needs_disk_space(message: &Message, full: DiskFull) -> bool {
-    let deletes = |body: &Body| matches!(body, Body::Tombstone);
+    // The removal of a sum leaves a small note.
+    let is_note = |key: &[u8]| {
+        row::is_reserved(key) && row::split_part(key).is_some_and(|(_, part)| part.slot == Slot::Removed)
+    };
+    let deletes = |key: &[u8], body: &Body| body.value().is_none() || is_note(key);
     let only_deletes = match message {
-        Message::Push(push) => push.writes.iter().all(|write| deletes(&write.body)),
-        Message::Chunk(chunk) => chunk.items.iter().all(|(_, record)| deletes(&record.body)),
+        Message::Push(push) => push.writes.iter().all(|write| deletes(&write.key, &write.body)),
+        Message::Chunk(chunk) => chunk.items.iter().all(|(key, record)| deletes(key, &record.body)),
         Message::Copied(_) | Message::Fetched { .. } | Message::Differs(_) => false,
         _ => return false,
     };

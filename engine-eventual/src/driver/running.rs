@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Action, Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
+use duet_proto::{Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
 use duet_store::{Batch, Feed, Snapshot, Store, StoreError, Update};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -381,9 +381,10 @@ impl Running {
     /// Returns when the replica needs its next step if no input arrives.
     pub(crate) fn schedule(&mut self, context: &StepContext<'_>) -> Instant {
         let forgotten = self.replica.counters().forgotten;
-        // Many tombstones were forgotten, so there are probably more. The replica looks ten times
-        // as often.
-        let full = forgotten - self.forgotten > context.config.replica.forget_rows as u64 / 2;
+        // Many tombstones were forgotten, so there are probably more, or rows wait for their sweep. The replica
+        // looks ten times as often.
+        let full =
+            forgotten - self.forgotten > context.config.replica.forget_rows as u64 / 2 || self.replica.is_sweeping();
         let grid = context.config.tick / if full { 10 } else { 1 };
         let pace = if full {
             grid
@@ -445,17 +446,5 @@ fn on_grid(at: Instant, origin: Instant, tick: Duration) -> Instant {
 }
 
 fn op_bytes(op: &Op) -> usize {
-    match op {
-        Op::Write { mutation } => {
-            let value = if let duet_proto::Change::Put(value) = &mutation.change { value.len() } else { 0 };
-            64 + mutation.key.len() + value
-        }
-        Op::Batch { actions } => {
-            let size = |action: &Action| {
-                if let Action::Put { key, value, .. } = action { key.len() + value.len() } else { 0 }
-            };
-            64 + actions.iter().map(|action| 64 + size(action)).sum::<usize>()
-        }
-        _ => 64,
-    }
+    64 * (1 + op.actions().len()) + op.written_bytes()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_engine_eventual::{Base, Frontier};
-use duet_proto::{Digest, NodeId, Record, Stamp};
+use duet_proto::{Digest, NodeId, Record, Stamp, row};
 use duet_store::{Family, View, layout};
 
 use crate::world::{EPOCH, NAMESPACE, Violation, World, superseded_by_delete};
@@ -44,6 +44,10 @@ impl World {
         for (key, record) in &held {
             digest.replace(key, None, Some(record));
             keys += u64::from(record.live().is_some());
+            // The ledger checks the rows of typed values.
+            if row::is_reserved(key) {
+                continue;
+            }
             let Some(write) = self.writes.get(&record.stamp).filter(|write| write.key == *key) else {
                 return fail(format!("holds {} of {key:?}, which nobody wrote", record.stamp));
             };
@@ -96,7 +100,9 @@ impl World {
             }
         }
         node.present = held.keys().cloned().collect();
-        node.seen.extend(held.iter().map(|(key, record)| (key.clone(), record.stamp)));
+        node.seen.extend(
+            held.iter().filter(|(key, _)| !row::is_reserved(key)).map(|(key, record)| (key.clone(), record.stamp)),
+        );
         Ok(())
     }
 

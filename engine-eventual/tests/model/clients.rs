@@ -160,6 +160,9 @@ impl World {
 
     /// Handles a replica's answer to a write.
     pub(crate) fn answered(&mut self, ticket: Ticket, answer: Result<Answer, Error>) -> Result<(), Violation> {
+        if self.typed.awaits(ticket) {
+            return self.typed.answered(ticket, answer);
+        }
         let Some(at) = self.sessions.iter().position(|s| s.busy.as_ref().is_some_and(|b| b.0 == ticket)) else {
             self.answers.push(answer);
             return Ok(());

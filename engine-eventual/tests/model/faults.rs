@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_engine_eventual::{Change, Input, Members, Replica, Start};
 use duet_proto::{Boot, NodeId};
 use duet_store::{Family, Store, layout};
-use rand::Rng;
+use rand::{Rng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     pub(crate) damages: f64,
     /// How often the clock of a node jumps, by a second or more. Only one clock is wrong at a time.
     pub(crate) jumps: f64,
+    /// Whether clients also use counters, sets and maps.
+    pub(crate) typed: bool,
 }
 
 impl Plan {
@@ -63,6 +65,7 @@ impl Plan {
             heirs: false,
             damages: 0.0,
             jumps: 0.0,
+            typed: false,
         }
     }
 
@@ -88,6 +91,7 @@ impl Plan {
             heirs: false,
             damages: 0.0,
             jumps: 0.0,
+            typed: false,
         }
     }
 
@@ -107,6 +111,12 @@ impl Plan {
     pub(crate) fn decaying(rng: &mut ChaCha8Rng) -> Plan {
         let heirs = rng.random_bool(0.3);
         Plan { changes: 0.0, damages: 0.05, heirs, ..Plan::draw(rng) }
+    }
+
+    /// Any of the plans in which the epoch continues, with typed values.
+    pub(crate) fn typed(rng: &mut ChaCha8Rng) -> Plan {
+        let plans = [Plan::draw, Plan::draw, Plan::restless, Plan::fleeting, Plan::decaying, Plan::jumping];
+        Plan { typed: true, ..plans[rng.random_range(0..plans.len())](rng) }
     }
 
     /// Clocks jump.
@@ -161,6 +171,8 @@ impl World {
         }
         if self.plan.jumps > 0.0 && self.chance(self.plan.jumps) {
             let (victim, by_ms) = (self.pick(), [1000, 40_000, 3_600_000][self.rng.random_range(0..3)]);
+            // A node remembers the answers of its peers, so two equal jumps in a row would look like a majority.
+            let by_ms = if by_ms > 1000 { by_ms + 2000 * i64::from(victim.0) } else { by_ms };
             let by_ms = if self.chance(0.5) { by_ms } else { -by_ms };
             let set = self.nodes.values_mut().map(|node| std::mem::take(&mut node.jumped_ms)).any(|ms| ms != 0);
             self.nodes.get_mut(&victim).unwrap().jumped_ms = if set { 0 } else { by_ms };
@@ -174,7 +186,11 @@ impl World {
     /// Damages a record of a member if all other members have the same record.
     fn decay(&mut self) {
         let (victim, at) = (self.pick(), self.rng.random_range(0..self.plan.keys));
-        let place = layout::data_key(NAMESPACE, &[b'k', at]);
+        let mut place = layout::data_key(NAMESPACE, &[b'k', at]);
+        if self.plan.typed {
+            let keys = Vec::from_iter(records(&*self.nodes[&victim].durable).unwrap_or_default().into_keys());
+            place = keys.choose(&mut self.rng).map_or(place, |key| layout::data_key(NAMESPACE, key));
+        }
         let mut held = self.nodes.values().map(|node| node.durable.get(Family::Data, &place).unwrap());
         let first = held.next().unwrap();
         let node = &self.nodes[&victim];

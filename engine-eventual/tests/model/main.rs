@@ -11,6 +11,7 @@ mod faults;
 mod scenarios;
 mod script;
 mod switch;
+mod typed;
 mod world;
 
 use duet_engine_eventual::Config;
@@ -74,6 +75,19 @@ fn damaged_records_are_replaced_by_copies_of_other_members() {
     run(Plan::decaying, seeds().chain([257]));
 }
 
+#[test]
+fn every_addition_counts_once_and_nothing_removed_returns() {
+    let mut all = [0; 3];
+    for seed in seeds() {
+        let mut world = World::new(seed, Plan::typed, plain);
+        world.run().unwrap_or_else(|violation| panic!("seed {seed}, {:?}: {violation}", world.plan));
+        let checked = world.typed.checked;
+        all = [all[0] + checked.kept, all[1] + checked.removed, all[2] + checked.ended];
+    }
+    println!("additions that were kept, removed, and have ended: {all:?}");
+    assert!(!all.contains(&0) || seeds().count() < 10);
+}
+
 /// The number of seeds after which a planted bug counts as not found.
 #[cfg(feature = "planted")]
 const PATIENCE: u64 = 2000;
@@ -93,10 +107,10 @@ fn hunt(draw: fn(&mut rand_chacha::ChaCha8Rng) -> Plan, configure: fn(&mut Confi
 
 #[cfg(feature = "planted")]
 macro_rules! planted {
-    ($($test:ident: $bug:ident, $plan:ident, $about:literal;)*) => {$(
+    ($($test:ident: $bug:ident $(($typed:ident))?, $plan:ident, $about:literal;)*) => {$(
         #[test]
         fn $test() {
-            hunt(Plan::$plan, |config| config.planted = Some(duet_engine_eventual::Planted::$bug), $about);
+            hunt(Plan::$plan, |config| config.planted = Some(duet_engine_eventual::Planted::$bug $((duet_typed::Planted::$typed))?), $about);
         }
     )*};
 }
@@ -126,4 +140,9 @@ planted! {
     finds_a_base_with_data_of_other_members: ConvergeFromOutside, switching, "";
     finds_a_session_that_outlives_a_fence: SessionOutlivesFence, switching, "is fenced for";
     finds_a_fence_lifted_by_an_older_view: LiftByOlder, switching, "the fence of";
+    finds_a_removal_of_unseen_additions: Typed(RemovesUnseen), typed, "is lost";
+    finds_a_removed_sum_that_counts_again: Typed(ForgetsRemovedSum), typed, "has come back";
+    finds_rows_of_other_nodes_that_outlive_their_removal: Typed(RemovesOwnRows), typed, "has come back";
+    finds_a_sum_that_outlives_its_value: Typed(ContinuesEndedSum), typed, "has outlived";
+    finds_a_sweep_before_the_members_agree: SweepAlone, typed, "addition";
 }

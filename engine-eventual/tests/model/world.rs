@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duet_engine_eventual::{
     Base, Change, Clock, Config, Cx, Effects, Envelope, Input, Members, Persisting, Replica, Start,
 };
-use duet_proto::{Answer, Body, Boot, Epoch, Error, Hlc, NamespaceId, NodeId, Record, Stamp};
+use duet_proto::{Answer, Body, Boot, Epoch, Error, Hlc, NamespaceId, NodeId, Record, Stamp, row};
 use duet_store::{Batch, Edit, Family, SharedTime, Snapshot, Standing, Store, layout, memory::MemoryStore};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -19,6 +19,7 @@ use crate::{
     clients::Session,
     faults::Plan,
     switch::{Ending, Switch},
+    typed::Typed,
 };
 
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(7);
@@ -163,6 +164,7 @@ pub(crate) struct World {
     /// When the nodes have last compared their clocks.
     compared: u64,
     pub(crate) sessions: Vec<Session>,
+    pub(crate) typed: Typed,
     pub(crate) tickets: u64,
     pub(crate) wipes: u32,
     pub(crate) calm: bool,
@@ -200,6 +202,7 @@ impl World {
             cut: BTreeSet::new(),
             compared: 0,
             sessions: (0..3).map(|_| Session::default()).collect(),
+            typed: Typed::default(),
             tickets: 0,
             wipes: 0,
             calm: false,
@@ -278,6 +281,9 @@ impl World {
         for _ in 0..self.plan.rounds {
             self.inject_faults();
             self.clients()?;
+            if self.plan.typed {
+                self.typed_clients()?;
+            }
             if self.plan.switches > 0.0 {
                 self.switch()?;
             }
@@ -301,8 +307,8 @@ impl World {
                 self.round()?;
             }
             self.scrub();
-            match self.converged() {
-                Ok(()) => return self.nothing_lost(),
+            match self.converged().and_then(|()| self.swept()) {
+                Ok(()) => return self.nothing_lost().and_then(|()| self.judge_typed()),
                 Err(lacking) => why = lacking,
             }
         }
@@ -389,7 +395,7 @@ impl World {
         self.ranges +=
             batch.edits().iter().filter(|edit| matches!(edit, Edit::DeleteRange(Family::Origin, ..))).count();
         for (key, record) in records_of(&batch, &persisting) {
-            if record.stamp.node != id {
+            if record.stamp.node != id || row::is_reserved(&key) {
                 continue;
             }
             if let Body::Value(value) = &record.body

@@ -50,7 +50,10 @@ impl WaitingWrite {
         let repeatable = write.attempt.is_some();
         let alone = match &write.op {
             Op::Transaction { .. } => true,
-            Op::Batch { actions } => actions.iter().any(|action| matches!(action, Action::Read { .. })),
+            Op::Batch { actions } => actions.iter().any(|action| match action {
+                Action::Typed(action) => !action.is_write(),
+                action => matches!(action, Action::Read { .. }),
+            }),
             _ => false,
         };
         let command = Command::Write(write);

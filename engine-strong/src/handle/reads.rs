@@ -3,14 +3,17 @@
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use duet_proto::{Entry, Epoch, EpochId, Error, KeyRange, NamespaceId, Outcome, Record, ScanLimit, Try, limits};
-use duet_store::{Family, Overlay, StoreError, View, layout, records};
+use duet_proto::{
+    Cursor, Epoch, EpochId, Error, ItemPage, ItemScan, KeyRange, NamespaceId, Outcome, Record, ScanLimit, Try,
+};
+use duet_store::{Family, ReadError, StoreError, View, layout, scan_page};
+use duet_typed::Stored;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Handle;
 use crate::machine::{
-    self, Changeset, PastPage, Position, Sessions, State, Timeline, Verdict, get, state_key, timeline_key,
+    self, AsOf, Changeset, PastPage, Position, Sessions, State, Timeline, Verdict, get, state_key, timeline_key,
 };
 
 /// The answer to a question about the history of a namespace.
@@ -33,17 +36,6 @@ pub struct Answers {
     pub floor: Position,
     /// A hash of all rows.
     pub digest: u128,
-}
-
-/// The first entries of a range, as of one revision.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Present {
-    /// The revision.
-    pub revision: u64,
-    /// The entries, ordered by key.
-    pub entries: Vec<Entry>,
-    /// The last key that was looked at, if the range may have more.
-    pub more: Option<Bytes>,
 }
 
 /// The result of a write whose epoch has ended.
@@ -83,6 +75,16 @@ impl Handle {
     ) -> Result<Past<PastPage>, StoreError> {
         self.past(namespace, epoch, revision, revision, |view, timeline| {
             machine::page_at(view, namespace, timeline, range, revision, limit, count)
+        })
+    }
+
+    /// Returns a page of elements as of a revision. Does not wait for the driver.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or a record is damaged.
+    pub fn items_at(&self, id: EpochId, scan: &ItemScan, revision: u64) -> Result<Past<ItemPage>, StoreError> {
+        self.past(id.namespace, id.epoch, revision, revision, |view, _| {
+            Ok(duet_typed::page(&AsOf { view, namespace: id.namespace, revision }, scan)?)
         })
     }
 
@@ -133,33 +135,35 @@ impl Handle {
     /// If the store cannot be read, or a record is damaged.
     pub fn present(
         &self,
-        namespace: NamespaceId,
-        epoch: Epoch,
-        range: &KeyRange,
-        bytes: usize,
-    ) -> Result<Option<Present>, StoreError> {
+        id: EpochId,
+        (range, limit, cursor): (&KeyRange, ScanLimit, Option<&Cursor>),
+    ) -> Result<Option<(u64, Outcome)>, StoreError> {
+        self.at_present(id, |view| {
+            scan_page(view, id, (range, limit, cursor), |_| ()).map_err(|(_, error)| match error {
+                ReadError::Store(error) => error,
+                ReadError::Record(error) => StoreError::corrupt(error.to_string()),
+            })
+        })
+    }
+
+    /// Like [`Handle::present`], for the elements of typed values.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or a record is damaged.
+    pub fn present_items(&self, id: EpochId, scan: &ItemScan) -> Result<Option<(u64, Outcome)>, StoreError> {
+        self.at_present(id, |view| Ok(Outcome::Items(duet_typed::page(&Stored::new(view, id.namespace), scan)?)))
+    }
+
+    fn at_present(
+        &self,
+        EpochId { namespace, epoch }: EpochId,
+        read: impl FnOnce(&dyn View) -> Result<Outcome, StoreError>,
+    ) -> Result<Option<(u64, Outcome)>, StoreError> {
         let snapshot = self.store.snapshot();
         let view: &dyn View = &*snapshot;
         let state = get::<State>(view, &state_key(namespace))?.filter(|state| state.applied.epoch == epoch);
-        let Some((_, timeline)) = state.zip(get::<Timeline>(view, &timeline_key(namespace))?) else {
-            return Ok(None);
-        };
-        let mut present = Present { revision: timeline.revision, entries: Vec::new(), more: None };
-        let (mut size, mut passed) = (0, 0);
-        for found in records(view, namespace, range, Overlay::new())? {
-            let (key, record) = found?;
-            let record = record.map_err(|error| StoreError::corrupt(error.to_string()))?;
-            let value = record.live().cloned();
-            size += key.len() + record.body.size();
-            passed += 1;
-            let last = key.clone();
-            present.entries.extend(value.map(|value| Entry { key, stamp: record.stamp, value }));
-            if size >= bytes || passed == limits::SCAN_ENTRIES {
-                present.more = Some(last);
-                break;
-            }
-        }
-        Ok(Some(present))
+        let timeline = get::<Timeline>(view, &timeline_key(namespace))?.filter(|_| state.is_some());
+        timeline.map(|timeline| Ok((timeline.revision, read(view)?))).transpose()
     }
 
     /// Returns the applied state of an epoch, or `None` if this node has none. For an epoch that

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{BatchResult, Epoch, Error, History, Hlc, LeaseId, NodeId, Op, Outcome, Record, Stamp, Try};
+use duet_proto::{BatchResult, Epoch, Error, History, Hlc, LeaseId, NodeId, Op, Outcome, Record, Stamp, Try, row};
 use duet_store::{Batch, Family, StoreError, Table, Update, View};
+use duet_typed::{Context, Editor, Stored};
 
 use super::{
     Applied, Changeset, Command, Committed, Machine, MachineContext, MachineError, Position, Seal, State, Timeline,
@@ -172,24 +173,29 @@ impl ApplyRun<'_> {
                     (request, self.end_lease_unless_renewed(lease, renewed, request.node)?)
                 }
             };
-            self.commit();
+            self.commit()?;
             applied.push(Applied { index: entry.index, request, result });
         }
         Ok(())
     }
 
     /// Gives the changes of a command their revision.
-    fn commit(&mut self) {
+    fn commit(&mut self) -> Result<(), MachineError> {
         if self.updates.is_empty() {
             self.replaced.clear();
-            return;
+            return Ok(());
         }
         let revision = self.timeline.as_mut().map_or(0, |timeline| {
             timeline.revision += 1;
             timeline.revision
         });
         self.keep_replaced(revision);
-        self.commits.push(Changeset { revision, updates: std::mem::take(&mut self.updates) });
+        let mut updates = std::mem::take(&mut self.updates);
+        if self.table.may_have_types() {
+            updates = duet_typed::events(updates, &Stored::of(self.view, self.table), !self.state.keep_tombstones)?;
+        }
+        self.commits.push(Changeset { revision, updates });
+        Ok(())
     }
 
     /// Starts to count revisions, and begins or ends the history. A repetition changes nothing.
@@ -239,7 +245,7 @@ impl ApplyRun<'_> {
         Err(Error::Changing { namespace: self.group.name.clone(), why })
     }
 
-    /// Merges writes of earlier epochs by their stamps.
+    /// Merges writes of earlier epochs by their ranks.
     fn late(&mut self, records: Vec<(Bytes, Record)>) -> Result<Result<Outcome, Error>, MachineError> {
         if let Err(error) = self.sealed() {
             return Ok(Err(error));
@@ -252,7 +258,7 @@ impl ApplyRun<'_> {
         }
         for (key, record) in records {
             let old = self.load(&key)?;
-            if old.as_ref().is_none_or(|old| old.stamp < record.stamp) {
+            if old.as_ref().is_none_or(|old| old.rank(&key) < record.rank(&key)) {
                 let record = match record.body.attributes().expiry {
                     Some(expiry) => ending(&record, self.leases.end(expiry)),
                     None => record,
@@ -284,7 +290,7 @@ impl ApplyRun<'_> {
 
     /// Deletes the values whose deadline has passed at the proposer's time, the oldest first. Until
     /// then they are ordinary values: no clock is read when entries are applied, and the stamps of
-    /// the log may follow a wrong clock.
+    /// the log may follow a wrong clock. If no value has ended, sweeps the rows of typed values.
     fn expire(&mut self, proposed: Hlc, node: NodeId) -> Result<Result<Outcome, Error>, MachineError> {
         *self.expirations += 1;
         if let Err(error) = self.sealed() {
@@ -292,13 +298,41 @@ impl ApplyRun<'_> {
         }
         let stamp = self.next_stamp(self.state.last.hlc, node);
         self.state.last = stamp;
-        for (deadline_ms, key) in self.table.ended(self.view, proposed.millis(), DELETED_ROWS)? {
-            let old = self.load(&key)?;
-            if old.as_ref().and_then(Record::deadline) == Some(deadline_ms) {
-                self.delete(key, old, stamp, true);
+        let ended = self.table.ended(self.view, proposed.millis(), DELETED_ROWS)?;
+        if ended.is_empty() && !self.state.keep_tombstones {
+            self.sweep(stamp)?;
+        }
+        for (deadline_ms, key) in ended {
+            let Some(old) = self.load(&key)?.filter(|old| old.deadline() == Some(deadline_ms)) else { continue };
+            if row::is_life(&key) {
+                // Later writes must not count as ended.
+                self.state.last.hlc = self.state.last.hlc.max(Hlc::from_millis(deadline_ms));
+                let ended = old.ended(&key);
+                self.replace(key, Some(old), Some(ended));
+            } else {
+                self.delete(key, Some(old), stamp, true);
             }
         }
         Ok(Ok(Outcome::Written(stamp)))
+    }
+
+    /// Removes some rows of typed values that no reader needs. Watchers do not hear of it, but the history keeps the rows.
+    fn sweep(&mut self, stamp: Stamp) -> Result<(), MachineError> {
+        let mut budget = DELETED_ROWS;
+        for (_, row) in self.table.litter(self.view, DELETED_ROWS)? {
+            if budget == 0 {
+                break;
+            }
+            let rows = Stored::of(self.view, self.table);
+            let mut editor = Editor::new(&rows, Context::strong(stamp, false));
+            editor.sweep_exactly(&row, &mut budget)?;
+            for (key, new) in editor.into_changes() {
+                self.change(key, new, stamp)?;
+            }
+        }
+        self.updates.iter_mut().for_each(|update| update.expired = true);
+        self.table.litter(self.view, 1)?;
+        Ok(())
     }
 
     /// Reserves a range of timestamps. The stamp of the answer is the first one.
@@ -334,6 +368,9 @@ impl ApplyRun<'_> {
     fn run(&mut self, op: Op, proposed: Hlc, node: NodeId) -> Result<Result<Outcome, Error>, MachineError> {
         let stamp = self.next_stamp(proposed, node);
         match op {
+            Op::Write { mutation } if self.table.may_have_types() => {
+                return self.batch(stamp, |run| run.write(mutation));
+            }
             Op::Write { mutation } => self.change(mutation.key, record_of(mutation.change, stamp), stamp)?,
             Op::CompareAndSet { expect, mutation } => {
                 return self.batch(stamp, |run| run.compare_and_set(expect, mutation));
@@ -366,7 +403,13 @@ impl ApplyRun<'_> {
                     return Ok(Err(error));
                 }
             }
-            Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Watch(_) => {
+            Op::Get { .. }
+            | Op::Scan { .. }
+            | Op::Past { .. }
+            | Op::Leases { .. }
+            | Op::Items(_)
+            | Op::Watch(_)
+            | Op::WatchAll(_) => {
                 return Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() }));
             }
         }
@@ -430,8 +473,8 @@ impl ApplyRun<'_> {
     /// Replaces the record of a key, and notes the change.
     fn replace(&mut self, key: Bytes, old: Option<Record>, new: Option<Record>) {
         let new = match self.timeline {
-            Some(timeline) => new.map(|new| timeline.revise(old.as_ref(), new)),
-            None => new,
+            Some(timeline) if !row::is_reserved(&key) => new.map(|new| timeline.revise(old.as_ref(), new)),
+            _ => new,
         };
         let update = Update::between(&key, old.as_ref(), new.as_ref(), self.state.last);
         self.note(&old, update);

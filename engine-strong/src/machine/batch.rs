@@ -6,10 +6,12 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Error, Expect, Expiry, KeyRange,
-    Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult, limits, parts,
+    Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Element, Error, Expect, Expiry,
+    KeyRange, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
+    TypedAction, limits, parts,
 };
-use duet_store::{Overlay, Table, View, records};
+use duet_store::{Overlay, Table, View, plain_records};
+use duet_typed::{Context, Deleted, Editor, Fault, Stored};
 
 use super::{Machine, MachineError, Timeline, apply::ApplyRun, leases::Leases, read::load};
 
@@ -24,6 +26,15 @@ pub(super) enum Abort {
     Failed(#[from] MachineError),
 }
 
+impl From<Fault> for Abort {
+    fn from(fault: Fault) -> Abort {
+        match fault {
+            Fault::Refused(error) => Abort::Refused(error),
+            fault => Abort::Failed(fault.into()),
+        }
+    }
+}
+
 /// A batch that is running.
 pub(super) struct BatchRun<'a> {
     view: &'a dyn View,
@@ -32,6 +43,10 @@ pub(super) struct BatchRun<'a> {
     leases: &'a Leases,
     timeline: Option<Timeline>,
     stamp: Stamp,
+    /// Whether some member may have late writes.
+    owed: bool,
+    /// Whether there may be typed values.
+    typed: bool,
     /// The changes of the batch.
     over: Overlay,
     /// The keys of a transaction. Watchers get its changes in this order, those of other batches by key.
@@ -50,6 +65,8 @@ impl<'a> BatchRun<'a> {
             leases: run.leases,
             timeline: *run.timeline,
             stamp,
+            owed: run.state.keep_tombstones,
+            typed: run.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
             results: Vec::new(),
@@ -66,6 +83,8 @@ impl<'a> BatchRun<'a> {
             leases: &machine.leases,
             timeline: machine.timeline,
             stamp: machine.state.last,
+            owed: machine.state.keep_tombstones,
+            typed: machine.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
             results: Vec::new(),
@@ -82,7 +101,19 @@ impl<'a> BatchRun<'a> {
     /// Changes a key if it has the expected state.
     pub(super) fn compare_and_set(&mut self, expect: Expect, mutation: Mutation) -> Result<Outcome, Abort> {
         holds(expect, self.get(&mutation.key)?.as_ref()).map_err(|found| Error::CompareFailed { found })?;
-        self.over.insert(mutation.key, record_of(mutation.change, self.stamp));
+        self.write(mutation)
+    }
+
+    /// Changes a key. A put does not replace a typed value, and a delete removes it.
+    pub(super) fn write(&mut self, Mutation { key, change }: Mutation) -> Result<Outcome, Abort> {
+        match change {
+            Change::Put(_) => self.check_plain(&key)?,
+            Change::Delete if self.delete_typed(&KeyRange::key(key.clone()), 1)?.rest.is_some() => {
+                return Err(too_many(limits::DELETED_KEYS).into());
+            }
+            Change::Delete => {}
+        }
+        self.over.insert(key, record_of(change, self.stamp));
         Ok(Outcome::Written(self.stamp))
     }
 
@@ -98,9 +129,9 @@ impl<'a> BatchRun<'a> {
         for Compare { key, expect } in compares {
             held = held && holds(*expect, self.get(key)?.as_ref()).is_ok();
         }
-        for Mutation { key, change } in if held { then } else { otherwise } {
-            self.order.push(key.clone());
-            self.over.insert(key, record_of(change, self.stamp));
+        for mutation in if held { then } else { otherwise } {
+            self.order.push(mutation.key.clone());
+            self.write(mutation)?;
         }
         let mut reads = Vec::with_capacity(keys.len());
         for key in keys {
@@ -123,7 +154,11 @@ impl<'a> BatchRun<'a> {
             actions = rest;
             match action {
                 Action::Read { range, limit, keys_only } => self.read(range, *limit, *keys_only)?,
-                Action::Put { key, value, lifetime } => self.put(key, value.clone(), self.expiry(lifetime)?)?,
+                Action::Put { key, value, lifetime } => {
+                    self.check_plain(key)?;
+                    self.put(key, value.clone(), self.expiry(lifetime)?)?;
+                }
+                Action::Typed(action) => self.typed(action)?,
                 Action::Update { key, value, lifetime } => {
                     let old = self.get(key)?.filter(|old| old.live().is_some());
                     let old = old.ok_or(Error::CompareFailed { found: None })?;
@@ -152,6 +187,41 @@ impl<'a> BatchRun<'a> {
             }
         }
         Ok(())
+    }
+
+    fn rows(&self) -> Stored<'_> {
+        Stored::of(self.view, self.table).with(&self.over)
+    }
+
+    /// Runs a write of typed values, and adds its changes.
+    fn edit<T>(&mut self, write: impl FnOnce(&mut Editor<'_>) -> Result<T, Fault>) -> Result<T, Abort> {
+        let rows = self.rows();
+        let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed));
+        let result = write(&mut editor)?;
+        let changes = editor.into_changes();
+        self.over.extend(changes);
+        Ok(result)
+    }
+
+    fn typed(&mut self, action: &TypedAction) -> Result<(), Abort> {
+        let result = self.edit(|editor| editor.run(action))?;
+        if let ActionResult::Read { entries, .. } = &result {
+            self.count_read(entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum())?;
+        }
+        self.typed = true;
+        self.results.push(result);
+        Ok(())
+    }
+
+    fn check_plain(&self, key: &Bytes) -> Result<(), Fault> {
+        if self.typed { duet_typed::check_plain(&self.rows(), key, self.stamp.hlc) } else { Ok(()) }
+    }
+
+    fn delete_typed(&mut self, range: &KeyRange, most: usize) -> Result<Deleted, Abort> {
+        if !self.typed {
+            return Ok(Deleted::default());
+        }
+        self.edit(|editor| editor.delete(range, most, Bytes::new()))
     }
 
     fn get(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
@@ -197,6 +267,10 @@ impl<'a> BatchRun<'a> {
     /// Checks a condition.
     fn holds(&self, condition: &Condition) -> Result<bool, Abort> {
         let Condition { range, test } = condition;
+        if let (Some(key), Test::Element(kind, name, check)) = (range.only_key(), test) {
+            let item = duet_typed::get(&self.rows(), &Element { key: key.clone(), kind: *kind, name: name.clone() })?;
+            return Ok(check.holds(item.as_ref().map(|item| &item.value)));
+        }
         if let Some(key) = range.only_key() {
             return Ok(self.test(test, self.get(key)?.as_ref())?);
         }
@@ -229,6 +303,7 @@ impl<'a> BatchRun<'a> {
             Test::Created(comparison, other) => compare(comparison, *other, |revisions| revisions.created),
             Test::Changed(comparison, other) => compare(comparison, *other, |revisions| revisions.changed),
             Test::Writes(comparison, other) => compare(comparison, *other, |revisions| revisions.writes),
+            Test::Element(..) => Err(Error::InvalidRequest { why: "an element belongs to a single key".into() }),
             Test::Lease(comparison, other) => {
                 let lease = attributes.expiry.and_then(|expiry| expiry.lease());
                 Ok(comparison.holds(&lease.map_or(0, |lease| lease.0), other))
@@ -252,7 +327,7 @@ impl<'a> BatchRun<'a> {
         let mut over = self.table.changes(range);
         over.extend(own.map(|(key, record)| (key.clone(), record.clone())));
         let mut entries = Vec::new();
-        for found in records(self.view, self.namespace, range, over)? {
+        for found in plain_records(self.view, self.namespace, range, over) {
             let (key, record) = found?;
             let record = record.map_err(|error| MachineError::Record { key: key.clone(), error })?;
             let Some(value) = record.live() else { continue };
@@ -278,13 +353,16 @@ impl<'a> BatchRun<'a> {
         if limit == 0 && more {
             return Err(too_many(found.len()).into());
         }
-        let before = self.size;
-        self.size += size;
-        if before > 0 {
-            self.check_size()?;
-        }
+        self.count_read(size)?;
         self.results.push(ActionResult::read(found, more, keys_only));
         Ok(())
+    }
+
+    /// Adds to the size of the results. The first read always fits.
+    fn count_read(&mut self, size: usize) -> Result<(), Error> {
+        let before = self.size;
+        self.size += size;
+        if before > 0 { self.check_size() } else { Ok(()) }
     }
 
     fn check_size(&self) -> Result<(), Error> {
@@ -295,10 +373,12 @@ impl<'a> BatchRun<'a> {
     fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<(), Abort> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
         let (found, more) = self.entries(range, most, |_, _| true)?;
+        let typed = self.delete_typed(range, most - found.len())?;
+        let more = more || typed.rest.is_some();
         if limit == 0 && more {
-            return Err(too_many(found.len()).into());
+            return Err(too_many(most).into());
         }
-        let keys = found.len() as u32;
+        let keys = (found.len() + typed.keys) as u32;
         for (key, _) in found {
             self.over.insert(key, None);
         }

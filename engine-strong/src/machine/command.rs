@@ -13,11 +13,12 @@
 //! | --- | --- | --- |
 //! | 2 | 1 | `Write`, `Seal`, `Late`, `DropTombstones` |
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
+//! | 4 | 3 | also writes with actions on typed values |
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use duet_proto::{Action, Boot, Change, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Try};
+use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Try};
 use serde::{Deserialize, Serialize};
 
 /// The version of entries that the first release can read.
@@ -97,7 +98,7 @@ pub enum Command {
         /// The time, or `None` for no history.
         history: Option<History>,
     },
-    /// Deletes values whose deadline has passed. Proposed again until none is left.
+    /// Deletes values whose deadline has passed, or else sweeps rows of typed values. Proposed again until none is left.
     Expire {
         /// The proposal.
         request: RequestId,
@@ -163,8 +164,8 @@ impl Command {
     /// Returns the version of an entry with this command.
     pub(crate) fn version(&self) -> u8 {
         match self {
-            Command::Write(Write { op, .. }) if op.version() > 1 => FIRST + 1,
-            Command::Write(_) | Command::Seal { .. } | Command::Late { .. } | Command::DropTombstones { .. } => FIRST,
+            Command::Write(Write { op, .. }) => FIRST + (op.version() - 1) as u8,
+            Command::Seal { .. } | Command::Late { .. } | Command::DropTombstones { .. } => FIRST,
             Command::Timestamps { .. }
             | Command::Configure { .. }
             | Command::Expire { .. }
@@ -187,7 +188,7 @@ impl Command {
     /// # Errors
     /// If the entry contains anything but whole commands, or needs a higher level.
     pub fn decode(entry: &[u8], newest: Level) -> Result<Vec<Command>, CommandError> {
-        let latest = if newest < Level::TIMESTAMPS { FIRST } else { FIRST + 1 };
+        let latest = FIRST + u8::from(newest >= Level::TIMESTAMPS) + u8::from(newest >= Level::TYPES);
         let mut rest = match entry.split_first() {
             None => return Ok(Vec::new()),
             Some((version, rest)) if (FIRST..=latest).contains(version) => rest,
@@ -221,21 +222,7 @@ impl Command {
     fn size_hint(&self) -> usize {
         const FIXED: usize = 128;
         let Command::Write(Write { op, .. }) = self else { return FIXED };
-        let size = match op {
-            Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => {
-                let value = if let Change::Put(value) = &mutation.change { value.len() } else { 0 };
-                mutation.key.len() + value
-            }
-            Op::Batch { actions } => {
-                let size = |action: &Action| match action {
-                    Action::Put { key, value, .. } => key.len() + value.len() + 16,
-                    _ => 0,
-                };
-                actions.iter().map(size).sum()
-            }
-            _ => 0,
-        };
-        FIXED + size
+        FIXED + op.written_bytes() + 16 * op.actions().len()
     }
 }
 

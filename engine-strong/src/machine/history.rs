@@ -14,8 +14,9 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
-use duet_proto::{Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits};
+use duet_proto::{Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits, row};
 use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records};
+use duet_typed::{Fault, RowIter, Rows};
 
 use super::{
     apply::ApplyRun,
@@ -25,6 +26,9 @@ use super::{
 
 /// Rows that one compaction deletes, and that one read of changes looks at.
 const ROWS: usize = if cfg!(test) { 3 } else { 4096 };
+
+/// After passing this many rows of the history, a reader seeks the next one that it needs. A key may have millions.
+const PASSED: usize = if cfg!(test) { 2 } else { 16 };
 
 /// A record that was replaced.
 #[derive(Clone, Debug)]
@@ -160,26 +164,31 @@ fn replaced_after<'a>(
     namespace: NamespaceId,
     range: &KeyRange,
     revision: u64,
-) -> Result<impl Iterator<Item = Result<(Bytes, Option<Record>), StoreError>> + 'a, StoreError> {
-    let from = history_key(namespace, &range.start, 0);
+) -> Result<impl Iterator<Item = Result<(Bytes, Option<Record>), StoreError>> + use<'a>, StoreError> {
     let to = match &range.end {
         Some(end) => history_key(namespace, end, 0),
         None => layout::after_prefix(&history_prefix(namespace)),
     };
-    let mut last = None;
-    let first = move |row: Result<(Bytes, Bytes), StoreError>| {
-        let found = row.and_then(|(row, value)| {
+    let from =
+        move |key: &[u8], revision| view.scan(Family::Namespace, &history_key(namespace, key, revision), Some(&to));
+    let (mut rows, mut last) = (from(&range.start, revision + 1)?, None);
+    let mut next = move || {
+        let mut passed = 0;
+        while let Some((row, value)) = rows.next().transpose()? {
             let (key, replaced) = split_history_key(&row)?;
-            if replaced <= revision || last.as_ref() == Some(&key) {
-                return Ok(None);
+            let found = last.as_ref() == Some(&key);
+            if replaced > revision && !found {
+                last = Some(key.clone());
+                return Ok(Some((key.clone(), old_record(&row, &key, &value)?)));
             }
-            last = Some(key.clone());
-            let old = old_record(&row, &key, &value)?;
-            Ok(Some((key, old)))
-        });
-        found.transpose()
+            passed += 1;
+            if passed % PASSED == 0 {
+                rows = from(&key, if found { u64::MAX } else { revision + 1 })?;
+            }
+        }
+        Ok(None)
     };
-    Ok(view.scan(Family::Namespace, &from, Some(&to))?.filter_map(first))
+    Ok(std::iter::from_fn(move || next().transpose()))
 }
 
 /// Returns the records that the latest changes have replaced, as they were at a revision. `None` if there
@@ -211,12 +220,14 @@ fn replaced_lately(
 /// Keys and records, in the order of the keys.
 type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, Record), StoreError>> + 'a>;
 
-/// Returns the records of a range as of a revision.
+/// Returns the records of a range as of a revision. `wide` says that the range may have many keys. The latest changes of
+/// the namespace are then often fewer.
 fn records_at<'a>(
     view: &'a dyn View,
     namespace: NamespaceId,
     range: &KeyRange,
     revision: u64,
+    wide: bool,
 ) -> Result<Entries<'a>, StoreError> {
     let present = |over| -> Result<_, StoreError> {
         let found = records(view, namespace, range, over)?;
@@ -225,7 +236,7 @@ fn records_at<'a>(
             record.map(|record| (key, record)).map_err(|error| StoreError::corrupt(error.to_string()))
         }))
     };
-    if let Some(before) = replaced_lately(view, namespace, range, revision)? {
+    if wide && let Some(before) = replaced_lately(view, namespace, range, revision)? {
         return Ok(Box::new(present(before)?));
     }
     let mut before = replaced_after(view, namespace, range, revision)?.peekable();
@@ -249,6 +260,23 @@ fn records_at<'a>(
             }
         }
     })))
+}
+
+/// The rows of typed values as of a revision.
+pub(crate) struct AsOf<'a> {
+    pub(crate) view: &'a dyn View,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) revision: u64,
+}
+
+impl Rows for AsOf<'_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        Ok(self.range(&KeyRange::key(key.clone()))?.next().transpose()?.map(|(_, record)| record))
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(Box::new(records_at(self.view, self.namespace, range, self.revision, false)?.map(|row| Ok(row?))))
+    }
 }
 
 /// Entries of a range as of a revision.
@@ -276,7 +304,9 @@ pub(crate) fn page_at(
     let bytes = limit.bytes.min(limits::SCAN_BYTES) as usize;
     let mut page = PastPage { records: Vec::new(), more: false, total: None };
     let (mut size, mut total) = (0, 0);
-    for found in records_at(view, namespace, range, revision)? {
+    let wide = range.only_key().is_none();
+    let parts = row::plain_parts(range).map(|part| records_at(view, namespace, &part, revision, wide));
+    for found in parts.flat_map(|part| part.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))) {
         let (key, record) = found?;
         let Some(value) = record.live() else { continue };
         total += 1;
@@ -303,14 +333,16 @@ pub(crate) fn changes_after(
 ) -> Result<(Vec<Changeset>, u64), StoreError> {
     let (from, to) = (revision_key(namespace, revision + 1, &[]), history_range(namespace).1);
     let (mut commits, mut size, mut last) = (Vec::<Changeset>::new(), 0, revision);
+    let mut upto = timeline.revision;
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         let (row, value) = row?;
         let (revision, key) = split_revision_key(&row)?;
         if revision > last && (size >= bytes || looked >= ROWS) {
-            return Ok((commits, last));
+            upto = last;
+            break;
         }
         last = revision;
-        if !range.contains(&key) {
+        if !range.contains(&row::owner(&key)) {
             continue;
         }
         let (stamp, expired) = change(&row, &value)?;
@@ -337,5 +369,9 @@ pub(crate) fn changes_after(
             None => commits.push(Changeset { revision, updates: vec![update] }),
         }
     }
-    Ok((commits, timeline.revision))
+    for Changeset { revision, updates } in &mut commits {
+        let rows = AsOf { view, namespace, revision: *revision };
+        *updates = duet_typed::events(std::mem::take(updates), &rows, false)?;
+    }
+    Ok((commits, upto))
 }

@@ -36,6 +36,7 @@ use duet_proto::{
     Epoch, Error, LeaseId, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, RecordError, Stamp, Summary,
 };
 use duet_store::{Batch, Family, StoreError, Table, View};
+use duet_typed::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Installer, Phase};
@@ -49,7 +50,7 @@ pub use self::{
     timeline::{Changeset, Timeline},
 };
 pub(crate) use self::{
-    history::{changes_after, compaction, page_at},
+    history::{AsOf, changes_after, compaction, page_at},
     leases::needed_leases,
     rows::{
         answer_key, answer_position, answers, clear, decode, drop_answers, extra_range, get, install_key, leased_row,
@@ -210,6 +211,15 @@ pub enum MachineError {
     Installing,
 }
 
+impl From<Fault> for MachineError {
+    fn from(fault: Fault) -> MachineError {
+        match fault {
+            Fault::Damaged(key, error) => MachineError::Record { key, error },
+            fault => MachineError::Store(fault.into()),
+        }
+    }
+}
+
 impl MachineError {
     /// Returns the error for a client of `node`.
     #[must_use]
@@ -361,10 +371,11 @@ impl Machine {
         self.timeline.map(|timeline| Place::Revision { epoch: self.group.epoch, revision: timeline.revision })
     }
 
-    /// Returns a time before which no value ends, in milliseconds since 1970.
+    /// Returns a time before which [`Command::Expire`] has nothing to do, in milliseconds since 1970.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        self.table.next_deadline()
+        let sweeps = self.table.may_have_litter() && !self.state.keep_tombstones;
+        if sweeps { Some(0) } else { self.table.next_deadline() }
     }
 
     /// Returns whether the size of the records must still be measured. After the seal, the records belong to

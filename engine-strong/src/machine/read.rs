@@ -1,11 +1,9 @@
 //! Reads of the applied state. The core ensures that the state is new enough.
 
 use bytes::Bytes;
-use duet_proto::{
-    Action, BatchResult, Cursor, Entry, Error, KeyRange, LeaseId, LeaseInfo, Mode, Op, Outcome, Record, ScanLimit,
-    limits, next_key,
-};
-use duet_store::{Family, ReadError, Table, View, layout};
+use duet_proto::{Action, BatchResult, EpochId, Error, LeaseId, LeaseInfo, Mode, Op, Outcome, Record};
+use duet_store::{ReadError, Table, View, layout, scan_page};
+use duet_typed::Stored;
 
 use super::{
     Machine, MachineError,
@@ -29,7 +27,12 @@ impl Machine {
                     let namespace = self.group.name.clone();
                     return Err(Error::EpochChanged { namespace, epoch, mode: Mode::Strong });
                 }
-                self.page(view, range, *limit, cursor.as_ref())
+                let id = EpochId { namespace: self.group.namespace, epoch };
+                scan_page(view, id, (range, *limit, cursor.as_ref()), |_| ())
+                    .map_err(|(key, error)| unreadable(key, error))
+            }
+            Op::Items(scan) => {
+                duet_typed::page(&Stored::of(view, &self.table), scan).map(Outcome::Items).map_err(MachineError::from)
             }
             Op::Batch { actions } if !op.is_write() => return self.read_batch(view, actions),
             Op::Leases { id } => self.list_leases(view, *id),
@@ -75,61 +78,16 @@ impl Machine {
         }
         Ok(Outcome::Leases { leases, revision: self.timeline.map_or(0, |timeline| timeline.revision) })
     }
-
-    fn page(
-        &self,
-        view: &dyn View,
-        range: &KeyRange,
-        limit: ScanLimit,
-        cursor: Option<&Cursor>,
-    ) -> Result<Outcome, MachineError> {
-        let namespace = self.group.namespace;
-        let after = cursor.filter(|cursor| cursor.last >= range.start).map(|cursor| next_key(&cursor.last));
-        let from = layout::data_key(namespace, after.as_ref().unwrap_or(&range.start));
-        let to = match &range.end {
-            Some(end) => layout::data_key(namespace, end),
-            None => layout::after_prefix(&layout::namespace_prefix(namespace)),
-        };
-        let mut entries: Vec<Entry> = Vec::new();
-        let mut next = None;
-        let room = limit.bytes.min(limits::SCAN_BYTES) as usize;
-        let most = limit.entries.min(limits::SCAN_ENTRIES) as usize;
-        let (mut size, mut passed) = (0, 0);
-        if from < to {
-            for row in view.scan(Family::Data, &from, Some(&to))? {
-                let (row, bytes) = row?;
-                let (_, key) = layout::split_data_key(&row)?;
-                let record = decode(&key, bytes)?;
-                let Some(value) = record.live() else {
-                    passed += 1;
-                    if passed == limits::SCAN_PASSED {
-                        next = Some(Cursor { epoch: self.group.epoch, last: key });
-                        break;
-                    }
-                    continue;
-                };
-                let value = if limit.keys_only { Bytes::new() } else { value.clone() };
-                size += key.len() + value.len();
-                // A page contains at least one entry, so that the scan progresses.
-                if let Some(last) = entries.last().filter(|_| entries.len() >= most || size > room) {
-                    next = Some(Cursor { epoch: self.group.epoch, last: last.key.clone() });
-                    break;
-                }
-                entries.push(Entry { key, stamp: record.stamp, value });
-            }
-        }
-        Ok(Outcome::Page { entries, next })
-    }
 }
 
 /// Returns the latest record of a key.
 pub(super) fn load(table: &Table, view: &dyn View, key: &Bytes) -> Result<Option<Record>, MachineError> {
-    table.get(view, key).map_err(|error| match error {
-        ReadError::Store(error) => error.into(),
-        ReadError::Record(error) => MachineError::Record { key: key.clone(), error },
-    })
+    table.get(view, key).map_err(|error| unreadable(key.clone(), error))
 }
 
-fn decode(key: &Bytes, bytes: Bytes) -> Result<Record, MachineError> {
-    Record::decode(key, bytes).map_err(|error| MachineError::Record { key: key.clone(), error })
+fn unreadable(key: Bytes, error: ReadError) -> MachineError {
+    match error {
+        ReadError::Store(error) => error.into(),
+        ReadError::Record(error) => MachineError::Record { key, error },
+    }
 }

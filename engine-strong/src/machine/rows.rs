@@ -2,7 +2,7 @@
 //! store's checksum over key and value.
 
 use bytes::Bytes;
-use duet_proto::{Epoch, Expiry, LeaseId, NamespaceId, Record};
+use duet_proto::{Epoch, Expiry, LeaseId, NamespaceId, Record, escape, unescape};
 use duet_store::{Batch, Family, StoreError, Table, View, layout};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -112,17 +112,10 @@ pub(crate) fn lease_range(namespace: NamespaceId) -> (Bytes, Bytes) {
 }
 
 /// Returns the key of the record that was replaced at a revision. The user's key is escaped, so that
-/// the rows of one key are together, and in the order of the keys: a zero byte becomes `00 ff`, and
-/// `00 00` ends the key.
+/// the rows of one key are together, and in the order of the keys.
 pub(crate) fn history_key(namespace: NamespaceId, key: &[u8], revision: u64) -> Bytes {
     let mut rest = Vec::with_capacity(key.len() + 10);
-    for byte in key {
-        rest.push(*byte);
-        if *byte == 0 {
-            rest.push(0xff);
-        }
-    }
-    rest.extend([0, 0]);
+    escape(key, &mut rest);
     rest.extend(revision.to_be_bytes());
     layout::namespace_key(namespace, HISTORY, &rest)
 }
@@ -133,20 +126,10 @@ pub(crate) fn history_prefix(namespace: NamespaceId) -> Bytes {
 
 /// Splits a key of [`history_key`] into the user's key and the revision.
 pub(crate) fn split_history_key(row: &[u8]) -> Result<(Bytes, u64), StoreError> {
-    let split = row.get(9..).and_then(|rest| rest.split_last_chunk::<8>());
-    let split = split.and_then(|(key, revision)| Some((key.strip_suffix(&[0, 0])?, u64::from_be_bytes(*revision))));
-    let (escaped, revision) = split.ok_or_else(|| StoreError::corrupt("a row of the history has an invalid key"))?;
-    let mut key = Vec::with_capacity(escaped.len());
-    let mut skip = false;
-    for byte in escaped {
-        if skip {
-            skip = false;
-            continue;
-        }
-        key.push(*byte);
-        skip = *byte == 0;
-    }
-    Ok((key.into(), revision))
+    let split = row.get(9..).and_then(unescape);
+    let split = split
+        .and_then(|(key, revision)| Some((key.into_owned().into(), u64::from_be_bytes(revision.try_into().ok()?))));
+    split.ok_or_else(|| StoreError::corrupt("a row of the history has an invalid key"))
 }
 
 /// Returns the key that lists a change under its revision. For an empty key, returns where the

@@ -18,6 +18,7 @@ use super::{rows::encode, *};
 
 mod batches;
 mod epochs;
+mod typed;
 
 /// These limits are small enough for random entries to reach them.
 const SESSIONS: usize = 3;

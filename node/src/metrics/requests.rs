@@ -72,14 +72,14 @@ impl Kind {
             Request::TimedWrite(_) | Request::RepeatedWrite(_) => Kind::Write,
             Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. }) => match data.op {
                 Op::Get { .. } => Kind::Get,
-                Op::Scan { .. } | Op::Past { .. } => Kind::Scan,
+                Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => Kind::Scan,
                 Op::Write { .. } => Kind::Write,
                 Op::CompareAndSet { .. } => Kind::Cas,
                 Op::Transaction { .. } => Kind::Txn,
                 Op::Batch { .. } => Kind::Batch,
                 Op::Lease { .. } | Op::Leases { .. } => Kind::Lease,
                 Op::Compact { .. } => Kind::Admin,
-                Op::Watch(_) => Kind::Watch,
+                Op::Watch(_) | Op::WatchAll(_) => Kind::Watch,
             },
         }
     }
@@ -182,7 +182,7 @@ impl Requests {
     /// A request has come. One to a namespace is counted there too if that `exists`, for which is asked once.
     pub(crate) fn asked(&self, request: &Request, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
         // The node holds a watch until there is a change, which says nothing about its speed.
-        let data = request.data().filter(|data| !matches!(data.op, Op::Watch(_)));
+        let data = request.data().filter(|data| data.op.watch().is_none());
         let namespace = data.and_then(|data| self.namespace(&data.namespace, exists));
         Asked { kind: Kind::of(request), namespace }
     }

@@ -12,7 +12,8 @@ use std::{sync::Arc, time::Duration};
 
 use duet_engine_strong::Recall;
 use duet_proto::{
-    Answer, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op, StampWindow, Token, Try,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op, StampWindow,
+    Token, Try, TypedAction,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -131,30 +132,65 @@ impl Inner {
             Fit::Serve(token) => token,
             Fit::Ran(answer) => return *answer,
         };
-        if let Op::Watch(watch) = &request.op {
+        if let Some(watch) = request.op.watch() {
             let watched = self.watch(&record, request, watch, token, deadline);
             return Box::pin(watched).await;
         }
         if let Op::Past { range, limit, revision, count } = &request.op {
             return Box::pin(self.past(&record, range, *limit, *revision, *count, deadline)).await;
         }
+        if let Op::Items(scan) = &request.op
+            && let Some(revision) = scan.revision
+        {
+            return Box::pin(self.past_items(&record, scan, revision, deadline)).await;
+        }
+        // A removal removes what this member has seen. That must include the additions that its session knows.
+        if token.is_some() && record.mode == Mode::Eventual && request.op.typed_actions().any(TypedAction::removes) {
+            Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
+        }
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
         let copy = DataRequest { namespace, op, tokens, ..*request };
-        let answer = match record.mode {
-            Mode::Strong => self.strong.call(record.id, record.epoch, copy, deadline).await,
-            Mode::Eventual => {
-                self.eventual.call_within(record.id, record.epoch, copy, conditions.window, deadline).await
-            }
-        };
-        match answer {
-            Err(Error::NotHere { .. }) => Err(changing(name, "this node is creating its replica")),
+        match self.call_engine(&record, copy, conditions.window, deadline).await {
             // The next epoch uses the same records, so the read may have seen its writes. Only
             // strong replicas need this check, because eventual ones are frozen before the next
             // epoch begins.
             Ok(_) if !request.op.is_write() && self.has_next_epoch(&view, &record) => {
                 Err(changing(name, "this node has already ended the epoch"))
             }
+            answer => answer,
+        }
+    }
+
+    /// Waits until this member has everything that was acknowledged before the request, or that the session has seen.
+    pub(super) async fn await_seen(
+        &self,
+        record: &NamespaceRecord,
+        name: &NamespaceName,
+        token: Option<Token>,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
+        let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
+        self.call_engine(record, request, StampWindow::ANY, deadline).await.map(drop)
+    }
+
+    /// Sends a request to the local replica of the current epoch.
+    pub(super) async fn call_engine(
+        &self,
+        record: &NamespaceRecord,
+        request: DataRequest,
+        window: StampWindow,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let name = request.namespace.clone();
+        let answer = match record.mode {
+            Mode::Strong => self.strong.call(record.id, record.epoch, request, deadline).await,
+            Mode::Eventual => self.eventual.call_within(record.id, record.epoch, request, window, deadline).await,
+        };
+        match answer {
+            Err(Error::NotHere { .. }) => Err(changing(&name, "this node is creating its replica")),
             answer => answer,
         }
     }

@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use duet_engine_strong::{Past, PastPage};
-use duet_proto::{ActionResult, Answer, BatchResult, Error, KeyRange, Meta, Mode, Outcome, ScanLimit, Stamp};
+use duet_proto::{
+    ActionResult, Answer, BatchResult, EpochId, Error, ItemScan, KeyRange, Meta, Mode, Outcome, ScanLimit, Stamp,
+};
+use duet_store::StoreError;
 use tokio::time::{Instant, sleep};
 
 use super::Inner;
@@ -24,23 +27,50 @@ impl Inner {
         count: bool,
         deadline: Instant,
     ) -> Result<Answer, Error> {
+        let read = || self.strong.page_at(record.id, record.epoch, range, revision, limit, count);
+        self.as_of(record, revision, deadline, read, |PastPage { records, more, total }| {
+            let mut read = ActionResult::read(records, more, limit.keys_only);
+            if let ActionResult::Read { total: counted, .. } = &mut read {
+                *counted = total;
+            }
+            Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] })
+        })
+        .await
+    }
+
+    /// Returns a page of the elements of typed values as of a revision.
+    pub(super) async fn past_items(
+        &self,
+        record: &NamespaceRecord,
+        scan: &ItemScan,
+        revision: u64,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let read = || self.strong.items_at(EpochId { namespace: record.id, epoch: record.epoch }, scan, revision);
+        self.as_of(record, revision, deadline, read, Outcome::Items).await
+    }
+
+    /// Reads the past, as soon as this member has the revision.
+    async fn as_of<T>(
+        &self,
+        record: &NamespaceRecord,
+        revision: u64,
+        deadline: Instant,
+        read: impl Fn() -> Result<Past<T>, StoreError>,
+        outcome: impl FnOnce(T) -> Outcome,
+    ) -> Result<Answer, Error> {
         if record.mode == Mode::Eventual {
             return Err(no_history(record.mode));
         }
         let (id, epoch) = (record.id, record.epoch);
         loop {
-            let found = self.strong.page_at(id, epoch, range, revision, limit, count);
-            match found.map_err(|error| error.at(self.config.me))? {
-                Past::Found(PastPage { records, more, total }) => {
-                    let mut read = ActionResult::read(records, more, limit.keys_only);
-                    if let ActionResult::Read { total: counted, .. } = &mut read {
-                        *counted = total;
-                    }
-                    let results = vec![read];
-                    let result = BatchResult { stamp: Stamp::default(), revision, compacted: 0, results };
+            match read().map_err(|error| error.at(self.config.me))? {
+                Past::Found(found) => {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
-                    let meta = Meta { epoch, position: 0, leader, token: None };
-                    return Ok(Answer { outcome: Outcome::Batch(result), meta });
+                    return Ok(Answer {
+                        outcome: outcome(found),
+                        meta: Meta { epoch, position: 0, leader, token: None },
+                    });
                 }
                 Past::None if self.view().history(id).is_none() => return Err(no_history(record.mode)),
                 // Right after a switch to strong, the leader begins the history.

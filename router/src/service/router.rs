@@ -151,6 +151,9 @@ impl Router {
         if request.op.version() > 1 {
             self.inner.needs(Level::REVISIONS, "watches, leases, lifetimes and batches", deadline).await?;
         }
+        if request.op.version() > 2 {
+            self.inner.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
+        }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
             Box::pin(self.inner.needs(Level::CLOCKS, &what, deadline)).await?;

@@ -8,19 +8,19 @@
 //!                                      └ else: Compacted, and the watcher asks another member, or begins again
 //! ```
 //!
-//! **Present entries.** A watch may begin with the entries that exist. They are read page by page,
-//! and each page has a position of its own. So each answer also contains the changes since the page
-//! before, but only of the keys that were already returned. Then everything up to the last key is as
-//! of one position again, and no change is missing or repeated.
+//! `present.rs` returns the entries with which a watch begins, and `events.rs` turns changes into events.
+
+mod events;
+mod present;
 
 use bytes::Bytes;
-use duet_engine_strong::{Past, Present, machine::Changeset};
+use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
-    Answer, Body, Consistency, Cursor, DataRequest, Epoch, EpochId, Error, Hlc, KeyChange, KeyRange, LocalPlace,
-    Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, ScanLimit, Token, Watch, WatchCursor,
-    WatchEvent, WatchPage, WatchStart, limits, next_key,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NamespaceId,
+    NamespaceName, NodeId, Op, Outcome, Place, StampWindow, Token, Watch, WatchCursor, WatchEvent, WatchPage,
+    WatchStart, limits,
 };
-use duet_store::{Commit, Feed, Gap, Update};
+use duet_store::{Commit, Feed};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -114,7 +114,7 @@ impl Run<'_> {
             let Some(part) = part else {
                 // Large values leave the feed soon.
                 let (commits, place) = self.earlier(&cursor.place, &self.watch.range).await?;
-                let events = self.events(commits, &cursor.place);
+                let events = self.events(commits, &mut cursor, deadline).await?;
                 known = self.feed.find(&place);
                 self.advance(&mut cursor, known, place, &events);
                 if !events.is_empty() || Instant::now() >= until {
@@ -125,7 +125,7 @@ impl Run<'_> {
             };
             let position = part.next;
             known = Some(position);
-            let events = self.events(part.commits, &cursor.place);
+            let events = self.events(part.commits, &mut cursor, deadline).await?;
             self.advance(&mut cursor, known, part.place, &events);
             if !events.is_empty() || (part.end && Instant::now() >= until) {
                 return Ok(WatchPage { events, next: cursor });
@@ -154,6 +154,22 @@ impl Run<'_> {
     /// Returns the size of an answer.
     fn bytes(&self) -> usize {
         self.watch.bytes.clamp(1, limits::SCAN_BYTES) as usize
+    }
+
+    /// Returns whether the watcher wants the changes of typed values.
+    fn wants_types(&self) -> bool {
+        matches!(self.request.op, Op::WatchAll(_))
+    }
+
+    /// Reads the data of this member.
+    async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
+        let request =
+            DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
+        self.inner.call_engine(self.record, request, StampWindow::ANY, deadline).await
+    }
+
+    fn unexpected(&self) -> Error {
+        self.unavailable("it gave an unexpected answer to a read")
     }
 
     /// Returns the end of the feed.
@@ -189,19 +205,8 @@ impl Run<'_> {
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))
     }
 
-    /// Waits until this member has everything that was acknowledged before the request, or that the
-    /// session has seen.
     async fn catch_up(&self, token: Option<Token>, consistency: Consistency, deadline: Instant) -> Result<(), Error> {
-        let (id, epoch, op) = (self.record.id, self.record.epoch, Op::Batch { actions: Vec::new() });
-        let request = DataRequest {
-            tokens: Vec::from_iter(token),
-            consistency,
-            ..DataRequest::new(self.request.namespace.clone(), op)
-        };
-        match self.record.mode {
-            Mode::Strong => self.inner.strong.call(id, epoch, request, deadline).await.map(drop),
-            Mode::Eventual => self.inner.eventual.call(id, epoch, request, deadline).await.map(drop),
-        }
+        self.inner.await_seen(self.record, &self.request.namespace, token, consistency, deadline).await
     }
 
     /// Finds the position of a cursor in the feed.
@@ -232,11 +237,11 @@ impl Run<'_> {
                 let found = self.inner.eventual.beyond(id, token, &self.watch.range, self.bytes());
                 let found = found.map_err(|error| error.at(config.me))?;
                 let updates = found.ok_or_else(|| compacted("every member has the writes after it"))?;
-                let events = self.events(vec![Commit { place: place.clone(), updates }], &cursor.place);
+                let mut next = cursor.clone();
+                let events = self.events(vec![Commit { place: place.clone(), updates }], &mut next, deadline).await?;
                 if events.is_empty() {
                     return Ok(Resumed::At(Some(known)));
                 }
-                let mut next = cursor.clone();
                 self.advance(&mut next, Some(known), place, &events);
                 Ok(Resumed::With(WatchPage { events, next }))
             }
@@ -289,135 +294,6 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the next page of present entries, and the changes of those that were returned before.
-    async fn present(
-        &self,
-        known: Option<u64>,
-        cursor: &WatchCursor,
-        scanned: &Bytes,
-        deadline: Instant,
-    ) -> Result<WatchPage, Error> {
-        let range = &self.watch.range;
-        let start = if scanned.is_empty() { range.start.clone() } else { next_key(scanned) };
-        let rest = KeyRange { start: start.clone(), end: range.end.clone() };
-        let done = KeyRange { start: range.start.clone(), end: Some(start) };
-        let (id, epoch) = (self.record.id, self.record.epoch);
-        let (entries, more, place, end) = match self.record.mode {
-            Mode::Strong => {
-                let page = self.page(&rest, &cursor.place, deadline).await?;
-                let place = Place::Revision { epoch, revision: page.revision };
-                // The page may have changes that are not in the feed yet. Those of earlier pages would
-                // be missed.
-                self.reach(&place, deadline).await?;
-                let end = self.feed.find(&place);
-                (page.entries, page.more, place, end)
-            }
-            Mode::Eventual => {
-                // Changes after this position may be in the page already. They are repeated, but no
-                // key goes back: the feed returns only the latest change of each.
-                let (end, place) = self.end()?;
-                let limit = ScanLimit { bytes: self.bytes() as u32, ..ScanLimit::default() };
-                let cursor = (!scanned.is_empty()).then(|| Cursor { epoch, last: scanned.clone() });
-                let op = Op::Scan { range: range.clone(), limit, cursor };
-                let request = DataRequest::new(self.request.namespace.clone(), op);
-                let answer = self.inner.eventual.call(id, epoch, request, deadline).await?;
-                let Outcome::Page { entries, next } = answer.outcome else {
-                    return Err(self.unavailable("it gave an unexpected answer to a scan"));
-                };
-                (entries, next.map(|next| next.last), place, Some(end))
-            }
-        };
-        let mut missed = Vec::new();
-        if !scanned.is_empty() {
-            missed = match known.zip(end).and_then(|(known, end)| self.between(known, end, &done).ok()) {
-                Some(missed) => missed,
-                None => self.earlier_between(&cursor.place, &place, &done).await?,
-            };
-        }
-        planted_bug!(self.inner, GapAfterSnapshot, missed.clear());
-        let mut events = self.events(missed, &cursor.place);
-        if let Place::Revision { revision: last, .. } = &place {
-            events.retain(|event| !matches!(event, WatchEvent::Changed(change) if change.revision > *last));
-        }
-        events.extend(entries.into_iter().map(WatchEvent::Present));
-        let mut next = WatchCursor { scanned: more, ..cursor.clone() };
-        self.advance(&mut next, end, place, &events);
-        Ok(WatchPage { events, next })
-    }
-
-    /// Returns the changes of a range between two positions in the feed.
-    fn between(&self, mut known: u64, end: u64, range: &KeyRange) -> Result<Vec<Commit>, Gap> {
-        let mut commits = Vec::new();
-        while known < end {
-            let part = self.feed.read(known, range, usize::MAX)?;
-            known = part.next;
-            commits.extend(part.commits);
-        }
-        Ok(commits)
-    }
-
-    /// Returns the same changes from the history.
-    async fn earlier_between(&self, known: &Place, end: &Place, range: &KeyRange) -> Result<Vec<Commit>, Error> {
-        let (mut known, mut commits) = (known.clone(), Vec::new());
-        loop {
-            if let (Place::Revision { revision: known, .. }, Place::Revision { revision: end, .. }) = (&known, end)
-                && known >= end
-            {
-                return Ok(commits);
-            }
-            let (more, place) = self.earlier(&known, range).await?;
-            commits.extend(more);
-            known = place;
-        }
-    }
-
-    /// Reads present entries of a strong epoch, as of `known` or later.
-    async fn page(&self, range: &KeyRange, known: &Place, deadline: Instant) -> Result<Present, Error> {
-        let Place::Revision { epoch, revision: least } = known else {
-            return self.read_page(range)?.ok_or_else(|| self.unavailable("its replica is being replaced"));
-        };
-        loop {
-            // Under load, the disk is a few changes behind the feed.
-            match self.read_page(range)? {
-                Some(page) if *epoch < self.record.epoch || page.revision >= *least => return Ok(page),
-                _ if Instant::now() < deadline => sleep(DISK_WAIT).await,
-                _ => return Err(self.unavailable("its replica is being replaced")),
-            }
-        }
-    }
-
-    fn read_page(&self, range: &KeyRange) -> Result<Option<Present>, Error> {
-        let page = self.inner.strong.present(self.record.id, self.record.epoch, range, self.bytes());
-        page.map_err(|error| error.at(self.inner.config.me))
-    }
-
-    /// Returns the events of some commits, except for those that the watcher knows.
-    fn events(&self, commits: Vec<Commit>, known: &Place) -> Vec<WatchEvent> {
-        let event = |revision: u64, update: Update| {
-            let Update { key, stamp, old, new, expired } = update;
-            let value = new.as_ref().and_then(Body::value).cloned();
-            let attributes = new.map(|new| new.attributes()).unwrap_or_default();
-            let old = old.filter(|_| self.watch.previous);
-            let previous = old.as_ref().and_then(Body::value).cloned();
-            let previous_attributes = old.map(|old| old.attributes()).unwrap_or_default();
-            let change =
-                KeyChange { key, stamp, value, attributes, expired, previous, previous_attributes, revision };
-            WatchEvent::Changed(change)
-        };
-        let new = |commit: &Commit| match (&commit.place, known) {
-            // Another member may have been ahead of this one.
-            (Place::Revision { revision, .. }, Place::Revision { revision: known, .. }) => revision > known,
-            _ => true,
-        };
-        let commits = commits.into_iter().filter(new);
-        commits
-            .flat_map(|Commit { place, updates }| {
-                let revision = if let Place::Revision { revision, .. } = place { revision } else { 0 };
-                updates.into_iter().map(move |update| event(revision, update))
-            })
-            .collect()
-    }
-
     /// Moves a cursor behind some events.
     fn advance(&self, cursor: &mut WatchCursor, known: Option<u64>, place: Place, events: &[WatchEvent]) {
         let config = &self.inner.config;
@@ -431,11 +307,7 @@ impl Run<'_> {
             return;
         };
         // Some records arrive before the frontier reaches them.
-        let stamps = events.iter().map(|event| match event {
-            WatchEvent::Present(entry) => entry.stamp,
-            WatchEvent::Changed(change) => change.stamp,
-        });
-        for stamp in stamps.filter(|stamp| stamp.epoch == frontier.epoch) {
+        for stamp in events.iter().filter_map(WatchEvent::stamp).filter(|stamp| stamp.epoch == frontier.epoch) {
             note(&mut cursor.seen, stamp.node, stamp.hlc);
         }
         let covered = |(node, hlc): &(NodeId, Hlc)| frontier.seen.iter().any(|(of, upto)| of == node && upto >= hlc);

@@ -72,7 +72,7 @@ impl Waiting {
     }
 
     /// Wakes the watchers of a key. They need not read up to the commit `known`.
-    pub(super) fn wake(&mut self, key: &Bytes, known: u64) {
+    pub(super) fn wake(&mut self, key: &[u8], known: u64) {
         if self.watchers.is_empty() {
             return;
         }

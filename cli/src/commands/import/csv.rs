@@ -4,7 +4,7 @@
 use std::io::{BufRead, Read};
 
 use super::{
-    Record, Sink,
+    Found, Record, Sink,
     fault::{Fault, Halt},
     input::{Input, RECORD_MAX},
     rows::{Cells, Layout, Row, rows},
@@ -118,7 +118,7 @@ pub(super) fn read(input: Input, csv: Csv, sink: Sink<'_>) -> Result<(), Halt> {
             value = value.slice_ref(value.trim_ascii_start());
         }
         let end = input.place()?;
-        sink(Record { key, value, expires_ms: None, line, end })
+        sink(Found { record: Record::plain(key, value), line, end })
     })
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{
-    Record, Sink,
+    Found, Record, Sink,
     fault::{Fault, Halt},
     input::Input,
     tsv::lines,
@@ -16,7 +16,7 @@ pub(super) fn read(input: Input, sink: Sink<'_>) -> Result<(), Halt> {
         let text = std::str::from_utf8(text).map_err(|_| Fault::code_page(line))?;
         if let Some((name, value)) = parse(text).map_err(|why| Fault::at(line, why))? {
             let (key, value) = (Bytes::copy_from_slice(name.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
-            sink(Record { key, value, expires_ms: None, line, end: input.place()? })?;
+            sink(Found { record: Record::plain(key, value), line, end: input.place()? })?;
         }
         Ok(())
     })

@@ -3,10 +3,11 @@
 //! | written by | a record | key and value |
 //! | --- | --- | --- |
 //! | `duet export` | `{"key":…,"value":…}`, maybe with `"expires_ms":…`; other fields are ignored | text, or `{"base64":…}` |
+//! | the same, for typed values | `{"key":…}` with `"counter"`, `"member"`, or `"field"` and `"field_value"` | the same |
 //! | `duet scan -o json` | the same, in `{"entries":[…]}` | the same |
 //! | `consul kv export`, and Consul's HTTP API | `{"key":…,"flags":…,"value":…}` | text; base64 |
 //! | `etcdctl get -w json` | `{"key":…,"mod_revision":…,"value":…}`, in `{"kvs":[…]}` | base64; an empty value is left out |
-//! | `redis-dump` | `{"db":…,"key":…,"ttl":…,"type":…,"value":…}` | text, if the type is `string` |
+//! | `redis-dump` | `{"db":…,"key":…,"ttl":…,"type":…,"value":…}` | text, for the types `string`, `set` and `hash` |
 //! | `redis-cli --json HGETALL` | a field of the only object | text |
 //!
 //! The records may stand on lines, be spread over several lines, or be the elements of lists.
@@ -19,15 +20,17 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use duet_proto::Element;
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
 };
 
 use super::{
-    Record, Sink,
+    Found, Record, Sink,
     fault::{Fault, Halt},
     input::Input,
+    typed::{TypedFields, element},
 };
 use crate::text::{Cell, Named, shorten};
 
@@ -76,7 +79,7 @@ pub(super) fn begins_with_record(input: &RefCell<Input>) -> bool {
     };
     let mut walk = Walk::new(input, None, &mut sink);
     let mut json = serde_json::Deserializer::from_reader(Shared(input));
-    let _ = Element { walk: &mut walk, outermost: true, list: false }.deserialize(&mut json);
+    let _ = Node { walk: &mut walk, outermost: true, list: false }.deserialize(&mut json);
     let dialect = walk.findings.dialect;
     found && dialect == Some(Dialect::Records)
 }
@@ -92,8 +95,8 @@ pub(super) fn read(input: Input, dialect: Option<Dialect>, sink: Sink<'_>) -> Re
             Err(error) if error.is_io() => return Err(io::Error::from(error).into()),
             Err(_) => input.borrow_mut().begin_record(),
         }
-        let element = Element { walk: &mut walk, outermost: true, list: false };
-        if let Err(error) = element.deserialize(&mut json) {
+        let node = Node { walk: &mut walk, outermost: true, list: false };
+        if let Err(error) = node.deserialize(&mut json) {
             let key = walk.key.take();
             return Err(walk.halt.take().unwrap_or_else(|| syntax(error, key).into()));
         }
@@ -164,9 +167,9 @@ impl<'a> Walk<'a> {
         E::custom("stopped")
     }
 
-    fn emit(&mut self, key: Bytes, value: Bytes, expires_ms: Option<u64>, line: u64) -> Result<(), Halt> {
+    fn emit(&mut self, record: Record, line: u64) -> Result<(), Halt> {
         let end = self.input.borrow_mut().place()?;
-        (self.sink)(Record { key, value, expires_ms, line, end })
+        (self.sink)(Found { record, line, end })
     }
 
     /// One object, as its fields tell.
@@ -193,13 +196,15 @@ impl<'a> Walk<'a> {
         };
         self.findings.dialect = Some(dialect);
         let expires_ms = fields.expires_ms;
-        let (key, value) = self.record(fields, dialect, line, list)?;
-        self.emit(key, value, expires_ms, line)
+        let records = self.records(fields, dialect, line, list)?;
+        records.into_iter().try_for_each(|record| self.emit(Record { expires_ms, ..record }, line))
     }
 
-    fn record(&mut self, fields: Fields, dialect: Dialect, line: u64, list: bool) -> Result<(Bytes, Bytes), Halt> {
+    /// Returns the records of an object. A set or a hash of Redis has one for each element.
+    fn records(&mut self, fields: Fields, dialect: Dialect, line: u64, list: bool) -> Result<Vec<Record>, Halt> {
         let each = if list { ".[] | " } else { "" };
-        let Fields { key, value, flags, lease, ttl, kind, db, .. } = fields;
+        let Fields { key, value, flags, lease, ttl, kind, db, typed, .. } = fields;
+        let plain = |key, value| Ok(vec![Record::plain(key, value)]);
         let key = match key.ok_or_else(|| Fault::at(line, "the record has no key"))? {
             Cell::Text(key) => key,
             other => {
@@ -216,16 +221,16 @@ impl<'a> Walk<'a> {
         match (dialect, value) {
             (Dialect::Consul, Some(Cell::Text(value))) => {
                 self.findings.flagged += u64::from(flags.is_some_and(|flags| flags != 0.0));
-                Ok((key, decoded(&value)?))
+                plain(key, decoded(&value)?)
             }
-            (Dialect::Consul, None | Some(Cell::Null)) => Ok((key, Bytes::new())),
+            (Dialect::Consul, None | Some(Cell::Null)) => plain(key, Bytes::new()),
             (Dialect::Etcd, value @ (None | Some(Cell::Text(_)))) => {
                 self.findings.leased += u64::from(lease.is_some_and(|lease| lease != 0.0));
                 self.entries.0 += 1;
                 self.entries.1 += u64::from(value.is_some());
                 let value = if let Some(Cell::Text(value)) = value { decoded(&value)? } else { Bytes::new() };
                 let key = STANDARD.decode(&key).map_err(|_| Fault::at(line, "the key is not valid base64"))?;
-                Ok((key.into(), value))
+                plain(key.into(), value)
             }
             (Dialect::RedisDump, value) => {
                 if self.db.is_some() && db != self.db {
@@ -236,20 +241,31 @@ impl<'a> Walk<'a> {
                 self.db = db;
                 self.findings.expiring += u64::from(ttl.is_some_and(|ttl| ttl > 0.0));
                 match (kind.as_deref(), value) {
-                    (Some("string"), Some(Cell::Text(value))) => Ok((key, value)),
+                    (Some("string"), Some(Cell::Text(value))) => plain(key, value),
+                    (Some("set"), Some(Cell::List(members))) => Ok(members
+                        .into_iter()
+                        .map(|name| element(Element::member(key.clone(), name), Bytes::new()))
+                        .collect()),
+                    (Some("hash"), Some(Cell::Object(fields))) => Ok(fields
+                        .into_iter()
+                        .map(|(name, value)| element(Element::field(key.clone(), name), value))
+                        .collect()),
                     (kind, _) => {
                         let why = format!(
-                            "key {name} is a {} of Redis, and only strings can be imported as they are. The command \
-                             below stores the others as JSON text; to leave them out, use the program \
-                             {each}select(.type == \"string\")",
+                            "key {name} is a {} of Redis, and only strings, sets and hashes can be imported as they are. The \
+                             command below stores all but strings as JSON text; to leave out the others, use the program \
+                             {each}select(.type | IN(\"string\", \"set\", \"hash\"))",
                             kind.unwrap_or("value without a type")
                         );
                         Err(Fault::at(line, why).filter(&format!("{each}{{key, value: (.value | tostring)}}")).into())
                     }
                 }
             }
-            (_, Some(Cell::Text(value))) => Ok((key, value)),
-            (_, None) => Err(Fault::at(line, format!("key {name} has no value")).into()),
+            (_, Some(Cell::Text(value))) => plain(key, value),
+            (_, None) => match typed.record(key, kind.as_deref()) {
+                Ok(record) => Ok(vec![record]),
+                Err(why) => Err(Fault::at(line, format!("key {name}{why}")).into()),
+            },
             (_, Some(Cell::Null)) => {
                 let why = format!("key {name}: the value is null. The command below leaves out such keys");
                 Err(Fault::at(line, why).filter(&format!("{each}select(.value != null)")).into())
@@ -325,7 +341,7 @@ fn path(name: &str) -> String {
 }
 
 /// A value outside or within a list.
-struct Element<'w, 'a> {
+struct Node<'w, 'a> {
     walk: &'w mut Walk<'a>,
     /// It stands in nothing else.
     outermost: bool,
@@ -333,7 +349,7 @@ struct Element<'w, 'a> {
     list: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for Element<'_, '_> {
+impl<'de> DeserializeSeed<'de> for Node<'_, '_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
@@ -341,7 +357,7 @@ impl<'de> DeserializeSeed<'de> for Element<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for Element<'_, '_> {
+impl<'de> Visitor<'de> for Node<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -352,14 +368,14 @@ impl<'de> Visitor<'de> for Element<'_, '_> {
         if !self.outermost {
             return Err(A::Error::invalid_type(serde::de::Unexpected::Seq, &self));
         }
-        while list.next_element_seed(Element { walk: self.walk, outermost: false, list: true })?.is_some() {
+        while list.next_element_seed(Node { walk: self.walk, outermost: false, list: true })?.is_some() {
             self.walk.input.borrow_mut().begin_record();
         }
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let Element { walk, outermost, list } = self;
+        let Node { walk, outermost, list } = self;
         let line = walk.input.borrow_mut().line().map_err(|error| walk.halt::<A::Error>(error))?;
         let mut fields = Fields { flat: true, ..Fields::default() };
         let dialect = walk.findings.dialect;
@@ -370,7 +386,7 @@ impl<'de> Visitor<'de> for Element<'_, '_> {
                 };
                 let place = walk.input.borrow_mut().line().map_err(Halt::from);
                 place
-                    .and_then(|line| walk.emit(name.into(), value, None, line))
+                    .and_then(|line| walk.emit(Record::plain(name.into(), value), line))
                     .map_err(|halt| walk.halt::<A::Error>(halt))?;
                 walk.input.borrow_mut().begin_record();
                 continue;
@@ -409,7 +425,9 @@ impl<'de> Visitor<'de> for Element<'_, '_> {
             Some(dialect) => matches!(dialect, Dialect::Records | Dialect::Scan) && !fields.container,
         };
         // The parser adds the column.
-        if record && let (None, _) | (_, None) = (&fields.key, &fields.value) {
+        if record
+            && (fields.key.is_none() || fields.value.is_none() && fields.typed.is_empty() && fields.kind.is_none())
+        {
             walk.key = fields.key.as_ref().and_then(Cell::text).map(|key| shorten(key, 40));
             return Err(A::Error::missing_field(if fields.key.is_none() { "key" } else { "value" }));
         }
@@ -436,7 +454,7 @@ impl<'de> Visitor<'de> for Contained<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        while list.next_element_seed(Element { walk: self.0, outermost: false, list: false })?.is_some() {
+        while list.next_element_seed(Node { walk: self.0, outermost: false, list: false })?.is_some() {
             self.0.input.borrow_mut().begin_record();
         }
         Ok(())
@@ -455,6 +473,7 @@ struct Fields {
     expires_ms: Option<u64>,
     db: Option<u64>,
     kind: Option<String>,
+    typed: TypedFields,
     /// It has a revision of etcd.
     revision: bool,
     /// There are more keys than the answer has.
@@ -499,7 +518,7 @@ impl Fields {
                 ("type", Cell::Text(kind)) => self.kind = String::from_utf8(kind.into()).ok(),
                 ("mod_revision" | "create_revision", Cell::Number(_)) => self.revision = true,
                 ("more", Cell::Bool(more)) => self.more = more,
-                _ => {}
+                (name, cell) => self.typed.take(name, cell),
             }
         }
         if self.names.len() < 6 {

@@ -18,13 +18,14 @@ mod json;
 mod rows;
 mod state;
 mod tsv;
+mod typed;
 mod writer;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::Client;
-use duet_proto::{Mutation, NamespaceName, Op, limits};
+use duet_proto::{Action, Mutation, NamespaceName, Op, limits};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::{
@@ -41,9 +42,9 @@ use self::{
     input::{Input, Source},
     json::Findings,
     state::{ImportId, Progress},
-    writer::Writer,
+    writer::{Writer, actions},
 };
-use super::export::json_line;
+use super::records::{Name, Record};
 use crate::{
     args::{Import, ImportFormat},
     connection::open,
@@ -57,13 +58,10 @@ use crate::{
 /// time limit of a request must suffice for all of them.
 const AHEAD: usize = 16 << 20;
 
-/// A record of a file.
+/// A record of a file, with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Record {
-    key: Bytes,
-    value: Bytes,
-    /// The end of the value, in milliseconds since 1970.
-    expires_ms: Option<u64>,
+struct Found {
+    record: Record,
     /// The line where it begins.
     line: u64,
     /// The place behind it.
@@ -71,7 +69,7 @@ struct Record {
 }
 
 /// Takes the records of a file, one after another.
-type Sink<'a> = &'a mut dyn FnMut(Record) -> Result<(), Halt>;
+type Sink<'a> = &'a mut dyn FnMut(Found) -> Result<(), Halt>;
 
 /// The result of an import.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -159,8 +157,8 @@ pub(crate) async fn dry_run(verb: &Import, printer: Printer) -> Result<(), Failu
 /// All records of a file, in order.
 pub(crate) fn records(verb: &Import) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let mut records = Vec::new();
-    Job::of(verb).prepare(true)?.read(None, &mut |record| {
-        records.push((record.key, record.value));
+    Job::of(verb).prepare(true)?.read(None, &mut |Found { record, .. }| {
+        records.push((record.name.key().clone(), record.value));
         Ok(())
     })?;
     Ok(records)
@@ -244,13 +242,17 @@ impl Job {
 fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
     let mut input = source.open()?;
     input.release();
-    let result = form.read(input, &mut |record| {
-        let line = record.line;
-        if record.key.is_empty() {
+    let result = form.read(input, &mut |Found { record, line, .. }| {
+        if record.name.key().is_empty() {
             return Err(Fault::at(line, "the key is empty").into());
         }
-        let name = Named(record.key.clone());
-        let op = Op::Write { mutation: Mutation::put(record.key, record.value) };
+        let name = Named(record.name.key().clone());
+        let op = match record.name {
+            Name::Key(key) => Op::Write { mutation: Mutation::put(key, record.value) },
+            Name::Element(element) => {
+                Op::Batch { actions: Vec::from_iter(actions(element, record.value).map(Action::Typed)) }
+            }
+        };
         op.validate(limits::VALUE_MAX).map_err(|error| Halt::from(Fault::at(line, format!("key {name}: {error}"))))
     });
     match result {
@@ -329,9 +331,9 @@ impl Plan {
                 false
             })
         };
-        self.read(None, &mut |record| {
+        self.read(None, &mut |found| {
             records += 1;
-            lines += &json_line(record.key, record.value, record.expires_ms);
+            lines += &found.record.json_line();
             if lines.len() > 1 << 16 && !flush(&mut lines) { Err(Halt::Enough) } else { Ok(()) }
         })?;
         flush(&mut lines);
@@ -340,7 +342,7 @@ impl Plan {
 }
 
 /// A record that was read, and the room that it takes until it is written.
-type Ahead = (Record, Option<OwnedSemaphorePermit>);
+type Ahead = (Found, Option<OwnedSemaphorePermit>);
 
 /// Reads and parses on a thread of its own, a little ahead of the writer.
 fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, Failure>> {
@@ -348,10 +350,10 @@ fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, F
     let (room, runtime) = (Arc::new(Semaphore::new(AHEAD)), Handle::current());
     let progress = progress.clone();
     spawn_blocking(move || {
-        let result = plan.read(Some(&progress), &mut |record| {
-            let bytes = (record.key.len() + record.value.len()).min(AHEAD);
+        let result = plan.read(Some(&progress), &mut |found| {
+            let bytes = (found.record.name.key().len() + found.record.value.len()).min(AHEAD);
             let room = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
-            to.blocking_send(Ok((record, room.ok()))).map_err(|_| Halt::Enough)
+            to.blocking_send(Ok((found, room.ok()))).map_err(|_| Halt::Enough)
         });
         if let Err(failure) = result {
             // The writer has stopped if it takes no more.

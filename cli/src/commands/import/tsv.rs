@@ -9,7 +9,7 @@ use std::io::BufRead;
 use bytes::Bytes;
 
 use super::{
-    Record, Sink,
+    Found, Record, Sink,
     csv::Csv,
     fault::{Fault, Halt},
     form::Form,
@@ -58,7 +58,7 @@ pub(super) fn read(input: Input, tsv: Tsv, sink: Sink<'_>) -> Result<(), Halt> {
             value = columns.into_iter().next().unwrap_or_default();
         }
         let value = field(value).map_err(|fault| fault.of_key(&key))?;
-        sink(Record { key, value, expires_ms: None, line, end: input.place()? })
+        sink(Found { record: Record::plain(key, value), line, end: input.place()? })
     })
 }
 

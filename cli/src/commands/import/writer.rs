@@ -7,7 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_client::{ClientError, Namespace};
+use duet_client::{Batch, ClientError, Namespace};
+use duet_proto::{Element, Kind, TypedAction, number};
 use futures::{StreamExt, stream::FuturesUnordered};
 use indicatif::ProgressBar;
 use tokio::{
@@ -15,7 +16,7 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use super::{Ahead, Imported, Place, Record, fault::named, state::Progress};
+use super::{Ahead, Found, Imported, Name, Place, Record, fault::named, state::Progress};
 use crate::{
     args::Import,
     failure::{Failure, about, keep_worst},
@@ -42,18 +43,36 @@ pub(super) struct Writer<'a> {
     /// Records that were left out, because their lifetime has ended.
     ended: u64,
     /// Keys in flight.
-    keys: HashSet<Bytes>,
+    keys: HashSet<Name>,
 }
 
 /// Writes a record, unless its end has passed. Returns whether it did.
-async fn write(namespace: &Namespace, record: &Record) -> Result<bool, ClientError> {
-    let (key, value) = (record.key.clone(), record.value.clone());
-    let Some(expires_ms) = record.expires_ms else { return namespace.put(key, value).await.map(|_| true) };
+async fn write(namespace: &Namespace, Record { name, value, expires_ms }: Record) -> Result<bool, ClientError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    match Duration::from_millis(expires_ms).checked_sub(now) {
-        Some(left) if left >= Duration::from_millis(1) => namespace.put_for(key, value, left).await.map(|_| true),
-        _ => Ok(false),
-    }
+    let left = expires_ms.map(|at| Duration::from_millis(at).saturating_sub(now));
+    match (name, left) {
+        (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
+        (Name::Key(key), None) => namespace.put(key, value).await?,
+        (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
+        (Name::Element(element), left) => {
+            let key = element.key.clone();
+            let batch = actions(element, value).fold(namespace.batch(), Batch::typed);
+            left.into_iter().fold(batch, |batch, left| batch.expire(key.clone(), left)).run().await?.stamp
+        }
+    };
+    Ok(true)
+}
+
+/// Returns the actions that give an element its value. A counter is replaced, so a second import changes nothing.
+pub(super) fn actions(element: Element, value: Bytes) -> impl Iterator<Item = TypedAction> {
+    let actions = match number(&value).filter(|_| element.kind == Kind::Counter) {
+        Some(sum) => {
+            let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+            vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]
+        }
+        None => vec![TypedAction::Put(element, value)],
+    };
+    actions.into_iter()
 }
 
 impl<'a> Writer<'a> {
@@ -92,16 +111,18 @@ impl<'a> Writer<'a> {
             // A record whose key is in flight waits until it is not.
             if end.is_none()
                 && flying.len() < self.verb.concurrency as usize
-                && let Some((record, room)) = next.take_if(|(record, _)| !self.keys.contains(&record.key))
+                && let Some((Found { record, line, end }, room)) =
+                    next.take_if(|(found, _)| !self.keys.contains(&found.record.name))
             {
                 let number = self.progress.records + self.pending.len() as u64;
-                self.pending.push_back((record.end, false));
-                self.keys.insert(record.key.clone());
+                self.pending.push_back((end, false));
+                let name = record.name.clone();
+                self.keys.insert(name.clone());
                 let namespace = self.namespace;
                 flying.push(async move {
-                    let result = write(namespace, &record).await;
+                    let result = write(namespace, record).await;
                     drop(room);
-                    (number, record.line, record.key, result)
+                    (number, line, name, result)
                 });
             }
             let wants = next.is_none() && end.is_none() && flying.len() < self.verb.concurrency as usize;
@@ -111,15 +132,15 @@ impl<'a> Writer<'a> {
                     Some(Err(failure)) => keep_worst(&mut end, failure),
                     None => end = Some(Ok(())),
                 },
-                Some((number, line, key, result)) = flying.next() => {
-                    self.keys.remove(&key);
+                Some((number, line, name, result)) = flying.next() => {
+                    self.keys.remove(&name);
                     match result {
                         Ok(written) => {
                             self.ended += u64::from(!written);
                             self.acknowledged(number);
                         }
                         Err(error) => {
-                            let (file, key) = (named(&self.verb.file), shorten(&key, 40));
+                            let (file, key) = (named(&self.verb.file), shorten(name.key(), 40));
                             let what = format!("{file}: line {line}: cannot write key {key}");
                             keep_worst(&mut end, Failure::from(error).context(what));
                         }

@@ -2,13 +2,14 @@
 //!
 //! It scans each member by itself and merges the results by key. Because clients write meanwhile,
 //! it reads a differing key again: the key counts as different only if a member stays behind. Two
-//! values with the same version are a difference at once, because no later write can explain them.
+//! plain values with the same version are a difference at once, because no later write can explain them.
+//! The elements of typed values follow the plain ones.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_client::{Client, ClientError, Namespace, NamespaceInfo, Scan};
-use duet_proto::{Entry, KeyRange, NodeId, Stamp, limits};
+use duet_client::{Client, ClientError, Items, Namespace, NamespaceInfo, Scan};
+use duet_proto::{KeyRange, NodeId, Stamp, limits};
 use futures::{StreamExt, future::join_all, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use super::MemberRow;
 use crate::{
+    commands::records::Name,
+    entries::next_item,
     failure::{Exit, Failure},
     output::count,
     text::{Text, escape},
@@ -45,6 +48,9 @@ pub(crate) struct Deep {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Difference {
     pub(crate) key: Text,
+    /// The member or the field, if the key has a typed value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) element: Option<Text>,
     /// The version that each member has; `None` without one.
     pub(crate) versions: BTreeMap<NodeId, Option<String>>,
     /// Whether two members have different values with the same version.
@@ -65,7 +71,9 @@ impl Deep {
                 .map(|(node, version)| format!("node {node}: {}", version.as_deref().unwrap_or("nothing")));
             let held = held.collect::<Vec<_>>().join(", ");
             let values = if difference.values_differ { " (with different values)" } else { "" };
-            text += &format!("✗ {}\t{held}{values}\n", escape(&difference.key.0));
+            let element =
+                difference.element.as_ref().map_or_else(String::new, |name| format!("\t{}", escape(&name.0)));
+            text += &format!("✗ {}{element}\t{held}{values}\n", escape(&difference.key.0));
         }
         if self.differing > self.first.len() as u64 {
             text += &format!("… and {} more\n", count(self.differing - self.first.len() as u64));
@@ -78,16 +86,21 @@ impl Deep {
 struct Cursor {
     node: NodeId,
     scan: Scan,
-    next: Option<Entry>,
+    items: Items,
+    next: Option<(Name, Stamp, Bytes)>,
     read: u64,
 }
 
 impl Cursor {
     async fn advance(&mut self) -> Result<(), Failure> {
-        self.next = match self.scan.next().await.transpose() {
-            Ok(entry) => entry,
-            Err(error) => return Err(Failure::from(error).context(format!("cannot read from node {}", self.node))),
+        let next = match self.scan.next().await {
+            Some(entry) => entry.map(|entry| Some((Name::Key(entry.key), entry.stamp, entry.value))),
+            None => next_item(&mut self.items)
+                .await
+                .map(|item| item.map(|item| (Name::Element(item.element), item.stamp, item.value))),
         };
+        self.next =
+            next.map_err(|error| Failure::from(error).context(format!("cannot read from node {}", self.node)))?;
         if let Some(crossed) = self.scan.crossed() {
             let message = format!(
                 "the namespace was switched to {} during the comparison; run the command again",
@@ -108,7 +121,13 @@ pub(super) async fn run(client: &Client, info: &NamespaceInfo, members: &[Member
     let mut cursors: Vec<Cursor> = Vec::new();
     for member in &here {
         let scan = namespace.on(member.node).scan(KeyRange::all()).page(limits::SCAN_ENTRIES.min(1000));
-        cursors.push(Cursor { node: member.node, scan, next: None, read: 0 });
+        cursors.push(Cursor {
+            node: member.node,
+            scan,
+            items: namespace.on(member.node).items(KeyRange::all()),
+            next: None,
+            read: 0,
+        });
     }
     let bar = progress(here.iter().filter_map(|m| m.keys).max().unwrap_or(0));
     for result in join_all(cursors.iter_mut().map(Cursor::advance)).await {
@@ -122,12 +141,12 @@ pub(super) async fn run(client: &Client, info: &NamespaceInfo, members: &[Member
         first: Vec::new(),
     };
     let mut doubtful = Vec::new();
-    while let Some(key) = cursors.iter().filter_map(|c| c.next.as_ref()).map(|e| e.key.clone()).min() {
+    while let Some(key) = cursors.iter().filter_map(|c| c.next.as_ref()).map(|(name, ..)| name.clone()).min() {
         let mut held = Held::new();
         for cursor in &mut cursors {
-            let mine = cursor.next.as_ref().is_some_and(|entry| entry.key == key);
+            let mine = cursor.next.as_ref().is_some_and(|(name, ..)| *name == key);
             let entry = if mine { cursor.next.take() } else { None };
-            held.insert(cursor.node, entry.map(|entry| (entry.stamp, entry.value)));
+            held.insert(cursor.node, entry.map(|(_, stamp, value)| (stamp, value)));
             if mine {
                 cursor.advance().await?;
             }
@@ -158,17 +177,18 @@ fn progress(keys: u64) -> ProgressBar {
 async fn settle(
     namespace: &Namespace,
     nodes: &[NodeId],
-    doubtful: Vec<(Bytes, Held)>,
+    doubtful: Vec<(Name, Held)>,
     found: &mut Deep,
 ) -> Result<(), Failure> {
-    let again = |(key, first): (Bytes, Held)| async move {
+    let again = |(key, first): (Name, Held)| async move {
         let deadline = Instant::now() + BEHIND;
         loop {
             let held = look(namespace, nodes, &key).await?;
-            if two_values(&held) || two_values(&first) {
+            // An earlier addition of another writer changes a number, but not its version.
+            if matches!(key, Name::Key(_)) && (two_values(&held) || two_values(&first)) {
                 return Ok(Some((key, held)));
             }
-            if moved(&first, &held) {
+            if moved(&first, &held) && !two_values(&held) {
                 return Ok(None);
             }
             if Instant::now() >= deadline {
@@ -179,23 +199,27 @@ async fn settle(
     };
     let mut results = stream::iter(doubtful).map(again).buffered(AT_ONCE);
     while let Some(result) = results.next().await {
-        let result: Result<Option<(Bytes, Held)>, ClientError> = result;
+        let result: Result<Option<(Name, Held)>, ClientError> = result;
         let Some((key, held)) = result? else { continue };
         found.differing += 1;
         if found.first.len() < SHOWN {
             let values_differ = two_values(&held);
             let version = |held: Option<(Stamp, Bytes)>| held.map(|(stamp, _)| stamp.to_string());
             let versions = held.into_iter().map(|(node, held)| (node, version(held))).collect();
-            found.first.push(Difference { key: Text(key), versions, values_differ });
+            let element = if let Name::Element(element) = &key { Some(Text(element.name.clone())) } else { None };
+            found.first.push(Difference { key: Text(key.key().clone()), element, versions, values_differ });
         }
     }
     Ok(())
 }
 
-async fn look(namespace: &Namespace, nodes: &[NodeId], key: &Bytes) -> Result<Held, ClientError> {
+async fn look(namespace: &Namespace, nodes: &[NodeId], name: &Name) -> Result<Held, ClientError> {
     let mut held = Held::new();
     for node in nodes {
-        let found = namespace.on(*node).get(key.clone()).await?;
+        let found = match name {
+            Name::Key(key) => namespace.on(*node).get(key.clone()).await?,
+            Name::Element(element) => namespace.on(*node).element(element.clone()).await?,
+        };
         held.insert(*node, found.map(|found| (found.stamp, found.value)));
     }
     Ok(held)
@@ -264,6 +288,7 @@ mod tests {
     fn differences_are_shown_by_key_and_member() {
         let difference = Difference {
             key: Text("a\tb".into()),
+            element: None,
             versions: BTreeMap::from([(NodeId(1), Some("1-5.0-1".into())), (NodeId(2), None)]),
             values_differ: false,
         };

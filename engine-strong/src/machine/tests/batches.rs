@@ -145,6 +145,7 @@ impl Model {
             let revisions = attributes.revisions.unwrap_or(Revisions { created: 0, changed: 0, writes: 0 });
             let lease = if let Some(Expiry::Lease(lease)) = attributes.expiry { lease.0 } else { 0 };
             let (comparison, present, other) = match test {
+                Test::Element(..) => unreachable!("typed values have tests of their own"),
                 Test::State(expect) => return Ok(value.is_some() == (*expect == Expect::Present)),
                 Test::Value(comparison, other) => {
                     return Ok(value.is_some_and(|(value, _)| comparison.holds(value, other)));
@@ -175,6 +176,7 @@ impl Model {
         while let Some((action, rest)) = actions.split_first() {
             actions = rest;
             match action {
+                Action::Typed(_) => unreachable!("typed values have tests of their own"),
                 Action::Read { range, limit, keys_only } => {
                     let found: Vec<_> = self.values.iter().filter(|(key, _)| range.contains(key)).collect();
                     let single = range.only_key().is_some();

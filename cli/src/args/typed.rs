@@ -1,0 +1,174 @@
+//! The commands for counters, sets and maps.
+
+use std::{ffi::OsString, time::Duration};
+
+use clap::{Args, Subcommand};
+use duet_proto::NamespaceName;
+
+use super::{Escapes, lifetime};
+
+/// The typed value that a command concerns.
+#[derive(Debug, Args)]
+pub(crate) struct Target {
+    /// The namespace
+    pub(crate) namespace: NamespaceName,
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) key: OsString,
+    #[command(flatten)]
+    pub(crate) escapes: Escapes,
+}
+
+/// The lifetime that a write gives its value.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Ends {
+    /// Let the whole value end after this time, such as 90s, 12h or 30d
+    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    pub(crate) ttl: Option<Duration>,
+    /// Like --ttl, but keep an end that the value has already
+    #[arg(long, value_parser = lifetime, value_name = "TIME", conflicts_with = "ttl")]
+    pub(crate) window: Option<Duration>,
+}
+
+/// The data that a read sees.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Reading {
+    /// Read from any member of a strong namespace; the answer may be out of date
+    #[arg(long)]
+    pub(crate) local: bool,
+    /// Read as of this revision, in a namespace with a history
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) at: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Add {
+    #[command(flatten)]
+    pub(crate) of: Target,
+    /// The amount, which may be negative
+    #[arg(default_value_t = 1, allow_negative_numbers = true)]
+    pub(crate) amount: i64,
+    #[command(flatten)]
+    pub(crate) ends: Ends,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Expire {
+    #[command(flatten)]
+    pub(crate) of: Target,
+    /// The time after which the whole value ends, such as 90s, 12h or 30d
+    #[arg(value_parser = lifetime, required_unless_present = "never")]
+    pub(crate) time: Option<Duration>,
+    /// Let the value stay
+    #[arg(long, conflicts_with = "time")]
+    pub(crate) never: bool,
+}
+
+/// The commands for sets.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Set {
+    /// Add members
+    Add {
+        #[command(flatten)]
+        of: Target,
+        /// The members
+        #[arg(required = true, allow_negative_numbers = true)]
+        members: Vec<OsString>,
+        #[command(flatten)]
+        ends: Ends,
+    },
+    /// Remove members; a missing member is not an error
+    Remove {
+        #[command(flatten)]
+        of: Target,
+        /// The members
+        #[arg(required = true, allow_negative_numbers = true)]
+        members: Vec<OsString>,
+    },
+    /// Check for a member; the exit code is 4 if it is missing
+    Has {
+        #[command(flatten)]
+        of: Target,
+        /// The member
+        #[arg(allow_negative_numbers = true)]
+        member: OsString,
+        #[command(flatten)]
+        reading: Reading,
+    },
+    /// List the members in order
+    List {
+        #[command(flatten)]
+        of: Target,
+        /// Begin after this member
+        #[arg(long, value_name = "MEMBER", allow_negative_numbers = true)]
+        after: Option<OsString>,
+        /// Maximum number of members to print
+        #[arg(long, default_value_t = 1000)]
+        limit: u64,
+        #[command(flatten)]
+        reading: Reading,
+    },
+}
+
+/// The commands for maps.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Map {
+    /// Set a field
+    Set {
+        #[command(flatten)]
+        of: Target,
+        /// The field
+        #[arg(allow_negative_numbers = true)]
+        field: OsString,
+        /// The value, or `-` to read it from standard input
+        #[arg(allow_negative_numbers = true)]
+        value: OsString,
+        #[command(flatten)]
+        ends: Ends,
+    },
+    /// Add to the number in a field, and print the new one
+    Add {
+        #[command(flatten)]
+        of: Target,
+        /// The field
+        #[arg(allow_negative_numbers = true)]
+        field: OsString,
+        /// The amount, which may be negative
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        amount: i64,
+        #[command(flatten)]
+        ends: Ends,
+    },
+    /// Remove fields; a missing field is not an error
+    Remove {
+        #[command(flatten)]
+        of: Target,
+        /// The fields
+        #[arg(required = true, allow_negative_numbers = true)]
+        fields: Vec<OsString>,
+    },
+    /// Print the value of one field, or some or all fields with their values; the exit code is 4 if one is missing
+    Get {
+        #[command(flatten)]
+        of: Target,
+        /// The fields [default: all]
+        #[arg(allow_negative_numbers = true)]
+        fields: Vec<OsString>,
+        #[command(flatten)]
+        reading: Reading,
+    },
+}
+
+impl Set {
+    pub(crate) fn target(&self) -> &Target {
+        let (Set::Add { of, .. } | Set::Remove { of, .. } | Set::Has { of, .. } | Set::List { of, .. }) = self;
+        of
+    }
+}
+
+impl Map {
+    pub(crate) fn target(&self) -> &Target {
+        let (Map::Set { of, .. } | Map::Add { of, .. } | Map::Remove { of, .. } | Map::Get { of, .. }) = self;
+        of
+    }
+}

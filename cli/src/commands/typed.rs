@@ -1,0 +1,231 @@
+//! `duet add`, `duet set`, `duet map` and `duet expire`: counters, sets and maps.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use duet_client::{
+    ActionResult, Batch, BatchResult, Client, Element, Item, Items, KeyRange, Kind, Namespace, limits,
+};
+use duet_proto::TypedAction;
+use serde_json::json;
+
+use crate::{
+    args::{Add, Ends, Expire, Map, Reading, Set, Target},
+    connection::open,
+    entries::Row,
+    failure::Failure,
+    output::{Printer, say},
+    prompt,
+    text::{Text, escape},
+};
+
+/// The elements that share a request. Their names together must fit a transaction.
+const AT_ONCE: usize = limits::TXN_OPS / 4;
+
+/// A typed value in a cluster.
+struct Value<'a> {
+    namespace: Namespace,
+    key: Bytes,
+    of: &'a Target,
+    printer: Printer,
+}
+
+/// Runs `duet add`.
+pub(super) async fn add(client: &Client, verb: &Add, printer: Printer) -> Result<(), Failure> {
+    let value = Value::open(client, &verb.of, None, printer)?;
+    value.add(Element::counter(value.key.clone()), verb.amount, verb.ends).await
+}
+
+/// Runs `duet expire`.
+pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> Result<(), Failure> {
+    let Value { namespace, key, .. } = Value::open(client, &verb.of, None, printer)?;
+    // The lifetime would wait for a later value of the key.
+    if namespace.items(KeyRange::key(key.clone())).page(1).next().await.transpose()?.is_none() {
+        return Err(Failure::not_found(format!(
+            "the key {} has no counter, set or map in namespace {}; duet put --ttl gives a plain value a lifetime",
+            escape(&key),
+            verb.of.namespace
+        )));
+    }
+    namespace.batch().expire(key.clone(), verb.time).run().await?;
+    printer.answer(&Row::new(key, None, None), String::new)
+}
+
+/// Runs `duet set`.
+pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result<(), Failure> {
+    let reading = if let Set::Has { reading, .. } | Set::List { reading, .. } = verb { Some(*reading) } else { None };
+    let value = Value::open(client, verb.target(), reading, printer)?;
+    let set = value.namespace.set(value.key.clone());
+    match verb {
+        Set::Add { members, ends, .. } => {
+            let mut version = None;
+            for members in value.elements(Kind::Set, members)?.chunks(AT_ONCE) {
+                let added = members.iter().map(|member| TypedAction::Put(member.clone(), Bytes::new()));
+                version = Some(value.write(added, Some(*ends)).await?.stamp);
+            }
+            printer.answer(&Row::new(value.key, None, version), String::new)
+        }
+        Set::Remove { members, .. } => value.remove(Kind::Set, members).await,
+        Set::Has { member, .. } => {
+            let member = value.element(Kind::Set, member)?;
+            if !set.contains(member.name.clone()).await? {
+                return Err(value.lacks("member", &member.name));
+            }
+            printer.answer(&Row::element(member, None, None), String::new)
+        }
+        Set::List { after, limit, .. } => {
+            let mut members = set.members().page(limit.saturating_add(1).min(limits::SCAN_ENTRIES.into()) as u32);
+            if let Some(after) = after {
+                members = members.after(&value.element(Kind::Set, after)?);
+            }
+            list(Kind::Set, value.key, None, members, *limit, printer).await
+        }
+    }
+}
+
+/// Runs `duet map`.
+pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result<(), Failure> {
+    let reading = if let Map::Get { reading, .. } = verb { Some(*reading) } else { None };
+    let value = Value::open(client, verb.target(), reading, printer)?;
+    let map = value.namespace.map(value.key.clone());
+    match verb {
+        Map::Set { of, field, value: text, ends } => {
+            let (field, text) = (value.element(Kind::Map, field)?, prompt::value(text, of.escapes).await?);
+            let stamp = value.write([TypedAction::Put(field.clone(), text)], Some(*ends)).await?.stamp;
+            printer.answer(&Row::element(field, None, Some(stamp)), String::new)
+        }
+        Map::Add { field, amount, ends, .. } => value.add(value.element(Kind::Map, field)?, *amount, *ends).await,
+        Map::Remove { fields, .. } => value.remove(Kind::Map, fields).await,
+        Map::Get { fields, .. } if fields.is_empty() => {
+            list(Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
+        }
+        Map::Get { fields, .. } => {
+            let fields = value.elements(Kind::Map, fields)?;
+            let found = map.get_many(fields.iter().map(|field| field.name.clone())).await?;
+            let mut rows = Vec::new();
+            for (field, found) in fields.into_iter().zip(found) {
+                let found = found.ok_or_else(|| value.lacks("field", &field.name))?;
+                rows.push(Row::element(field, Some(found.value), Some(found.stamp)));
+            }
+            match &rows[..] {
+                [Row { field_value: Some(Text(text)), .. }] if !printer.json() => {
+                    printer.bytes(&[&text[..], b"\n"].concat())
+                }
+                _ => printer.answer(&listed(Kind::Map, value.key, &rows, false), || rows.iter().map(line).collect()),
+            }
+        }
+    }
+}
+
+/// Prints up to `limit` elements of a set or a map. The first one may have been read already.
+pub(super) async fn list(
+    kind: Kind,
+    key: Bytes,
+    mut first: Option<Item>,
+    mut rest: Items,
+    limit: u64,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let (mut rows, mut lines, mut shown, mut more) = (Vec::new(), String::new(), 0, false);
+    while let Some(item) = if first.is_some() { first.take() } else { rest.next().await.transpose()? } {
+        if item.element.kind != kind {
+            say(format!(
+                "the key also has a {}, because two members have written it at the same time",
+                item.element.kind
+            ));
+            break;
+        }
+        more = shown == limit;
+        if more {
+            break;
+        }
+        shown += 1;
+        if printer.json() {
+            rows.push(Row::item(item))
+        } else {
+            lines += &line(&Row::item(item))
+        }
+        if lines.len() > 1 << 16 && !printer.more(std::mem::take(&mut lines).as_bytes())? {
+            return Ok(());
+        }
+    }
+    printer.answer(&listed(kind, key, &rows, more), || lines)?;
+    if more && !printer.json() {
+        say(format!("there are more members; only the first {limit} are shown (--limit, --after)"));
+    }
+    Ok(())
+}
+
+fn listed(kind: Kind, key: Bytes, rows: &[Row], more: bool) -> serde_json::Value {
+    json!({ "key": Text(key), "type": kind, "elements": rows, "more": more })
+}
+
+fn line(row: &Row) -> String {
+    row.cells().collect::<Vec<_>>().join("\t") + "\n"
+}
+
+impl<'a> Value<'a> {
+    fn open(
+        client: &Client,
+        of: &'a Target,
+        reading: Option<Reading>,
+        printer: Printer,
+    ) -> Result<Value<'a>, Failure> {
+        let mut namespace = open(client, &of.namespace, reading.is_some_and(|reading| reading.local))?;
+        if let Some(revision) = reading.and_then(|reading| reading.at) {
+            namespace = namespace.at(revision);
+        }
+        Ok(Value { namespace, key: of.escapes.bytes(&of.key)?, of, printer })
+    }
+
+    fn element(&self, kind: Kind, name: &OsString) -> Result<Element, Failure> {
+        Ok(Element { key: self.key.clone(), kind, name: self.of.escapes.bytes(name)? })
+    }
+
+    fn elements(&self, kind: Kind, names: &[OsString]) -> Result<Vec<Element>, Failure> {
+        names.iter().map(|name| self.element(kind, name)).collect()
+    }
+
+    fn lacks(&self, what: &str, name: &[u8]) -> Failure {
+        let (key, name, namespace) = (escape(&self.key), escape(name), &self.of.namespace);
+        Failure::not_found(format!("the key {key} has no {what} {name} in namespace {namespace}"))
+    }
+
+    /// Runs actions in one request, and then sets the lifetime.
+    async fn write(
+        &self,
+        actions: impl IntoIterator<Item = TypedAction>,
+        ends: Option<Ends>,
+    ) -> Result<BatchResult, Failure> {
+        let batch = actions.into_iter().fold(self.namespace.batch(), Batch::typed);
+        let batch = match ends {
+            Some(Ends { ttl: Some(ttl), .. }) => batch.expire(self.key.clone(), ttl),
+            Some(Ends { window: Some(window), .. }) => batch.expire_once(self.key.clone(), window),
+            _ => batch,
+        };
+        Ok(batch.run().await?)
+    }
+
+    async fn add(&self, element: Element, amount: i64, ends: Ends) -> Result<(), Failure> {
+        let done = self.write([TypedAction::Add(element.clone(), amount)], Some(ends)).await?;
+        let number = match done.results.into_iter().next() {
+            Some(ActionResult::Read { mut entries, .. }) => entries.pop().map(|entry| entry.value),
+            _ => None,
+        };
+        let text = escape(&number.clone().unwrap_or_default());
+        self.printer.answer(&Row::element(element, number, Some(done.stamp)), || text)
+    }
+
+    async fn remove(&self, kind: Kind, names: &[OsString]) -> Result<(), Failure> {
+        let mut removed = 0;
+        for elements in self.elements(kind, names)?.chunks(AT_ONCE) {
+            let done = self.write(elements.iter().cloned().map(TypedAction::Remove), None).await?;
+            removed += done
+                .results
+                .iter()
+                .filter(|result| matches!(result, ActionResult::Deleted { keys: 1.., .. }))
+                .count();
+        }
+        self.printer.answer(&json!({ "key": Text(self.key.clone()), "removed": removed }), String::new)
+    }
+}

@@ -1,0 +1,121 @@
+//! The elements of counters, sets and maps as a stream.
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use duet_proto::{Element, IntoBytes, Item, ItemPage, ItemScan, KeyRange, NamespaceId, Op, Outcome, next_key, row};
+use futures::{FutureExt, Stream, future::BoxFuture};
+
+use crate::{ClientError, Namespace, scan::first_page};
+
+/// The elements of typed values, ordered by key, type and name. It fetches a page when the one before is used up.
+///
+/// Like a [`Scan`](crate::Scan), it is a snapshot only with [`Namespace::at`]. It continues through a switch of the mode.
+#[must_use = "nothing is fetched until `next` is called"]
+pub struct Items {
+    namespace: Namespace,
+    /// The namespace that has answered first.
+    id: Option<NamespaceId>,
+    /// The request for the next page, or `None` after the last one.
+    scan: Option<ItemScan>,
+    fetching: Option<BoxFuture<'static, Fetched>>,
+    ready: VecDeque<Item>,
+}
+
+type Fetched = (Result<ItemPage, ClientError>, Option<NamespaceId>);
+
+impl Namespace {
+    /// Returns the elements of all counters, sets and maps in a range of keys.
+    pub fn items(&self, range: KeyRange) -> Items {
+        Items::new(self.clone(), ItemScan::new(range))
+    }
+
+    async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<ItemPage, ClientError> {
+        match self.shared.data(&self.state, id, Op::Items(Box::new(scan)), self.options).await? {
+            (Outcome::Items(page), _) => Ok(page),
+            (other, _) => Err(self.unexpected(&other)),
+        }
+    }
+}
+
+impl Items {
+    pub(crate) fn new(namespace: Namespace, scan: ItemScan) -> Items {
+        Items { namespace, id: None, scan: Some(scan), fetching: None, ready: VecDeque::new() }
+    }
+
+    /// Limits the number of elements in each answer. Default and maximum: [`limits::SCAN_ENTRIES`](crate::limits).
+    pub fn page(self, elements: u32) -> Items {
+        self.with(|scan| scan.limit.entries = elements)
+    }
+
+    /// Returns only the first element of each value. This lists the keys and their types.
+    pub fn first_of_each(self) -> Items {
+        self.with(|scan| scan.limit.keys_only = true)
+    }
+
+    /// Begins after an element, such as the last one of an earlier list.
+    pub fn after(self, element: &Element) -> Items {
+        let next = Element { name: next_key(&element.name), ..element.clone() };
+        self.with(|scan| scan.from = row::element_prefix(&next))
+    }
+
+    /// Begins after a member of the set or a field of the map whose elements these are.
+    pub fn after_name(self, name: impl IntoBytes) -> Items {
+        match self.scan.as_ref().and_then(|scan| scan.range.only_key().cloned().zip(scan.kind)) {
+            Some((key, kind)) => self.after(&Element { key, kind, name: name.into_bytes() }),
+            None => self,
+        }
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut ItemScan)) -> Items {
+        self.scan.as_mut().map(change);
+        self
+    }
+
+    /// Returns the next element. After an error, there is none.
+    pub async fn next(&mut self) -> Option<Result<Item, ClientError>> {
+        poll_fn(|cx| self.poll(cx)).await
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Item, ClientError>>> {
+        loop {
+            if let Some(item) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(item)));
+            }
+            let Some(scan) = &self.scan else { return Poll::Ready(None) };
+            let fetching =
+                self.fetching.get_or_insert_with(|| fetch(self.namespace.clone(), self.id, scan.clone()).boxed());
+            let (page, id) = ready!(fetching.as_mut().poll(cx));
+            let scan = self.scan.take();
+            (self.fetching, self.id) = (None, id);
+            let ItemPage { items, next } = page?;
+            self.ready = items.into();
+            self.scan = scan.zip(next).map(|(scan, from)| ItemScan { from, ..scan });
+        }
+    }
+}
+
+async fn fetch(namespace: Namespace, id: Option<NamespaceId>, scan: ItemScan) -> Fetched {
+    match id {
+        None => first_page(&namespace, |id| namespace.item_page(id, scan.clone())).await,
+        Some(_) => (namespace.item_page(id, scan).await, id),
+    }
+}
+
+impl Stream for Items {
+    type Item = Result<Item, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll(cx)
+    }
+}
+
+impl std::fmt::Debug for Items {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Items").field("scan", &self.scan).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,323 @@
+//! Writes: from an action to the changes of rows.
+
+use bytes::Bytes;
+use duet_proto::{
+    ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Mode, NodeId, Record, Stamp, TypedAction,
+    limits, number,
+    readable::quoted,
+    row::{self, Count, Life, Part, Slot, Writer},
+};
+
+use crate::{
+    Fault, Planted, Rows,
+    parts::{Group, Groups, LivePart, Parts, life_of, life_record},
+    read::{self, kind_among},
+};
+
+/// If no other writes can arrive, a value with more rows than this is hidden at once, and swept later.
+const FEW_ROWS: usize = 16;
+
+/// The new records of rows, in the order in which they must be written. `None` deletes a row without a tombstone.
+pub type Changes = Vec<(Bytes, Option<Record>)>;
+
+/// The circumstances of a write.
+#[derive(Clone, Copy, Debug)]
+pub struct Context {
+    /// The stamp of the write. In an eventual epoch, each row gets this one or a later one.
+    pub stamp: Stamp,
+    /// The mode of the epoch.
+    pub mode: Mode,
+    /// Whether some member may have late writes of an earlier epoch.
+    pub owed: bool,
+    /// A bug. It has an effect only with the feature `planted`.
+    pub planted: Option<Planted>,
+}
+
+impl Context {
+    /// Returns the circumstances of a command in a strong epoch.
+    #[must_use]
+    pub fn strong(stamp: Stamp, owed: bool) -> Context {
+        Context { stamp, mode: Mode::Strong, owed, planted: None }
+    }
+
+    /// Returns whether the write sees all writes that will ever be ordered before it. It then replaces the rows of its
+    /// element by a single one.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.mode == Mode::Strong && !self.owed
+    }
+
+    pub(crate) fn writer(&self) -> Writer {
+        let apart = self.owed && !self.has_planted(Planted::ContinuesOwedRow);
+        Writer {
+            node: if self.mode == Mode::Strong { NodeId(0) } else { self.stamp.node },
+            epoch: if apart { self.stamp.epoch } else { Epoch(0) },
+        }
+    }
+}
+
+/// The result of a delete.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deleted {
+    /// The number of values that are gone.
+    pub keys: usize,
+    /// The position of the first row that is left, if there is one.
+    pub rest: Option<Bytes>,
+}
+
+/// One write. It does not read its own changes: the caller must apply them before the next write.
+pub struct Editor<'a> {
+    pub(crate) rows: &'a dyn Rows,
+    pub(crate) cx: Context,
+    pub(crate) changes: Changes,
+    /// Whether the changes only remove rows that readers no longer see.
+    pub(crate) sweeps: bool,
+}
+
+impl<'a> Editor<'a> {
+    /// Begins a write.
+    #[must_use]
+    pub fn new(rows: &'a dyn Rows, cx: Context) -> Editor<'a> {
+        Editor { rows, cx, changes: Changes::new(), sweeps: false }
+    }
+
+    /// Returns the changes. After an error, they must not be applied.
+    #[must_use]
+    pub fn into_changes(self) -> Changes {
+        self.changes
+    }
+
+    /// Runs an action.
+    ///
+    /// # Errors
+    /// [`Fault`].
+    pub fn run(&mut self, action: &TypedAction) -> Result<ActionResult, Fault> {
+        match action {
+            TypedAction::Get(_) | TypedAction::List { .. } => read::read(self.rows, action),
+            TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
+            TypedAction::Put(element, value) => self.put(element, value.clone()).map(|()| ActionResult::Put),
+            TypedAction::Remove(element) => {
+                let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
+                self.remove(&parts, |_| true);
+                Ok(ActionResult::Deleted { keys: u32::from(parts.fold(life.cut).is_some()), more: false })
+            }
+            TypedAction::Clear { key } => {
+                let Deleted { keys, rest } = self.delete(&KeyRange::key(key.clone()), 1, Bytes::new())?;
+                Ok(ActionResult::Deleted { keys: keys as u32, more: rest.is_some() })
+            }
+            TypedAction::Expire { key, after_ms, renew } => {
+                self.expire(key, *after_ms, *renew).map(|()| ActionResult::Put)
+            }
+        }
+    }
+
+    /// Deletes up to `most` values of a range, and about [`limits::DELETED_KEYS`] rows at most. It skips the rows before
+    /// the position `from`.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn delete(&mut self, range: &KeyRange, most: usize, from: Bytes) -> Result<Deleted, Fault> {
+        let KeyRange { start, end } = row::rows_of(range);
+        let mut groups = Groups::new(self.rows, &KeyRange { start: start.max(from), end: end.clone() })?;
+        let (mut keys, mut next) = (0, groups.next_live()?);
+        while let Some(first) = &next {
+            if keys == most || self.changes.len() >= limits::DELETED_KEYS {
+                break;
+            }
+            let key = first.key().clone();
+            let life = life_record(self.rows, &key)?;
+            let cut = life_of(life.as_ref()).at(self.cx.stamp.hlc).cut;
+            let (earlier, mut existed) = (self.changes.len(), false);
+            let is_large = |editor: &Editor<'_>| match editor.cx.is_exact() {
+                true => editor.changes.len() - earlier > FEW_ROWS,
+                false => editor.changes.len() >= limits::DELETED_KEYS,
+            };
+            while let Some(group) = next.take_if(|group| group.key() == &key && !is_large(self)) {
+                if let Group::Element(parts) = group {
+                    existed |= parts.fold(cut).is_some();
+                    self.remove(&parts, |_| true);
+                }
+                next = groups.next_live()?;
+            }
+            if next.as_ref().is_none_or(|group| group.key() != &key) {
+                // The lifetime goes last, because it hides the rows that have ended.
+                life.inspect(|life| self.remove_row(row::life_key(&key), life));
+            } else if self.cx.is_exact() {
+                existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut)?.is_some();
+                self.changes.truncate(earlier);
+                let rows = self.hide(&key);
+                groups = Groups::new(self.rows, &KeyRange { start: rows.end.unwrap_or_default(), end: end.clone() })?;
+                next = groups.next_live()?;
+            } else {
+                break;
+            }
+            keys += usize::from(existed);
+        }
+        Ok(Deleted { keys, rest: next.map(|group| group.position()) })
+    }
+
+    /// Ends a value now, and returns the range of its rows.
+    fn hide(&mut self, key: &Bytes) -> KeyRange {
+        let rows = row::rows_of(&KeyRange::key(key.clone()));
+        // The rows of this transaction have its stamp, so the cut would spare them.
+        self.changes.extend(self.rows.written(&rows).into_iter().map(|row| (row, None)));
+        self.write(row::life_key(key), Life { cut: self.cx.stamp.hlc, ..Life::default() }.body());
+        rows
+    }
+
+    fn add(&mut self, element: &Element, amount: i64) -> Result<Item, Fault> {
+        let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
+        let before = match parts.fold(life.cut) {
+            Some((_, value)) => number(&value).ok_or_else(|| refused(element, "is not a whole number"))?,
+            None => self.check_kind(element, life.cut).map(|()| 0)?,
+        };
+        let after = before.saturating_add(amount.into());
+        if i64::try_from(after).is_err() && after.unsigned_abs() > before.unsigned_abs() {
+            return Err(refused(element, &format!("is {before}, and would not fit 64 bits after adding {amount}")));
+        }
+        let value = Bytes::from(after.to_string());
+        if self.cx.is_exact() {
+            self.replace(&parts, value.clone());
+        } else {
+            let writer = self.cx.writer();
+            let cut = if self.cx.has_planted(Planted::ContinuesEndedSum) { Hlc::ZERO } else { life.cut };
+            let own = parts.sum(writer, cut).map_or(Count { stamp: self.cx.stamp, sum: 0 }, |(own, _)| own);
+            // If another member prolongs the value meanwhile, the number must not come back in part.
+            self.remove(&parts, |live| live.has_ended(cut));
+            let sum = Count { sum: own.sum.saturating_add(amount.into()), ..own };
+            self.write(row::part_key(element, Part { writer, slot: Slot::Sum }), sum.body());
+        }
+        Ok(Item::new(element.clone(), value, self.cx.stamp, life.deadline_ms))
+    }
+
+    fn put(&mut self, element: &Element, value: Bytes) -> Result<(), Fault> {
+        let life = self.life(&element.key)?;
+        // The other rows of a member say the same, so they need not be read.
+        if element.kind == Kind::Set {
+            self.check_kind(element, life.cut)?;
+            self.write(row::part_key(element, self.own_value()), Body::Value(value));
+            return Ok(());
+        }
+        let parts = Parts::read(self.rows, element)?;
+        if parts.fold(life.cut).is_none() {
+            self.check_kind(element, life.cut)?;
+        }
+        self.replace(&parts, value);
+        Ok(())
+    }
+
+    fn expire(&mut self, key: &Bytes, after_ms: Option<u64>, renew: bool) -> Result<(), Fault> {
+        let record = life_record(self.rows, key)?;
+        let life = life_of(record.as_ref()).at(self.cx.stamp.hlc);
+        if self.is_plain(key)? && kind_among(self.rows, key, &Kind::ALL, life.cut)?.is_none() {
+            return Err(Error::wrong_type(key, None).into());
+        }
+        if !renew && life.deadline_ms.is_some() {
+            return Ok(());
+        }
+        let deadline_ms = after_ms.map(|after_ms| self.cx.stamp.hlc.millis().saturating_add(after_ms));
+        self.set_life(key, record.as_ref(), &Life { deadline_ms, ..life });
+        Ok(())
+    }
+
+    /// Replaces the lifetime of a value. A value without an end needs no row.
+    pub(crate) fn set_life(&mut self, key: &[u8], old: Option<&Record>, life: &Life) {
+        if *life != Life::default() {
+            self.write(row::life_key(key), life.body());
+        } else if let Some(old) = old {
+            self.remove_row(row::life_key(key), old);
+        }
+    }
+
+    /// Returns the lifetime of a value at the time of this write.
+    fn life(&mut self, key: &Bytes) -> Result<Life, Fault> {
+        let Some(record) = life_record(self.rows, key)? else { return Ok(Life::default()) };
+        let stored = life_of(Some(&record));
+        let life = stored.clone().at(self.cx.stamp.hlc);
+        // The leader has not proposed the end yet. An eventual replica finds it after this write, by its frontier.
+        if life != stored && self.cx.mode == Mode::Strong {
+            let row = row::life_key(key);
+            self.changes.push((row.clone(), Some(record.ended(&row))));
+        }
+        Ok(life)
+    }
+
+    fn is_plain(&self, key: &Bytes) -> Result<bool, Fault> {
+        Ok(self.rows.get(key)?.is_some_and(|record| record.live().is_some()))
+    }
+
+    /// Refuses a second type for a key. If two sides of a partition have chosen differently, both values can be changed.
+    fn check_kind(&self, Element { key, kind, .. }: &Element, cut: Hlc) -> Result<(), Fault> {
+        let mut other = self.is_plain(key)?.then_some(None);
+        for kinds in Kind::ALL.split(|other| other == kind) {
+            other = other.or(kind_among(self.rows, key, kinds, cut)?.map(Some));
+        }
+        match other {
+            Some(found) if kind_among(self.rows, key, &[*kind], cut)?.is_none() => {
+                Err(Error::wrong_type(key, found).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn own_value(&self) -> Part {
+        Part { writer: self.cx.writer(), slot: Slot::Value }
+    }
+
+    /// Replaces all rows of an element by a value.
+    fn replace(&mut self, parts: &Parts, value: Bytes) {
+        let own = self.own_value();
+        // The value goes first, so that no member sees the element absent in between.
+        self.write(row::part_key(&parts.element, own), Body::Value(value));
+        self.remove(parts, |live| live.part != own);
+    }
+
+    /// Removes some rows of an element.
+    pub(crate) fn remove(&mut self, parts: &Parts, chosen: impl Fn(&LivePart) -> bool) {
+        for LivePart { key, part, record } in parts.live.iter().filter(|live| chosen(live)) {
+            if self.cx.has_planted(Planted::RemovesOwnRows) && part.writer != self.cx.writer() {
+                continue;
+            }
+            match part.slot {
+                // It is needed as long as the writer's sum may still arrive.
+                Slot::Removed if !self.cx.is_exact() => continue,
+                Slot::Sum if !self.cx.is_exact() => self.note_removed_sum(parts, part.writer, record),
+                _ => {}
+            }
+            self.remove_row(key.clone(), record);
+        }
+    }
+
+    /// Notes how much of a sum this removal has seen. The writer may have added to it meanwhile.
+    fn note_removed_sum(&mut self, parts: &Parts, writer: Writer, record: &Record) {
+        // The own sum cannot have changed. But an earlier note must be renewed, so that the sweep finds it again.
+        let needed = match parts.removed(writer) {
+            Some(removed) => removed.stamp < record.stamp,
+            None => writer != self.cx.writer(),
+        };
+        if let Some(count) = Count::of(record).filter(|_| needed && !self.cx.has_planted(Planted::ForgetsRemovedSum))
+        {
+            let key = row::part_key(&parts.element, Part { writer, slot: Slot::Removed });
+            self.write(key, Count { stamp: record.stamp, ..count }.body());
+        }
+    }
+
+    /// Removes the version of a row that this write has seen.
+    pub(crate) fn remove_row(&mut self, key: Bytes, seen: &Record) {
+        if self.cx.is_exact() {
+            return self.changes.push((key, None));
+        }
+        let version = if self.cx.has_planted(Planted::RemovesUnseen) { self.cx.stamp } else { seen.rank(&key).0 };
+        self.write(key, Body::Removal { version, swept: self.sweeps });
+    }
+
+    fn write(&mut self, key: Bytes, body: Body) {
+        self.changes.push((key, Some(Record { stamp: self.cx.stamp, body })));
+    }
+}
+
+fn refused(Element { key, kind, name }: &Element, fault: &str) -> Fault {
+    let (key, name) = (quoted(key), quoted(name));
+    let what =
+        if *kind == Kind::Counter { format!("the counter {key}") } else { format!("the field {name} of {key}") };
+    Error::InvalidRequest { why: format!("{what} {fault}") }.into()
+}

@@ -1,0 +1,48 @@
+//! Counters, sets and maps, for both engines.
+//!
+//! If two sides of a partition write one plain key, one write is lost. Typed values keep both. Each writer has a row of
+//! its own for each element, and readers fold the rows:
+//!
+//! ```text
+//!   visits · node 1   sum 7 ─┐
+//!   visits · node 2   sum 5 ─┼─► 12
+//! ```
+//!
+//! Rows are ordinary records under reserved keys ([`duet_proto::row`]). So anti-entropy sends only changed rows, and a
+//! switch of the mode leaves them in place. Neither knows of types.
+//!
+//! **Removals.** A removal replaces the rows that it has seen by tombstones. Each one [ranks](duet_proto::Record::rank)
+//! right above the version that it has seen, so a later addition of the writer wins. For a sum, the removal also notes
+//! how much it has seen.
+//!
+//! **Lifetimes.** The end of a value only hides its earlier rows. They are swept later, when no member can prolong the
+//! value any more.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `rows.rs` | [`Rows`]: the source of records |
+//! | `parts.rs` | the rows of one element, and their fold |
+//! | `read.rs` | reads |
+//! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
+//! | `sweep.rs` | removes the rows that no reader needs |
+//! | `events.rs` | turns changes of rows into events for watchers |
+//! | `ledger.rs` | for tests: a workload, and the checks of its results |
+//!
+//! Everything here is pure. The engines choose stamps, store the changes, and decide when to sweep. Results depend only
+//! on live rows, because the replicas of a strong epoch may differ in their tombstones. `specs/types.md` has the rules.
+
+mod edit;
+mod events;
+#[cfg(feature = "ledger")]
+pub mod ledger;
+mod parts;
+mod planted;
+mod read;
+mod rows;
+mod sweep;
+
+pub use edit::{Changes, Context, Deleted, Editor};
+pub use events::{events, notice};
+pub use planted::Planted;
+pub use read::{check_plain, get, page, read};
+pub use rows::{Fault, Observed, RowIter, Rows, Stored};

@@ -1,0 +1,35 @@
+//! Bugs for testing the tests. Without the feature `planted`, the compiler removes them.
+
+use crate::Context;
+
+/// A bug that a model or the simulation can plant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planted {
+    /// Lets a removal win against every addition with an earlier stamp, seen or not.
+    RemovesUnseen,
+    /// Does not note the sum that a removal has seen.
+    ForgetsRemovedSum,
+    /// Removes only the rows of the own writer, so that those of other nodes and earlier epochs stay.
+    RemovesOwnRows,
+    /// Continues a row that a late write may still replace.
+    ContinuesOwedRow,
+    /// Continues a sum after the end of its value.
+    ContinuesEndedSum,
+}
+
+impl Planted {
+    /// All bugs.
+    pub const ALL: [Planted; 5] = [
+        Planted::RemovesUnseen,
+        Planted::ForgetsRemovedSum,
+        Planted::RemovesOwnRows,
+        Planted::ContinuesOwedRow,
+        Planted::ContinuesEndedSum,
+    ];
+}
+
+impl Context {
+    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+        cfg!(feature = "planted") && self.planted == Some(bug)
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads of typed values.
+
+use bytes::Bytes;
+use duet_proto::{
+    ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Resource,
+    ScanLimit, TypedAction, limits,
+    row::{self, Life},
+};
+
+use crate::{
+    Fault, Rows,
+    parts::{Group, Groups, Parts, life, life_of},
+};
+
+/// The search for the type of a key gives up after this many elements that have ended. The key may then get a second
+/// type, as in a partition.
+const ENDED_ELEMENTS: usize = 256;
+
+/// Returns an element, if it exists.
+///
+/// # Errors
+/// If its rows cannot be read.
+pub fn get(rows: &dyn Rows, element: &Element) -> Result<Option<Item>, Fault> {
+    let parts = Parts::read(rows, element)?;
+    if parts.live.is_empty() {
+        return Ok(None);
+    }
+    Ok(item(parts, &life(rows, &element.key)?))
+}
+
+/// Runs an action that changes nothing.
+///
+/// # Errors
+/// [`Fault`], also for a write.
+pub fn read(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
+    match action {
+        TypedAction::Get(element) => Ok(result(get(rows, element)?, false)),
+        TypedAction::List { from, limit } => {
+            let (entries, bytes) = match *limit {
+                0 => (limits::SCAN_ENTRIES, limits::TXN_BYTES as u32),
+                limit => (limit.min(limits::SCAN_ENTRIES), limits::SCAN_BYTES),
+            };
+            let range =
+                KeyRange { start: row::element_prefix(from), ..row::rows_of_kinds(&from.key, from.kind, from.kind) };
+            let page = items(rows, range, ScanLimit { entries, bytes, keys_only: false }, usize::MAX)?;
+            if *limit == 0 && page.next.is_some() {
+                let (what, limit) = (Resource::TransactionOps, page.items.len() as u64);
+                return Err(Error::TooLarge { what, size: limit + 1, limit }.into());
+            }
+            Ok(result(page.items, page.next.is_some()))
+        }
+        _ => Err(Error::InvalidRequest { why: "a write was sent as a read".into() }.into()),
+    }
+}
+
+/// Returns a page of elements. It ends early after [`limits::SCAN_PASSED`] elements that were removed or have ended.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn page(rows: &dyn Rows, scan: &ItemScan) -> Result<ItemPage, Fault> {
+    let range = match scan.kind.zip(scan.range.only_key()) {
+        Some((kind, key)) => row::rows_of_kinds(key, kind, kind),
+        None => row::rows_of(&scan.range),
+    };
+    let range = KeyRange { start: range.start.max(scan.from.clone()), end: range.end };
+    items(rows, range, scan.limit, limits::SCAN_PASSED)
+}
+
+/// Checks that a key may get a plain value at a time.
+///
+/// # Errors
+/// [`Error::WrongType`] if it has a typed one.
+pub fn check_plain(rows: &dyn Rows, key: &Bytes, time: Hlc) -> Result<(), Fault> {
+    if rows.get(key)?.is_some_and(|record| record.live().is_some()) {
+        return Ok(());
+    }
+    match kind_among(rows, key, &Kind::ALL, life(rows, key)?.at(time).cut)? {
+        None => Ok(()),
+        found => Err(Error::wrong_type(key, found).into()),
+    }
+}
+
+/// Returns the first of some adjacent types that a key has.
+pub(crate) fn kind_among(rows: &dyn Rows, key: &[u8], kinds: &[Kind], cut: Hlc) -> Result<Option<Kind>, Fault> {
+    let Some((first, last)) = kinds.first().zip(kinds.last()) else { return Ok(None) };
+    let mut groups = Groups::new(rows, &row::rows_of_kinds(key, *first, *last))?;
+    for _ in 0..ENDED_ELEMENTS {
+        match groups.next_live()? {
+            Some(Group::Element(parts)) if parts.fold(cut).is_some() => return Ok(Some(parts.element.kind)),
+            Some(_) => {}
+            None => break,
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the result of an action that has found these elements.
+pub(crate) fn result(items: impl IntoIterator<Item = Item>, more: bool) -> ActionResult {
+    let (mut entries, mut attributes) = (Vec::new(), Vec::new());
+    for Item { element, value, stamp, deadline_ms, .. } in items {
+        let ends = deadline_ms.map(|at_ms| Attributes { expiry: Some(Expiry::At(at_ms)), revisions: None });
+        attributes.extend(ends.map(|ends| (entries.len() as u32, ends)));
+        entries.push(Entry { key: element.name, stamp, value });
+    }
+    ActionResult::Read { entries, attributes, more, total: None }
+}
+
+fn item(parts: Parts, life: &Life) -> Option<Item> {
+    let (stamp, value) = parts.fold(life.cut)?;
+    Some(Item::new(parts.element, value, stamp, life.deadline_ms))
+}
+
+/// Returns the first elements in a range of rows. It passes at most `passes` groups of rows without one.
+fn items(rows: &dyn Rows, range: KeyRange, limit: ScanLimit, mut passes: usize) -> Result<ItemPage, Fault> {
+    let (mut groups, mut page, mut size) = (Groups::new(rows, &range)?, ItemPage::default(), 0);
+    let mut current: Option<(Bytes, Life)> = None;
+    while let Some(group) = groups.next()? {
+        let position = group.position();
+        if passes == 0 {
+            page.next = Some(position);
+            break;
+        }
+        let found = match group {
+            Group::Life(key, record) => {
+                current = Some((key, life_of(Some(&record))));
+                None
+            }
+            Group::Element(parts) => {
+                let key = &parts.element.key;
+                let known = match current.take() {
+                    Some((of, life)) => Some(life).filter(|_| of == key).unwrap_or_default(),
+                    // The range may begin after the lifetime of its first value.
+                    None => life(rows, key)?,
+                };
+                let (_, life) = current.insert((key.clone(), known));
+                item(parts, life)
+            }
+        };
+        let Some(found) = found else {
+            passes -= 1;
+            continue;
+        };
+        let Element { key, kind, name } = &found.element;
+        size += key.len() + name.len() + found.value.len();
+        // One element always fits, so that the scan progresses.
+        if !page.items.is_empty() && (page.items.len() >= limit.entries as usize || size > limit.bytes as usize) {
+            page.next = Some(position);
+            break;
+        }
+        if limit.keys_only && *kind != Kind::Counter {
+            let start = row::rows_of_kinds(key, *kind, *kind).end.unwrap_or_default();
+            groups = Groups::new(rows, &KeyRange { start, end: range.end.clone() })?;
+        }
+        page.items.push(found);
+    }
+    Ok(page)
+}

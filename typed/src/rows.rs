@@ -1,0 +1,135 @@
+//! The source of rows.
+
+use bytes::Bytes;
+use duet_proto::{Error, KeyRange, NamespaceId, Record, RecordError};
+use duet_store::{Overlay, ReadError, StoreError, Table, View, read_record, records};
+
+/// The reason why an operation has ended without changes.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    /// The client gets this answer.
+    #[error(transparent)]
+    Refused(#[from] Error),
+    /// The store cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The record of this key is damaged.
+    #[error("the record of key {} is damaged: {}", .0.escape_ascii(), .1)]
+    Damaged(Bytes, RecordError),
+}
+
+impl From<Fault> for StoreError {
+    fn from(fault: Fault) -> StoreError {
+        match fault {
+            Fault::Store(error) => error,
+            fault => StoreError::corrupt(fault.to_string()),
+        }
+    }
+}
+
+/// Keys and records, in the order of the keys.
+pub type RowIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Record), Fault>> + 'a>;
+
+/// The records of a namespace at one moment, including tombstones.
+pub trait Rows {
+    /// Returns the record of a key.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault>;
+
+    /// Returns the records of a range.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault>;
+
+    /// Returns the keys in a range that the current transaction has written.
+    fn written(&self, _range: &KeyRange) -> Vec<Bytes> {
+        Vec::new()
+    }
+}
+
+/// The records in a store, with the changes that are not written yet.
+#[derive(Clone, Copy)]
+pub struct Stored<'a> {
+    view: &'a dyn View,
+    namespace: NamespaceId,
+    table: Option<&'a Table>,
+    transaction: Option<&'a Overlay>,
+}
+
+impl<'a> Stored<'a> {
+    /// Returns the records in a view.
+    #[must_use]
+    pub fn new(view: &'a dyn View, namespace: NamespaceId) -> Stored<'a> {
+        Stored { view, namespace, table: None, transaction: None }
+    }
+
+    /// Returns the records of a table.
+    #[must_use]
+    pub fn of(view: &'a dyn View, table: &'a Table) -> Stored<'a> {
+        Stored { table: Some(table), ..Stored::new(view, table.namespace()) }
+    }
+
+    /// Adds the changes of a transaction.
+    #[must_use]
+    pub fn with(self, transaction: &'a Overlay) -> Stored<'a> {
+        Stored { transaction: Some(transaction), ..self }
+    }
+
+    fn own<'r>(&self, range: &'r KeyRange) -> impl Iterator<Item = (&'a Bytes, &'a Option<Record>)> + use<'a, 'r> {
+        let changes = self.transaction.into_iter().flat_map(|changes| changes.range(range.start.clone()..));
+        changes.take_while(|(key, _)| range.contains(key))
+    }
+}
+
+impl Rows for Stored<'_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        let found = match (self.transaction.and_then(|changes| changes.get(key)), self.table) {
+            (Some(record), _) => Ok(record.clone()),
+            (None, Some(table)) => table.get(self.view, key),
+            (None, None) => read_record(self.view, self.namespace, key),
+        };
+        found.map_err(|error| match error {
+            ReadError::Store(error) => error.into(),
+            ReadError::Record(error) => Fault::Damaged(key.clone(), error),
+        })
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        let mut over = self.table.map(|table| table.changes(range)).unwrap_or_default();
+        over.extend(self.own(range).map(|(key, record)| (key.clone(), record.clone())));
+        Ok(Box::new(records(self.view, self.namespace, range, over)?.map(|found| match found? {
+            (key, Ok(record)) => Ok((key, record)),
+            (key, Err(error)) => Err(Fault::Damaged(key, error)),
+        })))
+    }
+
+    fn written(&self, range: &KeyRange) -> Vec<Bytes> {
+        self.own(range).filter(|(_, record)| record.is_some()).map(|(key, _)| key.clone()).collect()
+    }
+}
+
+/// Rows that show each record to a function before a reader gets it.
+pub struct Observed<R, F>(pub R, pub F);
+
+impl<R: Rows, F: Fn(&Record) -> Result<(), Error>> Rows for Observed<R, F> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        let record = self.0.get(key)?;
+        record.iter().try_for_each(&self.1)?;
+        Ok(record)
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(Box::new(self.0.range(range)?.map(|row| {
+            let (key, record) = row?;
+            self.1(&record)?;
+            Ok((key, record))
+        })))
+    }
+
+    fn written(&self, range: &KeyRange) -> Vec<Bytes> {
+        self.0.written(range)
+    }
+}

@@ -1,0 +1,241 @@
+//! The rules of typed values, each as the shortest story that needs it. Replicas are maps that merge rows by their rank.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duet_proto::{
+    ActionResult, Element, Epoch, Error, Hlc, ItemScan, KeyRange, Kind, Mode, NodeId, Record, ScanLimit, Stamp,
+    TypedAction, limits,
+};
+use duet_typed::{Context, Editor, Fault, Planted, RowIter, Rows};
+
+#[derive(Clone)]
+struct Replica {
+    rows: BTreeMap<Bytes, Record>,
+    cx: Context,
+}
+
+impl Rows for Replica {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        Ok(self.rows.get(key).cloned())
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        let (rows, range) = (self.rows.range(range.start.clone()..), range.clone());
+        Ok(Box::new(
+            rows.take_while(move |(key, _)| range.contains(key))
+                .map(|(key, record)| Ok((key.clone(), record.clone()))),
+        ))
+    }
+}
+
+impl Replica {
+    fn new(node: u32) -> Replica {
+        let stamp = Stamp { epoch: Epoch(1), hlc: Hlc::ZERO, node: NodeId(node) };
+        Replica { rows: BTreeMap::new(), cx: Context { stamp, mode: Mode::Eventual, owed: false, planted: None } }
+    }
+
+    /// Runs an action at a time in milliseconds.
+    fn try_at(&mut self, time_ms: u64, action: TypedAction) -> Result<ActionResult, Fault> {
+        self.cx.stamp.hlc = Hlc::from_millis(time_ms).max(self.cx.stamp.hlc.next());
+        let mut editor = Editor::new(self, self.cx);
+        let result = editor.run(&action)?;
+        for (key, record) in editor.into_changes() {
+            match record {
+                Some(record) => self.rows.insert(key, record),
+                None => self.rows.remove(&key),
+            };
+        }
+        Ok(result)
+    }
+
+    fn at(&mut self, time_ms: u64, action: TypedAction) -> ActionResult {
+        self.try_at(time_ms, action).unwrap()
+    }
+
+    fn merge(&mut self, other: &Replica) {
+        for (key, record) in &other.rows {
+            if self.rows.get(key).is_none_or(|mine| mine.rank(key) < record.rank(key)) {
+                self.rows.insert(key.clone(), record.clone());
+            }
+        }
+    }
+
+    fn switch(&mut self, mode: Mode, owed: bool) {
+        self.cx.stamp.epoch.0 += 1;
+        (self.cx.mode, self.cx.owed) = (mode, owed);
+    }
+
+    fn value(&self, element: &Element) -> Option<String> {
+        duet_typed::get(self, element).unwrap().map(|item| String::from_utf8(item.value.to_vec()).unwrap())
+    }
+}
+
+/// Lets two replicas exchange all rows, and returns the value that both have then.
+fn heal(one: &mut Replica, other: &mut Replica, element: &Element) -> Option<String> {
+    one.merge(other);
+    other.merge(one);
+    assert_eq!(one.rows, other.rows);
+    one.value(element)
+}
+
+fn visits() -> Element {
+    Element::counter("visits")
+}
+
+fn add(amount: i64) -> TypedAction {
+    TypedAction::Add(visits(), amount)
+}
+
+fn put(element: &Element, value: &'static str) -> TypedAction {
+    TypedAction::Put(element.clone(), value.into())
+}
+
+#[test]
+fn an_addition_wins_against_a_later_removal_that_has_not_seen_it() {
+    let (mut a, mut b, red) = (Replica::new(1), Replica::new(2), Element::member("tags", "red"));
+    a.at(1, put(&red, ""));
+    b.merge(&a);
+    a.at(2, put(&red, ""));
+    b.at(3, TypedAction::Remove(red.clone()));
+    assert_eq!(heal(&mut a, &mut b, &red).as_deref(), Some(""));
+    b.at(4, TypedAction::Remove(red.clone()));
+    assert_eq!(heal(&mut a, &mut b, &red), None);
+}
+
+#[test]
+fn a_delete_takes_away_only_the_sum_that_it_has_seen_even_if_two_members_delete() {
+    let (mut a, mut b, mut c) = (Replica::new(1), Replica::new(2), Replica::new(3));
+    a.at(1, add(10));
+    b.merge(&a);
+    a.at(2, add(5));
+    c.merge(&a);
+    a.at(3, add(1));
+    c.at(4, TypedAction::Clear { key: "visits".into() });
+    b.at(5, TypedAction::Clear { key: "visits".into() });
+    assert_eq!(heal(&mut a, &mut b, &visits()).as_deref(), Some("6"));
+    assert_eq!(heal(&mut a, &mut c, &visits()).as_deref(), Some("1"));
+}
+
+#[test]
+fn a_field_that_is_set_and_added_to_at_once_has_both_unless_it_is_text() {
+    for (value, at_ms, expected) in [("10", 2, "15"), ("tea", 2, "5"), ("tea", 9, "tea")] {
+        let (mut a, mut b, field) = (Replica::new(1), Replica::new(2), Element::field("cart", "f"));
+        a.at(1, TypedAction::Add(field.clone(), 3));
+        b.merge(&a);
+        b.at(at_ms, put(&field, value));
+        a.at(5, TypedAction::Add(field.clone(), 5));
+        assert_eq!(heal(&mut a, &mut b, &field).as_deref(), Some(expected));
+    }
+}
+
+#[test]
+fn the_first_strong_write_replaces_the_rows_of_all_nodes_by_one() {
+    let (mut a, mut gone) = (Replica::new(1), Replica::new(2));
+    gone.at(1, add(7));
+    a.at(1, add(5));
+    a.merge(&gone);
+    a.switch(Mode::Strong, false);
+    a.at(2, add(1));
+    assert_eq!((a.rows.len(), a.value(&visits()).as_deref()), (1, Some("13")));
+    a.switch(Mode::Eventual, false);
+    a.at(3, add(2));
+    assert_eq!(a.value(&visits()).as_deref(), Some("15"));
+}
+
+/// The base has 10 of the 15 of a member that was left out. Its late row arrives two epochs later.
+fn with_late_row(planted: Option<Planted>, deletes: bool) -> Option<String> {
+    let (mut away, mut base) = (Replica::new(1), Replica::new(2));
+    away.at(1, add(10));
+    base.merge(&away);
+    away.at(2, add(5));
+    base.switch(Mode::Strong, true);
+    if deletes {
+        base.at(3, TypedAction::Clear { key: "visits".into() });
+    }
+    base.at(4, add(100));
+    base.switch(Mode::Eventual, true);
+    (base.cx.stamp.node, base.cx.planted) = (NodeId(1), planted);
+    base.at(5, add(1000));
+    base.merge(&away);
+    base.value(&visits())
+}
+
+#[test]
+fn a_late_row_adds_only_what_the_base_lacks() {
+    assert_eq!(with_late_row(None, false).as_deref(), Some("1115"));
+    assert_eq!(with_late_row(None, true).as_deref(), Some("1105"));
+}
+
+#[cfg(feature = "planted")]
+#[test]
+fn a_member_that_continues_its_owed_row_loses_additions() {
+    assert_eq!(with_late_row(Some(Planted::ContinuesOwedRow), false).as_deref(), Some("1110"));
+}
+
+#[test]
+fn an_addition_after_the_end_begins_a_new_value() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut a = Replica::new(1);
+        a.switch(mode, false);
+        let window = |after_ms| TypedAction::Expire { key: "visits".into(), after_ms: Some(after_ms), renew: false };
+        let counts = [(10, "1"), (109, "2"), (110, "1"), (209, "2"), (210, "1")];
+        for (time_ms, expected) in counts {
+            let ActionResult::Read { entries, .. } = a.at(time_ms, add(1)) else { panic!() };
+            a.at(time_ms, window(100));
+            assert_eq!((&entries[0].value[..], a.value(&visits()).as_deref()), (expected.as_bytes(), Some(expected)));
+        }
+    }
+}
+
+#[test]
+fn a_key_has_one_type_unless_two_members_have_chosen_differently() {
+    let (mut a, mut b, member) = (Replica::new(1), Replica::new(2), Element::member("visits", "ada"));
+    a.at(1, add(1));
+    assert_eq!(a.try_at(2, put(&member, "")), Err(Error::wrong_type(&"visits".into(), Some(Kind::Counter)).into()));
+    assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO).is_err());
+    b.at(1, put(&member, ""));
+    a.merge(&b);
+    a.at(3, add(1));
+    a.at(4, put(&Element::member("visits", "grace"), ""));
+    assert_eq!((a.value(&visits()).as_deref(), a.value(&member).as_deref()), (Some("2"), Some("")));
+    a.at(5, TypedAction::Clear { key: "visits".into() });
+    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO), Ok(()));
+}
+
+#[test]
+fn a_number_beyond_64_bits_can_only_shrink() {
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.at(1, add(i64::MAX));
+    b.at(1, add(i64::MAX));
+    assert!(matches!(a.try_at(2, add(1)), Err(Fault::Refused(Error::InvalidRequest { .. }))));
+    assert_eq!(heal(&mut a, &mut b, &visits()).as_deref(), Some("18446744073709551614"));
+    a.at(3, add(-1));
+    assert!(a.try_at(4, add(1)).is_err());
+}
+
+#[test]
+fn a_large_set_is_deleted_in_parts_or_hidden_at_once() {
+    let mut eventual = Replica::new(1);
+    for number in 0..limits::DELETED_KEYS + 5 {
+        eventual.at(1, put(&Element::member("large", number.to_string()), ""));
+    }
+    let (mut strong, clear) = (eventual.clone(), TypedAction::Clear { key: "large".into() });
+    assert_eq!(eventual.at(2, clear.clone()), ActionResult::Deleted { keys: 0, more: true });
+    assert_eq!(eventual.at(3, clear.clone()), ActionResult::Deleted { keys: 1, more: false });
+    strong.switch(Mode::Strong, false);
+    assert_eq!(strong.at(2, clear), ActionResult::Deleted { keys: 1, more: false });
+    assert_eq!(strong.rows.len(), limits::DELETED_KEYS + 6);
+    // Each page passes only some rows, so other requests need not wait for all.
+    for replica in [eventual, strong] {
+        let (mut scan, mut pages) = (ItemScan { limit: ScanLimit::default(), ..ItemScan::new(KeyRange::all()) }, 1);
+        while let Some(from) =
+            duet_typed::page(&replica, &scan).inspect(|page| assert_eq!(page.items, [])).unwrap().next
+        {
+            (scan.from, pages) = (from, pages + 1);
+        }
+        assert_eq!(pages, 3);
+    }
+}
