@@ -1,9 +1,9 @@
 //! `make chaos`: simulates whole clusters under faults for some minutes, and prints how much it has
 //! checked.
 //!
-//! Each seed has two runs. In the first one, namespaces are switched back and forth while clients
+//! Each seed has three runs. In the first one, namespaces are switched back and forth while clients
 //! use, watch and lock them. In the second one, values end while clocks are wrong, in both modes.
-//! The first violation ends the program with its seed.
+//! In the third one, clients use counters, sets and maps. The first violation ends the program with its seed.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the output is the purpose of this program")]
 
@@ -18,7 +18,7 @@ use std::{
 };
 
 use duet_proto::Mode;
-use duet_tests::sim::{Finding, SwitchPlan, run_lifetimes, run_switching};
+use duet_tests::sim::{Finding, SwitchPlan, run_lifetimes, run_merging, run_switching};
 
 /// The number of checked events.
 #[derive(Debug, Default)]
@@ -31,6 +31,7 @@ struct Checked {
     expiries: usize,
     leases: usize,
     wrong_clocks: usize,
+    additions: usize,
 }
 
 fn check(seed: u64, all: &Mutex<Checked>) -> Result<(), Finding> {
@@ -38,6 +39,7 @@ fn check(seed: u64, all: &Mutex<Checked>) -> Result<(), Finding> {
     plan.base.first_release = false;
     let switched = run_switching(&plan, None)?;
     let (strong, eventual) = (run_lifetimes(seed, Mode::Strong, None)?, run_lifetimes(seed, Mode::Eventual, None)?);
+    let merged = run_merging(seed, None)?.checked;
     let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
     all.seeds += 1;
     all.writes += switched.acknowledged;
@@ -47,6 +49,7 @@ fn check(seed: u64, all: &Mutex<Checked>) -> Result<(), Finding> {
     all.expiries += strong.ended + eventual.ended;
     all.leases += strong.registered;
     all.wrong_clocks += strong.wrong_clocks + eventual.wrong_clocks;
+    all.additions += merged.kept + merged.removed + merged.ended;
     Ok(())
 }
 
@@ -69,11 +72,12 @@ fn main() -> ExitCode {
             });
         }
     });
-    let Checked { seeds, writes, switches, locks, changes, expiries, leases, wrong_clocks } =
+    let Checked { seeds, writes, switches, locks, changes, expiries, leases, wrong_clocks, additions } =
         all.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
         "{seeds} clusters: {writes} acknowledged writes, {switches} switches, {locks} turns of locks, {changes} changes told \
-         to watchers, {expiries} values that ended, {leases} looks at values of leases, {wrong_clocks} times wrong clocks"
+         to watchers, {expiries} values that ended, {leases} looks at values of leases, {wrong_clocks} times wrong clocks, \
+         {additions} additions to typed values"
     );
     match failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
         None => ExitCode::SUCCESS,
