@@ -8,7 +8,7 @@ use duet_proto::{KeyRange, NodeId, Stamp};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, create, detail, load::PREFIX, step, strong};
+use super::{PATIENCE, cart, create, detail, load::PREFIX, step, strong};
 use crate::{
     args::Globals,
     commands::{playground::Links, playground::Playground, status::NamespaceRow, status::collect},
@@ -39,6 +39,7 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
     step(6, "An eventual namespace");
     create(client, NAMESPACE, NewNamespace::eventual()).await?;
     settled(client).await?;
+    cart::begin(&client.namespace(NAMESPACE)?).await?;
     let began = Instant::now();
     let base =
         write(&client.namespace(NAMESPACE)?, "", (0..CARTS).map(|n| (cart(n), Some("two apples".into())))).await?;
@@ -72,6 +73,7 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
     };
     say("nodes 1 and 2", &one);
     say("node 3 alone ", &other);
+    cart::change(&carts_here, &carts_there).await?;
     let row = row(client).await?;
     if row.converged == Some(true) {
         return Err(Failure::failed("both sides have the same data, so the partition did not work"));
@@ -100,6 +102,7 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
         verify(namespace, &expected).await?;
     }
     summary(&expected, &one, &other);
+    cart::verify([&carts_here, &carts_there]).await?;
     Ok(expected)
 }
 

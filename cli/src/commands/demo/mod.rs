@@ -11,6 +11,7 @@
 //!            verdict   compares the ledger with the data
 //! ```
 
+mod cart;
 mod eventual;
 mod load;
 mod strong;
