@@ -33,6 +33,15 @@ impl Target for Duet {
         Ok(self.0.cas(key, expect, Change::Put(value)).await.map(drop)?)
     }
 
+    async fn count(&self, key: Bytes) -> Result<(), Failure> {
+        Ok(self.0.counter(key).add(1).await.map(drop)?)
+    }
+
+    async fn add_members(&self, set: Bytes, members: Vec<Bytes>) -> Result<(), Failure> {
+        let batch = members.into_iter().fold(self.0.batch(), |batch, member| batch.add_member(set.clone(), member));
+        Ok(batch.run().await.map(drop)?)
+    }
+
     /// Writes the keys in one transaction, or one by one in an eventual namespace.
     async fn fill(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Failure> {
         if let [(key, value)] = &entries[..] {

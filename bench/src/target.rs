@@ -26,6 +26,16 @@ pub trait Target: Clone + Send + Sync + 'static {
         async { Err(Failure::unsupported()) }
     }
 
+    /// Adds 1 to a counter.
+    fn count(&self, _key: Bytes) -> impl Future<Output = Result<(), Failure>> + Send {
+        async { Err(Failure::unsupported()) }
+    }
+
+    /// Adds members to a set.
+    fn add_members(&self, _set: Bytes, _members: Vec<Bytes>) -> impl Future<Output = Result<(), Failure>> + Send {
+        async { Err(Failure::unsupported()) }
+    }
+
     /// Writes some keys before the measurement. A store may have a faster way than this one.
     fn fill(&self, entries: Vec<(Bytes, Bytes)>) -> impl Future<Output = Result<(), Failure>> + Send {
         let puts = stream::iter(entries).map(|(key, value)| self.put(key, value));

@@ -90,7 +90,7 @@ fn the_api_of_etcd_beside_etcd() -> Result<()> {
 #[test]
 fn eventual_namespaces_beside_redis() -> Result<()> {
     match measured_with("redis-server", env!("CARGO_BIN_EXE_bench-redis"), "redis")? {
-        Some(document) => complete(&document, 4, 9),
+        Some(document) => complete(&document, 8, 16),
         None => Ok(()),
     }
 }

@@ -21,6 +21,7 @@ mod redis;
 #[cfg(feature = "peers")]
 mod server;
 mod shares;
+mod typed;
 
 use std::{collections::BTreeMap, fs, future, path::PathBuf, pin::Pin, time::Duration};
 
@@ -39,6 +40,7 @@ pub use idle::idle;
 #[cfg(feature = "peers")]
 pub use redis::Redis;
 pub use shares::shares;
+pub use typed::{Counters, LargeSet};
 
 use crate::{Load, Report, Target};
 
@@ -62,13 +64,13 @@ pub struct Options {
     /// Number of keys, except where different numbers are compared
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
-    /// Number of records in the large namespace of bench-scale
+    /// Number of records in the large namespace of bench-scale; a tenth of them are in the set of bench-redis
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub records: u64,
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub connections: u32,
-    /// Only the loads of bench-etcd-api or bench-scale whose names contain this text
+    /// Only the loads of bench-etcd-api, bench-redis or bench-scale whose names contain this text
     #[arg(long)]
     pub only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys

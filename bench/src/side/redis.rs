@@ -140,6 +140,15 @@ impl Target for Connection {
     async fn get(&self, key: Bytes) -> Result<bool, Failure> {
         Ok(redis::cmd("GET").arg(&key[..]).query_async::<Value>(&mut self.0.clone()).await? != Value::Nil)
     }
+
+    async fn count(&self, key: Bytes) -> Result<(), Failure> {
+        Ok(redis::cmd("INCR").arg(&key[..]).query_async::<()>(&mut self.0.clone()).await?)
+    }
+
+    async fn add_members(&self, set: Bytes, members: Vec<Bytes>) -> Result<(), Failure> {
+        let members: Vec<&[u8]> = members.iter().map(|member| &member[..]).collect();
+        Ok(redis::cmd("SADD").arg(&set[..]).arg(members).query_async::<()>(&mut self.0.clone()).await?)
+    }
 }
 
 impl From<RedisError> for Failure {
