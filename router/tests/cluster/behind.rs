@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use duet_proto::{Admin, Epoch, LateState, Mode, NodeId, Response};
+use duet_engine_eventual::{Base, EventualReplicaSpec, Start};
+use duet_proto::{Admin, Epoch, LateState, Mode, NodeId, Response, Stamp};
 use duet_store::layout::namespace_key;
 use tokio::time::{Instant, sleep};
 
@@ -120,6 +121,34 @@ async fn the_next_leader_drops_the_remaining_tombstones() {
             sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+/// A member has created its group, and has not retired the eventual replica under it when it learns of the next epoch.
+#[tokio::test(start_paused = true)]
+async fn a_replica_under_a_group_leaves_it_the_records() {
+    let cluster = Cluster::start(3).await;
+    let id = cluster.create_eventual(1, "n", &[], 1).await.id;
+    cluster.put(1, "n", "a", "1").await;
+    ask(&cluster, 1, Mode::Strong, &[]).await;
+    switched(&cluster, &[1, 2, 3], Mode::Strong).await;
+    sleep(Duration::from_secs(10)).await;
+    cluster.isolate(3, true);
+    ask(&cluster, 1, Mode::Eventual, &[3]).await;
+    switched(&cluster, &[1, 2], Mode::Eventual).await;
+    let third = &cluster.nodes[&3];
+    let state = third.engine.state(id, Epoch(2)).unwrap().unwrap();
+    let spec = EventualReplicaSpec {
+        namespace: id,
+        epoch: Epoch(1),
+        name: name("n"),
+        start: Start::Founder,
+        members: third.router.view().by_id(id).unwrap().1.engine_members(),
+        base: Some(Base { last: Stamp::default(), summary: state.summary }),
+    };
+    third.eventual.create(spec).await.unwrap();
+    cluster.isolate(3, false);
+    switched(&cluster, &[1, 2, 3], Mode::Eventual).await;
+    cluster.reads(3, "n", "a", "1").await;
 }
 
 /// While members wait for an absent one, they do not reconcile the namespace until something

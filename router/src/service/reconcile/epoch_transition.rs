@@ -61,6 +61,12 @@ async fn from_eventual(
     space: &EventualReplicaInfo,
 ) -> Result<Pace, EngineError> {
     let id = space.id;
+    // A group has taken the records over. The catalog may be further by now, if the node has crashed in between.
+    if inner.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
+        inner.eventual.retire(id).await?;
+        failpoint("switch.retired");
+        return Ok(Pace::Now);
+    }
     if let Some(why) = &space.failed {
         if record.owed.contains(&(inner.config.me, id.epoch)) {
             // The replica may have writes that no other member has. After a restart it may be
@@ -75,9 +81,7 @@ async fn from_eventual(
     }
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Strong;
     if follows && record.starts(inner.config.me) {
-        if inner.strong.group(record.id, record.epoch).is_none() {
-            open_group(inner, view, name, record, id).await?;
-        }
+        open_group(inner, view, name, record, id).await?;
         inner.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
