@@ -133,7 +133,7 @@ async fn a_replica_under_a_group_leaves_it_the_records() {
     switched(&cluster, &[1, 2, 3], Mode::Strong).await;
     sleep(Duration::from_secs(10)).await;
     cluster.isolate(3, true);
-    ask(&cluster, 1, Mode::Eventual, &[3]).await;
+    ask(&cluster, 1, Mode::Eventual, &[]).await;
     switched(&cluster, &[1, 2], Mode::Eventual).await;
     let third = &cluster.nodes[&3];
     let state = third.engine.state(id, Epoch(2)).unwrap().unwrap();
