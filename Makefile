@@ -9,10 +9,10 @@ export PATH := /usr/lib/ccache:$(PATH)
 endif
 
 BIN := $(CARGO_TARGET_DIR)/debug
-CRATES ?= proto transport client cli store typed engine-strong engine-eventual
+CRATES ?= proto transport client cli store typed gate engine-strong engine-eventual
 SEEDS ?= 200
 FROM ?= 0
-SIMS ?= simulation eventual_simulation switch_simulation watch_simulation typed_simulation
+SIMS ?= simulation eventual_simulation switch_simulation watch_simulation typed_simulation team_simulation
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
@@ -39,7 +39,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 LAY := BOLT=$(BOLT) packaging/profile/layout
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-scale bench-shares bench-floor soak clean-playground
+.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor soak clean-playground
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -195,6 +195,9 @@ bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same
 
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-redis $(ASKED)
+
+bench-tenants: bench-build ## measures a quiet tenant beside one that sends all it can, in Duet and in etcd: ONLY=load
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-tenants $(ASKED)
 
 bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000 ONLY=load
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-scale $(ASKED)

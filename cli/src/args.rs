@@ -3,6 +3,7 @@
 mod bench;
 mod formats;
 mod ns;
+mod teams;
 mod typed;
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf, time::Duration};
@@ -20,6 +21,7 @@ pub(crate) use self::{
     bench::Bench,
     formats::{ExportFormat, ImportFormat},
     ns::{Node, Ns, Switch, Verify},
+    teams::{Audit, Grant, Limit, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole},
     typed::{Add, Ends, Expire, Map, Reading, Set, Target},
 };
 use crate::text::unescape;
@@ -147,6 +149,20 @@ pub(crate) enum Command {
     /// Manage namespaces: create, list, show, switch, verify, change, delete
     #[command(subcommand)]
     Ns(Ns),
+    /// Give rights to a user or a role, list them, or allow only granted access
+    Grant(Box<Grant>),
+    /// Take rights from a user or a role; without --read, --write or --admin, all of them
+    Revoke(Revoke),
+    /// Show the user of this client, and its rights
+    Whoami,
+    /// Manage users: add, delete, password, give, take
+    #[command(subcommand)]
+    User(User),
+    /// Manage roles: add, delete
+    #[command(subcommand)]
+    Role(UserRole),
+    /// Show, follow or verify the audit log: changes of the cluster, and refusals
+    Audit(Audit),
     /// Manage the nodes of the cluster: list, add, remove
     #[command(subcommand)]
     Node(Node),

@@ -3,7 +3,7 @@
 use std::{fmt, io, process::ExitCode};
 
 use duet_client::ClientError;
-use duet_proto::{Class, Error};
+use duet_proto::{Class, Error, RightsFault};
 use serde::Serialize;
 
 /// Exit codes: a contract with scripts (`docs/command-line.md`).
@@ -54,6 +54,8 @@ impl Exit {
             Error::CompareFailed { .. } | Error::NamespaceNotFound { .. } | Error::NodeNotFound { .. } => {
                 Exit::NotFound
             }
+            Error::Rights(RightsFault::UserExists(_) | RightsFault::RoleExists(_)) => Exit::Failed,
+            Error::Rights(_) => Exit::NotFound,
             Error::NoQuorum { .. } | Error::DiskFull { .. } | Error::ClockSkew(_) | Error::Corrupt { .. } => {
                 Exit::Unhealthy
             }

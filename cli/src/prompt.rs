@@ -1,4 +1,4 @@
-//! Input from the terminal or a pipe: values, and the confirmation of a deletion.
+//! Input from the terminal or a pipe: values, passwords and confirmations.
 
 use std::{
     ffi::OsString,
@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{NamespaceName, Resource, limits};
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use crate::{args::Escapes, failure::Failure, output::say};
 
@@ -56,4 +57,48 @@ pub(crate) fn confirm(name: &NamespaceName, what: &str) -> Result<(), Failure> {
     } else {
         Err(Failure::failed("the name does not match; nothing was done"))
     }
+}
+
+/// Asks a question that needs a yes.
+pub(crate) fn agree(question: &str) -> Result<(), Failure> {
+    let input = std::io::stdin();
+    if !input.is_terminal() {
+        return Err(Failure::usage("nothing was done; add --yes to confirm"));
+    }
+    say(format!("{question} [y/N]"));
+    let mut line = String::new();
+    input.lock().read_line(&mut line)?;
+    if ["y", "yes"].iter().any(|yes| line.trim().eq_ignore_ascii_case(yes)) {
+        Ok(())
+    } else {
+        Err(Failure::failed("nothing was done"))
+    }
+}
+
+/// Reads the first line of standard input as a password. A terminal asks twice, and shows nothing.
+pub(crate) fn password() -> Result<String, Failure> {
+    let input = std::io::stdin();
+    let read = || {
+        let mut line = String::new();
+        input
+            .lock()
+            .take(4096)
+            .read_line(&mut line)
+            .map_err(|error| Failure::usage(format!("cannot read the password: {error}")))?;
+        let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        if password.is_empty() { Err(Failure::usage("the password is empty")) } else { Ok(password.to_owned()) }
+    };
+    let Ok(shown) = tcgetattr(&input) else { return read() };
+    let mut hidden = shown.clone();
+    // Without signals, Ctrl-C cannot leave the terminal in this state.
+    hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+    tcsetattr(&input, SetArg::TCSANOW, &hidden).map_err(std::io::Error::from)?;
+    let ask = |question| {
+        say(question);
+        read()
+    };
+    let both = ask("Password (an empty one cancels):").and_then(|first| Ok((first, ask("The same again:")?)));
+    tcsetattr(&input, SetArg::TCSANOW, &shown).map_err(std::io::Error::from)?;
+    let (first, second) = both?;
+    if first == second { Ok(first) } else { Err(Failure::usage("the passwords differ; nothing was done")) }
 }

@@ -40,7 +40,8 @@ impl NewNamespace {
     }
 }
 
-/// Administration of a cluster. It needs a certificate with the role admin. If the connection
+/// Administration of a cluster. It needs a certificate with the role admin, or for some requests the
+/// right to administer their namespace. If the connection
 /// breaks during a change, the change ends with `OutcomeUnknown`: check the state before you repeat
 /// it.
 ///
@@ -262,7 +263,7 @@ impl Admin {
     }
 
     /// Sends a request for administration.
-    async fn ask(&self, request: proto::Admin) -> Result<NodeAnswer, ClientError> {
+    pub(crate) async fn ask(&self, request: proto::Admin) -> Result<NodeAnswer, ClientError> {
         let write = request.is_write();
         // Operators learn at once of another change that blocks a switch.
         let waits_for_change = !matches!(
@@ -292,7 +293,7 @@ impl Admin {
         }
     }
 
-    async fn done(&self, request: proto::Admin) -> Result<(), ClientError> {
+    pub(crate) async fn done(&self, request: proto::Admin) -> Result<(), ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Done, .. } => Ok(()),
             other => Err(unexpected(&other)),

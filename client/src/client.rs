@@ -11,8 +11,8 @@ use std::{
 };
 
 use duet_proto::{
-    CertificateEnd, NamespaceName, NodeId, NodeInfo, NodeStatus, Op, Request, Requester, Response, SessionId,
-    Topology, UpgradeInfo, check_address,
+    CertificateEnd, NamespaceName, NodeId, NodeInfo, NodeStatus, Request, Response, SessionId, Topology, UpgradeInfo,
+    check_address,
 };
 use duet_transport::{Connector, Tls};
 use futures::future::join_all;
@@ -209,16 +209,6 @@ impl Client {
         Ok(self.shared.run(policy, request).await?.response)
     }
 
-    /// Asks the node in this process whether a client of a service may run an operation.
-    ///
-    /// # Errors
-    /// [`ClientError`] with `Unauthorized`.
-    #[doc(hidden)]
-    pub fn permit(&self, requester: &Requester, namespace: &NamespaceName, op: &Op) -> Result<(), ClientError> {
-        let Some(local) = &self.shared.local else { return Ok(()) };
-        local.permit(requester, namespace, op).map_err(ClientError::Cluster)
-    }
-
     /// Returns what the node in this process knows of a namespace.
     #[doc(hidden)]
     #[must_use]
@@ -248,7 +238,7 @@ impl Client {
     }
 
     /// Sends a request to all nodes at the same time. Returns the answer of each.
-    async fn ask_each<'a>(
+    pub(crate) async fn ask_each<'a>(
         &self,
         topology: &'a Topology,
         request: &Request,
@@ -358,7 +348,7 @@ impl Shared {
     }
 
     /// Returns the same policy with the timeout of the client.
-    fn default_policy(&self) -> RequestPolicy<'static> {
+    pub(crate) fn default_policy(&self) -> RequestPolicy<'static> {
         self.policy(deadline(self.options.timeout), self.options.timeout)
     }
 

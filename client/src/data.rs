@@ -212,12 +212,13 @@ impl Shared {
     /// run, because this client knew only an old position.
     async fn learn_position(&self, run: &RequestRun<'_>, floor: u64) {
         let (Some(namespace), Some(request)) = (run.policy.namespace, run.data_request()) else { return };
-        let key = match &request.op {
-            Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => mutation.key.clone(),
-            _ => "-".into(),
+        // The client may have rights to its own keys only. An empty batch needs none, but older nodes lack it.
+        let probe = match request.op.version() {
+            1 => Op::Get { key: request.op.keys().next().cloned().unwrap_or_else(|| "-".into()) },
+            _ => Op::Batch { actions: Vec::new() },
         };
         let epoch = request.epoch;
-        let (plan, probe) = RequestPlan::new(namespace, None, false, Op::Get { key }, Consistency::Local);
+        let (plan, probe) = RequestPlan::new(namespace, None, false, probe, Consistency::Local);
         let policy = RequestPolicy { write: false, ..run.policy };
         if let Ok(NodeAnswer { response: Response::Data(answer), from }) =
             RequestRun::for_data(self, policy, plan, probe).run().await

@@ -116,6 +116,7 @@ mod retry;
 mod scan;
 mod seen;
 mod state;
+mod teams;
 mod token;
 mod txn;
 mod typed;
@@ -129,13 +130,15 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use duet_proto::{
-    ActionResult, Answered, Attributes, BaseInfo, BatchResult, Boot, Build, Certificate, CertificateEnd,
-    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Digest, Element,
-    ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, GroupRole, Hlc, IntoBytes,
-    InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level, MemberProgress, Mode,
-    NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, Phase,
-    QuorumHealth, QuorumView, Resource, Retention, Revisions, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast,
-    SwitchProgress, SwitchStep, Token, Topology, TxnResult, UpgradeInfo, limits,
+    ActionResult, Amount, Answered, Attributes, BaseInfo, BatchResult, Boot, Build, Certificate, CertificateEnd,
+    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Denial, Digest,
+    Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Grant, Grantee,
+    GroupRole, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level,
+    MemberProgress, Missing, Mode, NamedRealm, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeBuild,
+    NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, Realm,
+    Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault, Role, ScanLimit, Stamp,
+    SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Terms, Token, Topology, TxnResult, Ungranted, UpgradeInfo,
+    Usage, User, WhenFull, Whoami, audit, limits,
 };
 pub use duet_transport::{
     AsyncUdpSocket, BoxFuture, Identity, InvalidIdentity, Limits, Network, Part, Principal, Revoked, Runtime, Tls,
@@ -148,6 +151,7 @@ pub use lock::{Holder, Lock, NewLock};
 pub use namespace::{CasResult, Namespace, Value};
 pub use options::{CallOptions, Options};
 pub use scan::{Crossed, Scan};
+pub use teams::EachNode;
 pub use token::{InvalidSessionToken, SessionToken};
 pub use txn::Txn;
 pub use typed::{Counter, Map, Set};

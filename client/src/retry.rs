@@ -165,6 +165,9 @@ pub(crate) fn decide(error: &Error, context: RetryContext) -> ErrorAction {
         // Another member may have more changes in memory. All have the same history.
         (Error::Compacted { first: None, .. }, _) if context.untried_members => ErrorAction::AskAnother,
         (_, Class::Caller) => ErrorAction::Fail,
+        // The caller must learn of its quota. But a scan of many pages would never end.
+        (Error::QuotaExceeded { .. }, _) if context.continues_scan => ErrorAction::Pause,
+        (Error::QuotaExceeded { .. }, _) => ErrorAction::Fail,
         (Error::OutcomeUnknown { .. }, _) if context.safe => ErrorAction::AskAnother,
         (_, Class::Unknown) => ErrorAction::Fail,
         // Other members may have free disk space, and an undamaged copy of the record.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Error, Mode, NamespaceId, NamespaceName, Op, Request, Requester, Response};
+use duet_proto::{Mode, NamespaceId, NamespaceName, Request, Response};
 use duet_transport::BoxFuture;
 
 /// A node that runs in the same process. The daemon implements this, so that its own services need no
@@ -15,15 +15,6 @@ use duet_transport::BoxFuture;
 pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
     /// Answers a request, within the time that it has. If the future is dropped, the request may still run.
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response>;
-
-    /// Checks that a client of a service may run an operation. The service then runs it with the rights of the node.
-    ///
-    /// # Errors
-    /// [`Error::Unauthorized`].
-    fn permit(&self, requester: &Requester, namespace: &NamespaceName, op: &Op) -> Result<(), Error> {
-        let _ = (requester, namespace, op);
-        Ok(())
-    }
 
     /// Returns the time of the node's clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;

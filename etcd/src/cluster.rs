@@ -142,8 +142,14 @@ pub(crate) async fn status(client: &Client, space: &Space) -> Result<StatusRespo
         Mode::Strong => replica.and_then(|replica| replica.leader),
         Mode::Eventual => Some(space.node()),
     };
-    // All namespaces of a node share one store. This is what the keys take at least. etcdctl divides by it, so it is never 0.
-    let size = number((replica.map_or(0, |replica| replica.keys) * 64).max(PAGE_BYTES));
+    // All namespaces of a node share one store, so this is the size that the quota counts. A node that is no member guesses
+    // it. etcdctl divides by it, so it is never 0.
+    let usage = match client.ask(space.node(), Request::Usage { namespace: Some(space.name().clone()) }).await {
+        Ok(Response::Usage(mut usage)) => usage.pop(),
+        _ => None,
+    };
+    let bytes = usage.as_ref().and_then(|usage| usage.amount?.bytes);
+    let size = number(bytes.unwrap_or(replica.map_or(0, |replica| replica.keys) * 64).max(PAGE_BYTES));
     let mut errors = Vec::new();
     if leader.is_none() {
         errors.push(error::no_leader().message().to_owned());
@@ -163,7 +169,7 @@ pub(crate) async fn status(client: &Client, space: &Space) -> Result<StatusRespo
         errors,
         is_learner: false,
         storage_version: STORAGE_VERSION.into(),
-        db_size_quota: number(node.disk_free),
+        db_size_quota: number(usage.and_then(|usage| usage.terms.quota.bytes).unwrap_or(node.disk_free)),
         downgrade_info: Some(DowngradeInfo::default()),
     })
 }

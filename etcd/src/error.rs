@@ -1,6 +1,6 @@
 //! The errors of etcd. Clients match on their codes and texts, so both are part of the protocol.
 
-use duet_client::{Class, ClientError, Error, Resource};
+use duet_client::{Class, ClientError, Error, QuotaLimit, Resource, RightsFault};
 use duet_front::Denied;
 use tonic::{Code, Status};
 
@@ -34,6 +34,36 @@ errors! {
     authentication_failed: InvalidArgument, "authentication failed, invalid user ID or password";
     invalid_token: Unauthenticated, "invalid auth token";
     no_user: InvalidArgument, "user name is empty";
+    no_role: InvalidArgument, "role name is empty";
+    permission_denied: PermissionDenied, "permission denied";
+    no_root_user: FailedPrecondition, "root user does not exist";
+    no_root_role: FailedPrecondition, "root user does not have root role";
+    user_exists: FailedPrecondition, "user name already exists";
+    user_not_found: FailedPrecondition, "user name not found";
+    role_exists: FailedPrecondition, "role name already exists";
+    role_not_found: FailedPrecondition, "role name not found";
+    role_not_granted: FailedPrecondition, "role is not granted to the user";
+    permission_not_given: InvalidArgument, "permission not given";
+    permission_not_granted: FailedPrecondition, "permission is not granted to the role";
+    invalid_management: InvalidArgument, "invalid auth management";
+}
+
+/// The metadata that names the missing right or the quota. The text of the error must be etcd's.
+pub(crate) const REASON: &str = "duet-reason";
+
+fn because(mut status: Status, reason: &Error) -> Status {
+    let reason = reason.to_string();
+    let ascii: String =
+        reason.chars().map(|c| if c.is_ascii() { c.to_string() } else { c.escape_unicode().to_string() }).collect();
+    if let Ok(reason) = ascii.parse() {
+        status.metadata_mut().insert(REASON, reason);
+    }
+    status
+}
+
+/// Returns an error as the reason for which etcd cancels a watch.
+pub(crate) fn cancel_reason(why: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", why.code(), why.message())
 }
 
 /// Translates the reason why a request has no namespace, or a user no token.
@@ -69,6 +99,17 @@ pub(crate) fn status(error: &ClientError) -> Status {
         Error::TooLarge { what: Resource::TransactionOps, .. } => too_many_operations(),
         Error::TooLarge { .. } => too_large(),
         Error::DiskFull { .. } => no_space(),
+        Error::Denied(_) | Error::Unauthorized { .. } => because(permission_denied(), cluster),
+        Error::QuotaExceeded { quota: QuotaLimit::Bytes(_) | QuotaLimit::Keys(_), .. } => {
+            because(no_space(), cluster)
+        }
+        Error::QuotaExceeded { .. } => because(too_many_requests(), cluster),
+        Error::Rights(RightsFault::UserExists(_)) => user_exists(),
+        Error::Rights(RightsFault::UserNotFound(_)) => user_not_found(),
+        Error::Rights(RightsFault::RoleExists(_)) => role_exists(),
+        Error::Rights(RightsFault::RoleNotFound(_)) => role_not_found(),
+        Error::Rights(RightsFault::RoleNotGiven(_)) => role_not_granted(),
+        Error::Rights(RightsFault::NotGranted(_)) => permission_not_granted(),
         Error::NoQuorum { .. } => no_leader(),
         Error::Overloaded { .. } => too_many_requests(),
         Error::OutcomeUnknown { .. } | Error::TimedOut { .. } => timed_out(),

@@ -33,7 +33,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_client::{ActionResult, ClientError, Consistency, KeyRange, LeaseId, Mode, NodeId, limits};
+use duet_client::{ActionResult, ClientError, Consistency, Error, KeyRange, LeaseId, Mode, NodeId, limits};
 use duet_proto::{Action, LeaseChange, Lifetime, Op, Outcome, Watch, WatchCursor, WatchStart};
 use tonic::{Code, Status};
 
@@ -222,7 +222,7 @@ impl Space {
     /// Returns the position for a watch that begins now.
     pub(crate) async fn position(&self) -> Result<WatchCursor, Status> {
         let watch = Watch { range: KeyRange::all(), start: WatchStart::Now, previous: false, bytes: 1, hold_ms: 0 };
-        match self.run(&self.reading(true), Op::Watch(Box::new(watch))).await?.outcome {
+        match self.as_node().run(&self.reading(true), Op::Watch(Box::new(watch))).await?.outcome {
             Outcome::Watched(page) => Ok(page.next),
             other => Err(unexpected(&other)),
         }
@@ -314,7 +314,9 @@ impl Space {
         if home != self.node() && home != NodeId(0) {
             match self.ask(&self.namespace().on(home).consistency(Consistency::Local), op.clone()).await {
                 Ok(answer) => return Ok(answer),
-                Err(ClientError::Cluster(cause @ duet_client::Error::LeaseNotFound { .. })) => {
+                Err(ClientError::Cluster(
+                    cause @ (Error::LeaseNotFound { .. } | Error::Denied(_) | Error::QuotaExceeded { .. }),
+                )) => {
                     return Err(error::status(&cause.into()));
                 }
                 Err(cause) => tracing::debug!(%lease, %home, %cause, "the home of a lease cannot be reached"),

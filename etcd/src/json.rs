@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use crate::{
+    auth::{self, Auth},
     cluster::{self, VERSION},
     election, health, lock, metrics,
     room::Room,
@@ -87,8 +88,8 @@ async fn call(
 }
 
 impl Gateway {
-    fn space(&self) -> Result<Space, Status> {
-        self.api.space(self.token.as_deref(), &self.caller)
+    async fn space(&self) -> Result<Space, Status> {
+        self.api.space(self.token.as_deref(), &self.caller).await
     }
 
     async fn call(&self, name: &str, body: Body) -> Result<Response, Status> {
@@ -96,14 +97,14 @@ impl Gateway {
         match name {
             "watch" => {
                 let requests = Box::pin(messages("WatchRequest", body));
-                return lines("WatchResponse", api.watch(self.space(), requests, false, &self.room)).await;
+                return lines("WatchResponse", api.watch(self.space().await, requests, false, &self.room)).await;
             }
             "lease/keepalive" => {
                 let requests = Box::pin(messages("LeaseKeepAliveRequest", body));
-                return lines("LeaseKeepAliveResponse", api.keep_alive(self.space()?, requests)).await;
+                return lines("LeaseKeepAliveResponse", api.keep_alive(self.space().await?, requests)).await;
             }
             "maintenance/snapshot" => {
-                return lines("SnapshotResponse", api.snapshot(self.space()?, &self.room)).await;
+                return lines("SnapshotResponse", api.snapshot(self.space().await?, &self.room)).await;
             }
             _ => {}
         }
@@ -112,12 +113,13 @@ impl Gateway {
         // Without a user, there is no namespace yet.
         match name {
             "auth/authenticate" => {
-                return answer("AuthenticateResponse", &api.authenticate(read("AuthenticateRequest", &body)?).await?);
+                let request = read("AuthenticateRequest", &body)?;
+                return answer("AuthenticateResponse", &auth::authenticate(api, &self.caller, request).await?);
             }
-            "auth/status" => return answer("AuthStatusResponse", &api.auth_status()),
+            "auth/status" => return answer("AuthStatusResponse", &auth::status(api, &self.caller).await),
             _ => {}
         }
-        let space = self.space()?;
+        let space = self.space().await?;
         match name {
             "kv/range" => answer("RangeResponse", &space.range(read("RangeRequest", &body)?).await?),
             "kv/put" => answer("PutResponse", &space.put(read("PutRequest", &body)?).await?),
@@ -172,8 +174,34 @@ impl Gateway {
             "maintenance/hash" | "maintenance/hashkv" => {
                 answer("HashKVResponse", &cluster::hash(&space, read("HashKVRequest", &body)?).await?)
             }
-            _ => Err(unknown(&format!("/v3/{name}"))),
+            _ => Box::pin(call_auth(Auth { api, space: &space }, name, &body)).await,
         }
+    }
+}
+
+async fn call_auth(auth: Auth<'_>, name: &str, body: &[u8]) -> Result<Response, Status> {
+    macro_rules! call {
+        ($message:literal, $call:ident) => {
+            answer(concat!($message, "Response"), &auth.$call(read(concat!($message, "Request"), body)?).await?)
+        };
+    }
+    match name {
+        "auth/enable" => call!("AuthEnable", enable),
+        "auth/disable" => call!("AuthDisable", disable),
+        "auth/user/add" => call!("AuthUserAdd", user_add),
+        "auth/user/get" => call!("AuthUserGet", user_get),
+        "auth/user/list" => call!("AuthUserList", user_list),
+        "auth/user/delete" => call!("AuthUserDelete", user_delete),
+        "auth/user/changepw" => call!("AuthUserChangePassword", user_change_password),
+        "auth/user/grant" => call!("AuthUserGrantRole", user_grant_role),
+        "auth/user/revoke" => call!("AuthUserRevokeRole", user_revoke_role),
+        "auth/role/add" => call!("AuthRoleAdd", role_add),
+        "auth/role/get" => call!("AuthRoleGet", role_get),
+        "auth/role/list" => call!("AuthRoleList", role_list),
+        "auth/role/delete" => call!("AuthRoleDelete", role_delete),
+        "auth/role/grant" => call!("AuthRoleGrantPermission", role_grant_permission),
+        "auth/role/revoke" => call!("AuthRoleRevokePermission", role_revoke_permission),
+        _ => Err(unknown(&format!("/v3/{name}"))),
     }
 }
 
@@ -269,7 +297,10 @@ fn fault(status: &Status) -> Value {
 }
 
 fn refusal(status: &Status) -> Response {
-    let value = json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() });
+    let mut value = json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() });
+    if let Some(reason) = status.metadata().get(crate::error::REASON).and_then(|reason| reason.to_str().ok()) {
+        value["reason"] = reason.into();
+    }
     json(http_code(status.code()), &value)
 }
 

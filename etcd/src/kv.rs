@@ -268,6 +268,7 @@ impl Space {
             return Err(error::empty_key());
         }
         let mut rest = key_range(&request.key, &request.range_end);
+        self.free();
         let (mut deleted, mut prev_kvs) = (0, Vec::new());
         loop {
             let (mut part, mut actions) = (rest.clone(), Vec::with_capacity(2));

@@ -58,7 +58,7 @@ impl Space {
 
     pub(crate) async fn revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
         let id = LeaseId(request.id.cast_unsigned());
-        let (_, at) = self.change_lease(id, LeaseChange::Revoke).await?;
+        let (_, at) = self.free().change_lease(id, LeaseChange::Revoke).await?;
         self.eventual().revoked(id);
         Ok(LeaseRevokeResponse { header: self.header(at) })
     }

@@ -19,12 +19,14 @@
 //! | `Range` of several keys | the revision of now, then pages as of that revision, `kv.rs` |
 //! | `RangeStream` | the same pages, each sent before the next one is read, `range_stream.rs` |
 //! | `Watch` | one request for changes after another, `watch.rs` |
+//! | `Auth` | the realm of the namespace in the table of rights, `auth.rs` |
 //! | a member | a node whose listener serves the namespace |
 //!
 //! An eventual namespace has no revisions, so `eventual.rs` makes numbers that do their work out of times.
 //!
 //! Errors have the codes and texts of etcd, because clients compare them (`error.rs`).
 
+mod auth;
 mod backup;
 mod batched;
 mod calls;
@@ -53,4 +55,4 @@ mod watch;
 pub mod wire;
 
 pub use batched::Batched;
-pub use server::{PROTOCOLS, Server};
+pub use server::{Host, PROTOCOLS, Server, TIMEOUT};

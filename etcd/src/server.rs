@@ -1,11 +1,13 @@
 //! The services on a connection. HTTP/2 and HTTP/1, gRPC and JSON share one port, as in etcd.
 
-use std::{path::PathBuf, pin::pin, time::Duration};
+use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use axum::Router;
 use bytes::{Bytes, BytesMut};
-use duet_client::{Client, NodeId};
+use duet_client::{BoxFuture, Client, NodeId};
 use duet_front::{Caller, Front, FrontError, Service, Settings, Stream};
+use duet_gate::{Gate, Visitor};
+use duet_proto::{Request, Response};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -58,6 +60,29 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The protocols that a client can choose from with TLS: gRPC needs HTTP/2, and the JSON gateway has both.
 pub const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
+/// The time for a request, as in etcd.
+pub const TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The node in which the service runs.
+pub struct Host {
+    /// A client with the rights of the node.
+    pub client: Client,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The id of the node.
+    pub node: NodeId,
+    /// The gate, which the requests of the service's clients must pass.
+    pub gate: Arc<Gate>,
+    /// Answers a request for administration with the rights of a client.
+    pub answer: Box<dyn Fn(Arc<Visitor>, Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+impl std::fmt::Debug for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Host").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
 /// etcd's API, with bound listeners.
 #[derive(Debug)]
 pub struct Server {
@@ -74,9 +99,9 @@ impl Server {
         Ok(Server { front: Front::bind(settings).await?, folder })
     }
 
-    /// Serves until `stop` has a value. `client` reaches the cluster, `node` is this one.
-    pub async fn run(self, client: Client, cluster: String, node: NodeId, stop: watch::Receiver<bool>) {
-        let api = Api::new(client, cluster, node, self.folder, self.front.users());
+    /// Serves until `stop` has a value.
+    pub async fn run(self, host: Host, stop: watch::Receiver<bool>) {
+        let api = Api::new(host, self.folder, self.front.users());
         self.front.run(Services { router: router(&api), api }, stop).await;
     }
 }
@@ -167,11 +192,9 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use duet_client::{BoxFuture, LocalNode};
+    use duet_client::LocalNode;
     use duet_front::{Access, Users};
-    use duet_proto::{ClusterName, Error, Request, Response, Role};
+    use duet_proto::{ClusterName, Error, NamespaceId, NamespaceName, Realm, Role, Terms};
     use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
     use tokio::{
         io::{AsyncWriteExt, DuplexStream, duplex},
@@ -194,6 +217,28 @@ mod tests {
         }
     }
 
+    impl duet_gate::Policy for Silent {
+        fn revision(&self) -> u64 {
+            0
+        }
+
+        fn id(&self, _: &NamespaceName) -> Option<NamespaceId> {
+            None
+        }
+
+        fn realm(&self, _: NamespaceId) -> Option<&Realm> {
+            None
+        }
+
+        fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+            Vec::new()
+        }
+
+        fn terms(&self, _: NamespaceId) -> Terms {
+            Terms::default()
+        }
+    }
+
     /// Connects to a server without a network. The paused clock moves on whenever both wait.
     fn connect() -> DuplexStream {
         let folder = tempfile::tempdir().unwrap();
@@ -208,13 +253,21 @@ mod tests {
         let authority = file("ca.pem", authority.cert());
         let tls = Tls::load(&authority, &file("cert.pem", &issued.cert), &file("key.pem", &issued.key)).unwrap();
         let client = Client::builder().within(NodeId(1), Arc::new(Silent)).tls(tls).build().unwrap();
-        let api =
-            Api::new(client, "test".into(), NodeId(1), folder.path().into(), Arc::new(Users::new(Access::default())));
+        let gate = Gate::new(
+            NodeId(1),
+            Default::default(),
+            Arc::new(Silent),
+            || 0,
+            Box::new(|_| Box::pin(async { Ok(()) })),
+        );
+        let answer = Box::new(|_, request| Silent.answer(request, TIMEOUT));
+        let host = Host { client, cluster: "test".into(), node: NodeId(1), gate, answer };
+        let api = Api::new(host, folder.path().into(), Arc::new(Users::new(Access::default())));
         let (stop, stopped) = watch::channel(false);
         let services = Services { router: router(&api), api };
         let (near, far) = duplex(1 << 16);
         tokio::spawn(async move {
-            let caller = Caller { address: ([127, 0, 0, 1], 1).into(), namespace: None };
+            let caller = Caller::new(([127, 0, 0, 1], 1).into(), None);
             services.serve(far, caller, std::future::pending(), stopped).await;
             drop(stop);
         });

@@ -6,13 +6,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use duet_client::{Client, NamespaceName, NodeId};
+use duet_client::{BoxFuture, NamespaceName};
 use duet_front::{Caller, Users};
-use duet_proto::{Guest, Requester, Who};
+use duet_gate::{Gate, Visitor};
 use futures::{Stream, StreamExt};
 use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
+    Host,
+    auth::{self, Auth},
     backup,
     cluster::{self, Members},
     election, error,
@@ -24,7 +26,7 @@ use crate::{
     watch,
     wire::{
         etcdserverpb::{
-            AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse, AuthenticateRequest,
+            self as pb, AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse, AuthenticateRequest,
             AuthenticateResponse, CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
             DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest,
             LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -51,9 +53,7 @@ pub(crate) struct Api(Arc<Core>);
 
 #[derive(Debug)]
 struct Core {
-    client: Client,
-    cluster: String,
-    node: NodeId,
+    host: Host,
     folder: std::path::PathBuf,
     users: Arc<Users>,
     members: Members,
@@ -63,17 +63,9 @@ struct Core {
 }
 
 impl Api {
-    pub(crate) fn new(
-        client: Client,
-        cluster: String,
-        node: NodeId,
-        folder: std::path::PathBuf,
-        users: Arc<Users>,
-    ) -> Api {
+    pub(crate) fn new(host: Host, folder: std::path::PathBuf, users: Arc<Users>) -> Api {
         Api(Arc::new(Core {
-            client,
-            cluster,
-            node,
+            host,
             folder,
             users,
             members: Members::default(),
@@ -83,22 +75,40 @@ impl Api {
         }))
     }
 
+    pub(crate) fn gate(&self) -> &Arc<Gate> {
+        &self.0.host.gate
+    }
+
+    pub(crate) fn users(&self) -> &Users {
+        &self.0.users
+    }
+
+    /// Answers a request for administration with the rights of a client.
+    pub(crate) fn answer(
+        &self,
+        visitor: Arc<Visitor>,
+        request: duet_proto::Request,
+    ) -> BoxFuture<'static, duet_proto::Response> {
+        (self.0.host.answer)(visitor, request)
+    }
+
     /// Returns the namespace of a request, for the client that makes it.
-    pub(crate) fn space(&self, token: Option<&str>, caller: &Caller) -> Result<Space, Status> {
-        let guest = self.0.users.access().select(token, caller.namespace.as_ref()).map_err(error::denied)?;
-        self.of_guest(guest, caller)
+    pub(crate) async fn space(&self, token: Option<&str>, caller: &Caller) -> Result<Space, Status> {
+        let select = || self.0.users.access().select(token, caller, &*self.gate().policy());
+        let guest = match select() {
+            Ok(guest) => guest,
+            Err(_) => {
+                // The token may come from a node that knows more of the catalog.
+                Box::pin(self.gate().catch_up()).await;
+                select().map_err(|denied| auth::refuse(self, caller, "request", None, denied))?
+            }
+        };
+        Ok(self.named(&guest.namespace)?.on_behalf_of(caller.visitor(self.gate(), guest)))
     }
 
-    /// Returns the namespace that a connection has selected, also if it has users. For answers without any data.
+    /// Returns the namespace that a connection has selected, with the rights of the node. For answers without any data.
     pub(crate) fn selected(&self, caller: &Caller) -> Option<Space> {
-        let guest = Guest { namespace: caller.namespace.clone()?, user: None };
-        self.of_guest(guest, caller).ok()
-    }
-
-    fn of_guest(&self, guest: Guest, caller: &Caller) -> Result<Space, Status> {
-        let space = self.named(&guest.namespace)?;
-        let requester = Requester { who: Who::Guest(guest), address: Some(caller.address) };
-        Ok(space.on_behalf_of(Arc::new(requester)))
+        self.named(caller.namespace.as_ref()?).ok()
     }
 
     /// Returns the counters of all connections with the same namespace.
@@ -113,7 +123,7 @@ impl Api {
         if let Some(space) = spaces.get(name).filter(|space| space.is_current()) {
             return Ok(space.clone());
         }
-        let space = Space::new(&core.client, &core.cluster, name, core.node, core.leases.clone())?;
+        let space = Space::new(&core.host.client, &core.host.cluster, name, core.host.node, core.leases.clone())?;
         spaces.insert(name.clone(), space.clone());
         Ok(space)
     }
@@ -123,13 +133,12 @@ impl Api {
         if space.is_current() {
             return Ok(space.clone());
         }
-        Ok(self.named(space.name())?.on_behalf_of(space.requester().clone()))
+        Ok(self.named(space.name())?.in_place_of(space))
     }
 
-    fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<Space, Status> {
+    async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<Space, Status> {
         let token = ["token", "authorization"].iter().find_map(|name| metadata.get(*name)?.to_str().ok());
-        let caller = extensions.get::<Caller>().ok_or_else(|| Status::internal("the request has no connection"))?;
-        let space = self.space(token, caller)?;
+        let space = self.space(token, caller(extensions)?).await?;
         if requires_leader(metadata) && !space.in_contact() {
             return Err(error::no_leader());
         }
@@ -137,31 +146,20 @@ impl Api {
     }
 
     pub(crate) async fn members(&self, space: &Space) -> Result<MemberListResponse, Status> {
-        self.0.members.list(&self.0.client, space).await
+        self.0.members.list(&self.0.host.client, space).await
     }
 
     pub(crate) async fn status(&self, space: &Space) -> Result<StatusResponse, Status> {
-        cluster::status(&self.0.client, space).await
+        cluster::status(&self.0.host.client, space).await
     }
 
     pub(crate) async fn alarm(&self, space: &Space, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-        cluster::alarm(&self.0.client, space, request).await
+        cluster::alarm(&self.0.host.client, space, request).await
     }
 
     pub(crate) async fn defragment(&self, space: &Space) -> Result<DefragmentResponse, Status> {
         // The store does that all the time.
         Ok(DefragmentResponse { header: space.header(space.now(&space.reading(true)).await?) })
-    }
-
-    pub(crate) async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
-        let AuthenticateRequest { name, password } = request;
-        let token = self.0.users.authenticate(name, password).await.map_err(error::denied)?;
-        Ok(AuthenticateResponse { header: None, token })
-    }
-
-    pub(crate) fn auth_status(&self) -> AuthStatusResponse {
-        let enabled = !self.0.users.access().users.is_empty();
-        AuthStatusResponse { header: None, enabled, auth_revision: u64::from(enabled) }
     }
 
     pub(crate) fn snapshot(&self, space: Space, room: &Room) -> Answers<SnapshotResponse> {
@@ -187,7 +185,7 @@ impl Api {
         space: Space,
         requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     ) -> Answers<LeaseKeepAliveResponse> {
-        let api = self.clone();
+        let (api, space) = (self.clone(), space.free());
         let renewals = requests.map(move |request| {
             let space = api.current(&space);
             async move { space?.keep_alive(request?).await }
@@ -195,6 +193,10 @@ impl Api {
         // Renewals that run side by side share a log entry. The answers stay in the order of the requests.
         Box::pin(renewals.buffered(RENEWALS))
     }
+}
+
+fn caller(extensions: &Extensions) -> Result<&Caller, Status> {
+    extensions.get::<Caller>().ok_or_else(|| Status::internal("the request has no connection"))
 }
 
 /// Returns the memory for a stream. The connection has added it to the request.
@@ -216,7 +218,7 @@ macro_rules! service {
         #[tonic::async_trait]
         impl $service for Api {
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                let ($api, $space) = (self, &self.of(request.metadata(), request.extensions())?);
+                let ($api, $space) = (self, &self.of(request.metadata(), request.extensions()).await?);
                 let $message = request.into_inner();
                 $call.await.map(Response::new)
             })*
@@ -235,7 +237,7 @@ service! { kv_server::Kv {
     type RangeStreamStream = Answers<RangeStreamResponse>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions())?;
+        let space = self.of(request.metadata(), request.extensions()).await?;
         let room = room(request.extensions());
         Ok(Response::new(space.range_stream(request.into_inner(), room)))
     }
@@ -245,7 +247,7 @@ service! { watch_server::Watch { ;
     type WatchStream = Answers<WatchResponse>;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let space = match self.of(request.metadata(), request.extensions()) {
+        let space = match self.of(request.metadata(), request.extensions()).await {
             Err(status) if status.code() == Code::Unavailable => return Err(status),
             space => space,
         };
@@ -267,7 +269,7 @@ service! { lease_server::Lease {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions())?;
+        let space = self.of(request.metadata(), request.extensions()).await?;
         Ok(Response::new(self.keep_alive(space, request.into_inner())))
     }
 } }
@@ -285,22 +287,48 @@ service! { maintenance_server::Maintenance {
     type SnapshotStream = Answers<SnapshotResponse>;
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions())?;
+        let space = self.of(request.metadata(), request.extensions()).await?;
         let room = room(request.extensions());
         Ok(Response::new(Api::snapshot(self, space, &room)))
     }
 } }
 
-service! { auth_server::Auth { ;
+service! { auth_server::Auth {
+    auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse =
+        |api, space, request| Auth { api, space }.enable(request);
+    auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse =
+        |api, space, request| Auth { api, space }.disable(request);
+    user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse = |api, space, request| Auth { api, space }.user_add(request);
+    user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse = |api, space, request| Auth { api, space }.user_get(request);
+    user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse = |api, space, request| Auth { api, space }.user_list(request);
+    user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse =
+        |api, space, request| Auth { api, space }.user_delete(request);
+    user_change_password(pb::AuthUserChangePasswordRequest) -> pb::AuthUserChangePasswordResponse =
+        |api, space, request| Auth { api, space }.user_change_password(request);
+    user_grant_role(pb::AuthUserGrantRoleRequest) -> pb::AuthUserGrantRoleResponse =
+        |api, space, request| Auth { api, space }.user_grant_role(request);
+    user_revoke_role(pb::AuthUserRevokeRoleRequest) -> pb::AuthUserRevokeRoleResponse =
+        |api, space, request| Auth { api, space }.user_revoke_role(request);
+    role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse = |api, space, request| Auth { api, space }.role_add(request);
+    role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse = |api, space, request| Auth { api, space }.role_get(request);
+    role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse = |api, space, request| Auth { api, space }.role_list(request);
+    role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse =
+        |api, space, request| Auth { api, space }.role_delete(request);
+    role_grant_permission(pb::AuthRoleGrantPermissionRequest) -> pb::AuthRoleGrantPermissionResponse =
+        |api, space, request| Auth { api, space }.role_grant_permission(request);
+    role_revoke_permission(pb::AuthRoleRevokePermissionRequest) -> pb::AuthRoleRevokePermissionResponse =
+        |api, space, request| Auth { api, space }.role_revoke_permission(request);
+    ;
     async fn authenticate(
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
-        Api::authenticate(self, request.into_inner()).await.map(Response::new)
+        let (_, extensions, request) = request.into_parts();
+        auth::authenticate(self, caller(&extensions)?, request).await.map(Response::new)
     }
 
-    async fn auth_status(&self, _: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
-        Ok(Response::new(Api::auth_status(self)))
+    async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
+        Ok(Response::new(auth::status(self, caller(request.extensions())?).await))
     }
 } }
 
@@ -318,7 +346,7 @@ service! { election_server::Election {
     type ObserveStream = Answers<LeaderResponse>;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions())?;
+        let space = self.of(request.metadata(), request.extensions()).await?;
         let room = room(request.extensions());
         Ok(Response::new(election::observe(self, &space, request.into_inner(), room)))
     }
@@ -328,10 +356,6 @@ service! { election_server::Election {
 pub(crate) fn unknown(path: &str) -> Status {
     let service = path.trim_start_matches("/etcdserverpb.").trim_start_matches("/v3/").to_ascii_lowercase();
     let instead = match service.split('/').next().unwrap_or_default() {
-        "auth" => {
-            ": users are set in duetd.toml, each with a namespace (`etcd.users`), and their passwords in the file \
-             `etcd.passwords`"
-        }
         "cluster" => ": members are changed with `duet node add`, `duet ns members` and `duet node remove`",
         _ => "",
     };

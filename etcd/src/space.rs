@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -13,12 +13,14 @@ use duet_client::{
     ActionResult, Attributes, BatchResult, Client, ClientError, Consistency, Entry, Epoch, Error, KeyRange, LeaseId,
     LocalTerm, Mode, Namespace, NamespaceName, NodeId, Stamp,
 };
-use duet_proto::{Action, Answer, Meta, NamespaceId, Op, Outcome, Place, Requester, Revisions, WatchCursor};
+use duet_gate::{Charge, Pass, Visitor};
+use duet_proto::{Action, Answer, Meta, NamespaceId, Op, Outcome, Place, Revisions, WatchCursor};
+use futures::future::BoxFuture;
 use tokio::time::sleep;
 use tonic::Status;
 
 use crate::{
-    error,
+    TIMEOUT, error,
     eventual::{self, Eventual, LeaseNumbers},
     header::{Origin, number},
     kv::Counts,
@@ -32,8 +34,16 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Space {
     state: Arc<State>,
-    /// Who uses the namespace.
-    requester: Arc<Requester>,
+    /// `None` for the node itself.
+    call: Option<Arc<Call>>,
+}
+
+/// One call of a client. It may need several operations.
+#[derive(Debug)]
+struct Call {
+    visitor: Arc<Visitor>,
+    /// Whether further operations are free of the quota of requests.
+    is_charged: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -152,16 +162,32 @@ impl Space {
             leases,
             term: Term::default(),
         };
-        Ok(Space { state: Arc::new(state), requester: Arc::new(Requester::node(node)) })
+        Ok(Space { state: Arc::new(state), call: None })
     }
 
-    /// Returns the same namespace for another client.
-    pub(crate) fn on_behalf_of(&self, requester: Arc<Requester>) -> Space {
-        Space { state: self.state.clone(), requester }
+    /// Returns the same namespace for a call of a client.
+    pub(crate) fn on_behalf_of(self, visitor: Arc<Visitor>) -> Space {
+        Space { call: Some(Arc::new(Call { visitor, is_charged: false.into() })), ..self }
     }
 
-    pub(crate) fn requester(&self) -> &Arc<Requester> {
-        &self.requester
+    /// Returns the same namespace for the call that has used another one.
+    pub(crate) fn in_place_of(self, other: &Space) -> Space {
+        Space { call: other.call.clone(), ..self }
+    }
+
+    /// Returns the same namespace with the rights of the node, for operations that tell the client no data.
+    pub(crate) fn as_node(&self) -> Space {
+        Space { state: self.state.clone(), call: None }
+    }
+
+    /// Returns the same namespace for a call that the quota of requests must not refuse.
+    pub(crate) fn free(&self) -> Space {
+        self.call.iter().for_each(|call| call.is_charged.store(true, Relaxed));
+        self.clone()
+    }
+
+    pub(crate) fn visitor(&self) -> Result<&Arc<Visitor>, Status> {
+        self.call.as_ref().map(|call| &call.visitor).ok_or_else(|| Status::internal("the call has no client"))
     }
 
     /// Returns `false` if this node has a replica that has no contact with a leader.
@@ -254,11 +280,42 @@ impl Space {
         self.ask(namespace, op).await.map_err(|error| error::status(&error))
     }
 
-    /// Runs an operation, for callers that must know the error. All operations pass here: the rights of the client are
-    /// checked, and clients compare the terms in the headers of all answers.
+    /// Passes the gate with an operation of the client. Without a charge, the first operation of a call is its request.
+    pub(crate) async fn enter(&self, op: &Op, charge: Option<Charge>) -> Result<Pass, ClientError> {
+        let Some(call) = &self.call else { return Ok(Pass::default()) };
+        let charge =
+            charge.unwrap_or(if call.is_charged.swap(true, Relaxed) { Charge::Part } else { Charge::Request });
+        if charge == Charge::Part && matches!(op, Op::Batch { actions } if actions.is_empty()) {
+            // It only asks for the revision.
+            return Ok(Pass::default());
+        }
+        let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(self.lease_keys(lease)) };
+        Ok(call.visitor.enter(self.name(), op, charge, &lease_keys, tokio::time::Instant::now() + TIMEOUT).await?)
+    }
+
+    async fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
+        match self.reading(false).run(Op::Leases { id: Some(lease) }).await.map(|answer| answer.outcome) {
+            Ok(Outcome::Leases { leases, .. }) => Ok(leases.into_iter().flat_map(|lease| lease.keys).collect()),
+            Ok(other) => Err(self.cause(&unexpected_answer(&other))),
+            Err(error) => Err(self.cause(&error)),
+        }
+    }
+
+    /// Returns an error of the client library as one of the cluster.
+    pub(crate) fn cause(&self, error: &ClientError) -> Error {
+        match error {
+            ClientError::Cluster(error) => error.clone(),
+            error => Error::Unavailable { node: self.node(), why: error.to_string() },
+        }
+    }
+
+    /// Runs an operation, for callers that must know the error. All operations pass here: they need the gate, and clients
+    /// compare the terms in the headers of all answers.
     pub(crate) async fn ask(&self, namespace: &Namespace, op: Op) -> Result<Answer, ClientError> {
-        self.state.client.permit(&self.requester, self.name(), &op)?;
-        let answer = namespace.run(op).await?;
+        let pass = self.enter(&op, None).await?;
+        let answer = namespace.run(op).await;
+        pass.end(answer.as_ref().err().map(|error| self.cause(error)).as_ref());
+        let answer = answer?;
         match self.state.client.term_here(self.name()) {
             LocalTerm::Known(term) => self.state.term.note(term),
             // Boxed, because usually this node is a member.

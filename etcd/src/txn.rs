@@ -13,13 +13,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use duet_client::{ActionResult, ClientError, Error, LeaseId};
-use duet_proto::{Action, Comparison, Condition, KeyRange, Lifetime, Test, limits};
+use duet_proto::{Action, Comparison, Condition, KeyRange, Lifetime, Op, Test, limits};
 use tonic::{Code, Status};
 
 use crate::{
     error,
     kv::{check_range, lifetime},
-    space::{Moment, Space, key_range},
+    space::{Done, Moment, Space, key_range},
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -54,7 +54,11 @@ pub(crate) async fn run(space: &Space, request: TxnRequest) -> Result<TxnRespons
     let done = loop {
         let mut actions = Vec::new();
         add(&request, &mut barriers, &mut actions)?;
-        match space.try_batch(space.namespace(), actions).await {
+        let ran = match past.iter().any(Result::is_err) {
+            true => Box::pin(barriers.run(space, actions)).await,
+            false => space.try_batch(space.namespace(), actions).await,
+        };
+        match ran {
             Ok(done) => break done,
             Err(ClientError::Cluster(Error::LeaseNotFound { lease })) if let Some(why) = barriers.reason(lease) => {
                 return Err(why);
@@ -93,6 +97,16 @@ impl<'a> Barriers<'a> {
         let fails = self.reads.get(at as usize).is_some_and(Result::is_err);
         let lifetime = Lifetime::Lease(lease);
         fails.then(|| Action::Put { key: Bytes::from_static(b"-"), value: Bytes::new(), lifetime })
+    }
+
+    /// Runs a batch with barriers. The client needs no right to write them.
+    async fn run(&self, space: &Space, actions: Vec<Action>) -> Result<Done, ClientError> {
+        let is_barrier = |action: &Action| matches!(action, Action::Put { lifetime: Lifetime::Lease(lease), .. } if self.reason(*lease).is_some());
+        let asked = actions.iter().filter(|action| !is_barrier(action)).cloned().collect();
+        let pass = space.enter(&Op::Batch { actions: asked }, None).await?;
+        let done = space.as_node().try_batch(space.namespace(), actions).await;
+        pass.end(done.as_ref().err().map(|error| space.cause(error)).as_ref());
+        done
     }
 
     /// Returns why the read with this lease failed.

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::{Class, ClientError, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, limits};
+use duet_gate::{Charge, Pass, Visitor};
 use duet_proto::{Op, Outcome, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 use futures::{Stream, StreamExt, future::join_all};
 use tokio::{
@@ -12,7 +13,7 @@ use tokio::{
     task::{AbortHandle, JoinHandle},
     time::{Instant, sleep},
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     error,
@@ -107,7 +108,7 @@ pub(crate) async fn serve(
     requires_leader: bool,
 ) {
     let space = match space {
-        Ok(space) => space,
+        Ok(space) => space.free(),
         Err(why) => return refuse_all(requests, sender, &why).await,
     };
     let leader_lost = leader_lost(space.clone(), requires_leader);
@@ -162,7 +163,7 @@ async fn refuse_all(
     sender: Sender,
     why: &Status,
 ) {
-    let cancel_reason = format!("rpc error: code = {:?} desc = {}", why.code(), why.message());
+    let cancel_reason = error::cancel_reason(why);
     while let Some(Ok(WatchRequest { request_union })) = requests.next().await {
         if !matches!(request_union, Some(RequestUnion::CreateRequest(_))) {
             continue;
@@ -257,6 +258,11 @@ impl Watches {
         let Some(memory) = self.sender.room.watch(request.key.len() + request.range_end.len()) else {
             return self.refuse("the connection has too many watches").await;
         };
+        let (visitor, pass) = match self.enter(&range).await {
+            Ok(entered) => entered,
+            Err(status) if status.code() == Code::FailedPrecondition => return self.refuse(status.message()).await,
+            Err(status) => return self.refuse(error::cancel_reason(&status)).await,
+        };
         let begun = async {
             self.space = self.api.current(&self.space)?;
             self.space.remember().await;
@@ -285,7 +291,9 @@ impl Watches {
         let follower = Follower {
             id,
             range,
-            space: self.space.clone(),
+            space: self.space.as_node(),
+            visitor,
+            _pass: pass,
             sender: self.sender.clone(),
             requires_leader: self.requires_leader,
             first,
@@ -301,6 +309,13 @@ impl Watches {
         let task = AbortOnDrop(tokio::spawn(follower.run()).abort_handle());
         self.running.insert(id, Running { task, report, known, first });
         Ok(())
+    }
+
+    /// Passes the gate with a new watch. It counts as open as long as it has the pass.
+    async fn enter(&self, range: &KeyRange) -> Result<(Arc<Visitor>, Pass), Status> {
+        let watch = Watch { range: range.clone(), start: WatchStart::Now, previous: false, bytes: 0, hold_ms: 0 };
+        let pass = self.space.enter(&Op::Watch(Box::new(watch)), Some(Charge::Request)).await;
+        Ok((self.space.visitor()?.clone(), pass.map_err(|error| error::status(&error))?))
     }
 
     /// Returns the position after which a watch from the revision `first` on begins, and the compacted revision; 0 stands
@@ -391,7 +406,10 @@ struct Follower {
     id: i64,
     request: WatchCreateRequest,
     range: KeyRange,
+    /// The namespace with the rights of the node, and the client whose rights must last.
     space: Space,
+    visitor: Arc<Visitor>,
+    _pass: Pass,
     sender: Sender,
     requires_leader: bool,
     /// The first revision that the client wants.
@@ -446,7 +464,10 @@ impl Follower {
                 }
                 Err(cause) => {
                     let status = error::status(&cause);
-                    let cancel_reason = status.message().to_owned();
+                    let cancel_reason = match status.code() {
+                        Code::PermissionDenied => error::cancel_reason(&status),
+                        _ => status.message().to_owned(),
+                    };
                     let header = self.space.header_at(self.space.now(&self.space.reading(true)).await.ok());
                     self.send(WatchResponse { cancel_reason, ..canceled(header, self.id) }).await.ok();
                     return;
@@ -467,7 +488,8 @@ impl Follower {
             hold_ms,
         };
         let namespace = self.space.namespace().consistency(Consistency::Local);
-        match self.space.ask(&namespace, Op::Watch(Box::new(watch))).await?.outcome {
+        let changes = self.space.ask(&namespace, Op::Watch(Box::new(watch)));
+        match self.visitor.while_readable(self.space.name(), &self.range, changes).await??.outcome {
             Outcome::Watched(page) => Ok(*page),
             other => {
                 Err(ClientError::Unexpected { from: "a member".into(), what: unexpected(&other).message().into() })

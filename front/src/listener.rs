@@ -9,6 +9,7 @@ use std::{
 };
 
 use duet_proto::NamespaceName;
+use duet_transport::WebTls;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -19,6 +20,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
+    Caller,
     certificates::{Certificates, TlsError, TlsFiles},
     users::{Access, AccessError, Users},
 };
@@ -87,15 +89,6 @@ pub enum FrontError {
         /// The section of the configuration.
         section: &'static str,
     },
-}
-
-/// Who has opened a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
-    /// The address of the client, or of a proxy before it.
-    pub address: SocketAddr,
-    /// The namespace that the host name or the listener has selected.
-    pub namespace: Option<NamespaceName>,
 }
 
 /// The two directions of a connection.
@@ -254,7 +247,7 @@ async fn accept<S: Service>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, bound
                 continue;
             }
         };
-        let (shared, caller) = (shared.clone(), Caller { address, namespace: listener.namespace.clone() });
+        let (shared, caller) = (shared.clone(), Caller::new(address, listener.namespace.clone()));
         tokio::spawn(async move {
             shared.connect(stream, caller).await;
             drop(slot);
@@ -284,6 +277,7 @@ impl<S: Service> Shared<S> {
         }
         let chain: Vec<_> =
             session.peer_certificates().unwrap_or_default().iter().map(|der| der.clone().into_owned()).collect();
+        caller.certified = chain.first().and_then(WebTls::common_name).map(Into::into);
         let revoked = async move {
             let mut look = interval(LOOK);
             loop {

@@ -1,26 +1,31 @@
-//! The namespace of a request: that of its user, of the host name that the client has asked for, or of the listener.
+//! The user and the namespace of a request. The namespace is that of its user, of the host name that the client has asked
+//! for, or of the listener.
 //!
-//! A user proves a password and gets a token, which every node accepts: it is signed with the hash of the password, and
-//! all nodes have the same file. Another password ends all tokens of a user.
+//! A user in the node's configuration has one namespace. A user in the table of rights gets the namespace of the connection.
+//! If that has none, `NAMESPACE/USER` selects a closed one.
 
 use std::{
-    borrow::Cow,
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, RwLock},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
-use aws_lc_rs::hmac;
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use duet_proto::{Guest, NamespaceName};
-use tokio::sync::Semaphore;
+use duet_gate::Policy;
+use duet_proto::{Guest, NamespaceName, PasswordHash, Proof, limits};
+use tokio::sync::{Mutex, Semaphore};
 
-/// The lifetime of a token, in seconds. Clients get a new one without being asked.
-const TOKEN_S: u64 = 3600;
+use crate::{
+    Caller,
+    tokens::{Holder, Token},
+};
+
 /// Passwords that are checked at the same time. Each takes a core for a while.
 const CHECKS: usize = 2;
+/// The namespaces are divided among so many lines for these checks. A flood of logins delays only its own line.
+const LINES: usize = 64;
+/// The cost of new hashes, as in etcd.
+const COST: u32 = 10;
 
 /// The rules that select a namespace.
 #[derive(Clone, Debug, Default)]
@@ -120,83 +125,96 @@ impl Access {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn select(&self, token: Option<&str>, connection: Option<&NamespaceName>) -> Result<Guest, Denied> {
-        // Without users, a token is not for this server. A proxy may add one, for example.
-        if let Some(token) = token.filter(|token| !token.is_empty() && !self.users.is_empty()) {
-            let user = self.check_token(token).ok_or(Denied::InvalidToken)?;
-            let namespace = self.users.get(&*user).cloned().ok_or(Denied::InvalidToken)?;
-            return Ok(Guest { namespace, user: Some(user.into_owned()) });
+    pub fn select(&self, token: Option<&str>, caller: &Caller, policy: &dyn Policy) -> Result<Guest, Denied> {
+        let connection = caller.namespace.as_ref();
+        let has_users = |namespace: &NamespaceName| self.users.values().any(|of| of == namespace);
+        if let Some(text) = token.filter(|token| !token.is_empty()) {
+            let token = Token::read(text);
+            if let Some(guest) = token.as_ref().and_then(|token| self.holder(token, connection, policy)) {
+                return Ok(guest);
+            }
+            // Without users, a token is not for this server. A proxy may add one, for example.
+            let matters = match token.map(|token| token.holder) {
+                Some(Holder::Table(..)) => connection.is_none_or(has_users),
+                _ => !self.users.is_empty(),
+            };
+            if matters || connection.is_some_and(|namespace| policy.is_closed(namespace)) {
+                return Err(Denied::InvalidToken);
+            }
+        }
+        if let Some((namespace, user)) =
+            caller.certified.as_deref().and_then(|name| qualified(name, connection, policy))
+            && (policy.is_closed(&namespace) || !has_users(&namespace))
+        {
+            return Ok(Guest { namespace, user: Some((user.into(), Proof::Certificate)) });
         }
         match connection {
             // A namespace with users is not open to everybody else.
-            Some(namespace) if !self.users.values().any(|of| of == namespace) => {
-                Ok(Guest { namespace: namespace.clone(), user: None })
-            }
-            Some(_) => Err(Denied::NoUser),
+            Some(namespace) if has_users(namespace) || policy.is_closed(namespace) => Err(Denied::NoUser),
+            Some(namespace) => Ok(Guest { namespace: namespace.clone(), user: None }),
             None if self.users.is_empty() => Err(Denied::NoNamespace),
             None => Err(Denied::NoUser),
         }
     }
 
-    fn key(&self, user: &str) -> Option<hmac::Key> {
-        Some(hmac::Key::new(hmac::HMAC_SHA256, self.passwords.get(user)?.as_bytes()))
-    }
-
-    fn sign(&self, user: &str, until: u64) -> Option<String> {
-        Some(URL_SAFE_NO_PAD.encode(hmac::sign(&self.key(user)?, &signed(user, until))))
-    }
-
     /// Returns the user of a valid token.
-    fn check_token<'a>(&self, token: &'a str) -> Option<Cow<'a, str>> {
-        let (rest, signature) = token.rsplit_once('.')?;
-        let (user, until) = rest.rsplit_once('.')?;
-        let user = decoded(user)?;
-        let until: u64 = until.parse().ok()?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        hmac::verify(&self.key(&user)?, &signed(&user, until), &signature).ok()?;
-        (until > now_s()).then_some(user)
+    fn holder(&self, token: &Token<'_>, connection: Option<&NamespaceName>, policy: &dyn Policy) -> Option<Guest> {
+        let (namespace, user, hash, proof) = match &token.holder {
+            Holder::File(user) => (self.users.get(&**user)?, &**user, self.passwords.get(&**user)?, Proof::File),
+            Holder::Table(namespace, _) if connection.is_some_and(|connection| connection != namespace) => {
+                return None;
+            }
+            Holder::Table(namespace, user) => {
+                let hash = password(policy, namespace, user)?;
+                (namespace, &**user, &hash.0, Proof::Password(hash.fingerprint()))
+            }
+        };
+        token.is_valid(hash).then(|| Guest { namespace: namespace.clone(), user: Some((user.into(), proof)) })
     }
 }
 
-/// Begins the names in tokens that are encoded. No other name in a token begins with it.
-const ENCODED: char = '~';
-
-/// Returns the name of a user for a token, which is a header and thus ASCII.
-fn encoded(user: &str) -> Cow<'_, str> {
-    if user.starts_with(ENCODED) || !user.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return format!("{ENCODED}{}", URL_SAFE_NO_PAD.encode(user)).into();
-    }
-    user.into()
-}
-
-fn decoded(name: &str) -> Option<Cow<'_, str>> {
-    match name.strip_prefix(ENCODED) {
-        Some(name) => Some(String::from_utf8(URL_SAFE_NO_PAD.decode(name).ok()?).ok()?.into()),
-        None => Some(name.into()),
+/// Returns the namespace and the user that a name stands for on a connection.
+fn qualified<'a>(
+    name: &'a str,
+    connection: Option<&NamespaceName>,
+    policy: &dyn Policy,
+) -> Option<(NamespaceName, &'a str)> {
+    let named = name.split_once('/').and_then(|(namespace, user)| Some((NamespaceName::new(namespace).ok()?, user)));
+    match (connection, named) {
+        _ if name.len() > limits::NAMESPACE_NAME + 1 + limits::USER_NAME => None,
+        (Some(connection), Some((namespace, user))) if namespace == *connection => Some((namespace, user)),
+        (Some(connection), _) => Some((connection.clone(), name)),
+        // An open namespace is served only where the configuration says so.
+        (None, named) => named.filter(|(namespace, _)| policy.is_closed(namespace)),
     }
 }
 
-/// Returns the part of a token that is signed.
-fn signed(user: &str, until: u64) -> Vec<u8> {
-    format!("{user}\0{until}").into_bytes()
-}
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+/// Returns the password of a namespace's own user, or else that of the cluster's user.
+fn password<'a>(policy: &'a dyn Policy, namespace: &NamespaceName, user: &str) -> Option<&'a PasswordHash> {
+    policy.id(namespace)?;
+    [policy.realm_of(namespace), policy.cluster()]
+        .into_iter()
+        .flatten()
+        .find_map(|realm| realm.users.get(user)?.password.as_ref())
 }
 
 /// The users of a service, with their latest passwords.
 #[derive(Debug)]
 pub struct Users {
     access: RwLock<Arc<Access>>,
-    checks: Semaphore,
+    checks: Arc<Semaphore>,
+    lines: [Mutex<()>; LINES],
 }
 
 impl Users {
     /// Begins with these users.
     #[must_use]
     pub fn new(access: Access) -> Users {
-        Users { access: RwLock::new(Arc::new(access)), checks: Semaphore::new(CHECKS) }
+        Users {
+            access: RwLock::new(Arc::new(access)),
+            checks: Arc::new(Semaphore::new(CHECKS)),
+            lines: std::array::from_fn(|_| Mutex::default()),
+        }
     }
 
     /// Returns the present rules.
@@ -214,23 +232,64 @@ impl Users {
     ///
     /// # Errors
     /// [`Denied::NoUsers`] or [`Denied::WrongPassword`].
-    pub async fn authenticate(&self, user: String, password: String) -> Result<String, Denied> {
-        let access = self.access();
-        if access.users.is_empty() {
+    pub async fn authenticate(
+        &self,
+        name: &str,
+        password: &str,
+        caller: &Caller,
+        policy: &dyn Policy,
+    ) -> Result<String, Denied> {
+        let (access, connection) = (self.access(), caller.namespace.as_ref());
+        let table = qualified(name, connection, policy).filter(|(namespace, _)| policy.is_closed(namespace));
+        let mut candidates = Vec::new();
+        if let Some((namespace, hash)) = access.users.get(name).zip(access.passwords.get(name)) {
+            candidates.push((Holder::File(name.into()), Some(namespace), hash.as_str()));
+        }
+        if let Some((namespace, user)) = &table {
+            let hash = self::password(policy, namespace, user);
+            candidates.extend(
+                hash.map(|hash| (Holder::Table(namespace.clone(), (*user).into()), Some(namespace), hash.0.as_str())),
+            );
+        }
+        if table.is_none()
+            && access.users.is_empty()
+            && !connection.is_some_and(|namespace| policy.is_closed(namespace))
+        {
             return Err(Denied::NoUsers);
         }
-        let _turn = self.checks.acquire().await;
-        let token = tokio::task::spawn_blocking(move || {
-            let hash = access.passwords.get(&user).filter(|_| access.users.contains_key(&user));
+        if candidates.is_empty() {
             // An unknown user takes as long as a wrong password.
-            let known = hash.map_or(NOBODY, String::as_str);
-            let right = bcrypt::verify(&password, known).unwrap_or(false) && hash.is_some();
-            let until = now_s() + TOKEN_S;
-            right
-                .then(|| access.sign(&user, until).map(|signature| format!("{}.{until}.{signature}", encoded(&user))))
-                .flatten()
+            let (password, namespace) = (password.to_owned(), table.as_ref().map(|(namespace, _)| namespace));
+            self.in_turn(namespace, move || bcrypt::verify(password, NOBODY)).await;
+        }
+        for (holder, namespace, hash) in candidates {
+            let both = (password.to_owned(), hash.to_owned());
+            if self.in_turn(namespace, move || bcrypt::verify(both.0, &both.1)).await == Some(true) {
+                return Ok(holder.token(hash));
+            }
+        }
+        Err(Denied::WrongPassword)
+    }
+
+    /// Returns the hash of a new password for a user of a namespace. Returns `None` if the system has no randomness.
+    pub async fn hash(&self, namespace: &NamespaceName, password: String) -> Option<PasswordHash> {
+        self.in_turn(Some(namespace), move || bcrypt::hash(password, COST)).await.map(PasswordHash)
+    }
+
+    /// Hashes a password, after the earlier ones of the same namespace.
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        namespace: Option<&NamespaceName>,
+        work: impl FnOnce() -> bcrypt::BcryptResult<T> + Send + 'static,
+    ) -> Option<T> {
+        let line = namespace.map_or(0, |name| {
+            name.as_str().bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()))
         });
-        token.await.ok().flatten().ok_or(Denied::WrongPassword)
+        let _first = self.lines[line % LINES].lock().await;
+        let turn = self.checks.clone().acquire_owned().await;
+        // The work continues if the client leaves, and so does its turn.
+        let done = tokio::task::spawn_blocking(move || (work(), turn).0);
+        done.await.ok()?.ok()
     }
 }
 
@@ -239,6 +298,8 @@ const NOBODY: &str = "$2b$10$abcdefghijklmnopqrstuuKX6wjh4dU2JjvTzUGQbWbqW3XAyKO
 
 #[cfg(test)]
 mod tests {
+    use duet_proto::{NamespaceId, Realm, Terms, User};
+
     use super::*;
 
     fn access() -> Access {
@@ -251,58 +312,129 @@ mod tests {
         }
     }
 
+    /// The namespaces `kube`, `orders`, `plain` and `team`. The last one has this realm.
+    #[derive(Default)]
+    struct Catalog(Realm);
+
+    impl Policy for Catalog {
+        fn revision(&self) -> u64 {
+            0
+        }
+
+        fn id(&self, name: &NamespaceName) -> Option<NamespaceId> {
+            ["kube", "orders", "plain", "team"]
+                .iter()
+                .position(|known| *known == name.as_str())
+                .map(|at| NamespaceId(at as u64 + 1))
+        }
+
+        fn realm(&self, id: NamespaceId) -> Option<&Realm> {
+            (id == NamespaceId(4)).then_some(&self.0)
+        }
+
+        fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+            Vec::new()
+        }
+
+        fn terms(&self, _: NamespaceId) -> Terms {
+            Terms::default()
+        }
+    }
+
+    fn closed(user: &str, password: &str) -> Catalog {
+        let password = Some(PasswordHash(bcrypt::hash(password, 4).unwrap()));
+        Catalog(Realm {
+            closed: true,
+            users: [(user.into(), User { password, ..User::default() })].into(),
+            ..Realm::default()
+        })
+    }
+
+    fn at(namespace: &str) -> Caller {
+        Caller::new(([127, 0, 0, 1], 1).into(), namespace.parse().ok())
+    }
+
+    /// Returns the namespace and the user of a request.
+    fn select(access: &Access, token: Option<&str>, caller: &Caller, catalog: &Catalog) -> Result<String, Denied> {
+        let guest = access.select(token, caller, catalog)?;
+        Ok(format!("{} {}", guest.namespace, guest.user.map(|(user, _)| user).unwrap_or_default()))
+    }
+
     #[tokio::test]
     async fn a_user_gets_a_token_for_the_password() {
-        let (access, users) = (access(), Users::new(access()));
+        let (access, users, open) = (access(), Users::new(access()), Catalog::default());
         users.renew(access.clone());
-        let token = users.authenticate("shop".into(), "secret".into()).await.unwrap();
-        let guest = access.select(Some(&token), None).unwrap();
-        assert_eq!((guest.namespace.as_str(), guest.user.as_deref()), ("orders", Some("shop")));
+        let token = users.authenticate("shop", "secret", &at(""), &open).await.unwrap();
+        assert_eq!(select(&access, Some(&token), &at(""), &open).unwrap(), "orders shop");
         for (user, password) in [("shop", "wrong"), ("nobody", "secret")] {
-            assert_eq!(users.authenticate(user.into(), password.into()).await, Err(Denied::WrongPassword));
+            assert_eq!(users.authenticate(user, password, &at(""), &open).await, Err(Denied::WrongPassword));
         }
         let longer = token.replace("shop.", "shop.1");
-        for wrong in ["x", "..", "shop.9.x", &longer, &token[..token.len() - 1]] {
-            assert!(access.select(Some(wrong), None).is_err(), "{wrong}");
+        for wrong in ["x", "..", "shop.9.x", "~...", &longer, &token[..token.len() - 1]] {
+            assert!(select(&access, Some(wrong), &at(""), &open).is_err(), "{wrong}");
         }
         let mut other = access.clone();
         other.passwords.insert("shop".into(), bcrypt::hash("secret", 4).unwrap());
-        assert!(other.select(Some(&token), None).is_err(), "another hash ends the token");
+        assert!(select(&other, Some(&token), &at(""), &open).is_err(), "another hash ends the token");
     }
 
     #[tokio::test]
     async fn users_may_have_any_name() {
-        for user in ["Jörg Müller", "~shop", "a.b", "店"] {
-            let name = |name| NamespaceName::new(name).unwrap();
+        for user in ["Jörg Müller", "~shop", "~.shop", "a.b", "a/b", "店"] {
             let access = Access {
-                users: BTreeMap::from([(user.into(), name("orders"))]),
+                users: BTreeMap::from([(user.into(), "orders".parse().unwrap())]),
                 passwords: BTreeMap::from([(user.into(), bcrypt::hash("secret", 4).unwrap())]),
                 ..Access::default()
             };
-            let token = Users::new(access.clone()).authenticate(user.into(), "secret".into()).await.unwrap();
-            assert!(token.bytes().all(|byte| byte.is_ascii_graphic()), "{token}");
-            assert_eq!(
-                access.select(Some(&token), None),
-                Ok(Guest { namespace: name("orders"), user: Some(user.into()) })
-            );
+            let (users, catalog) = (Users::new(access.clone()), closed(user, "other"));
+            for (password, namespace) in [("secret", "orders"), ("other", "team")] {
+                let token = users.authenticate(user, password, &at("team"), &catalog).await.unwrap();
+                assert!(token.bytes().all(|byte| byte.is_ascii_graphic()), "{token}");
+                assert_eq!(select(&access, Some(&token), &at("team"), &catalog), Ok(format!("{namespace} {user}")));
+            }
         }
+    }
+
+    #[tokio::test]
+    async fn a_token_of_the_table_is_for_one_namespace() {
+        let (none, catalog) = (Access::default(), closed("root", "secret"));
+        let users = Users::new(none.clone());
+        assert_eq!(users.authenticate("root", "secret", &at("plain"), &catalog).await, Err(Denied::NoUsers));
+        assert_eq!(users.authenticate("root", "wrong", &at("team"), &catalog).await, Err(Denied::WrongPassword));
+        let token = users.authenticate("team/root", "secret", &at(""), &catalog).await.unwrap();
+        let found = ["team", "", "plain"].map(|name| select(&none, Some(&token), &at(name), &catalog).unwrap());
+        assert_eq!(found, ["team root", "team root", "plain "]);
+        assert_eq!(select(&access(), Some(&token), &at("orders"), &catalog), Err(Denied::InvalidToken));
+        assert_eq!(select(&none, Some(&token), &at("team"), &closed("root", "secret")), Err(Denied::InvalidToken));
+        assert_eq!(select(&none, None, &at("team"), &catalog), Err(Denied::NoUser));
+    }
+
+    #[test]
+    fn a_certificate_names_its_user_and_may_name_a_closed_namespace() {
+        let select = |name: &str, namespace| {
+            let mut caller = at(namespace);
+            caller.certified = Some(name.into());
+            select(&access(), None, &caller, &closed("root", "secret"))
+        };
+        assert_eq!(
+            [select("app", "team"), select("team/app", "team"), select("team/app", "")],
+            [0; 3].map(|_| Ok("team app".into()))
+        );
+        assert_eq!(select("kube/root", "team").unwrap(), "team kube/root");
+        assert_eq!([select("plain/app", ""), select("shop", "orders")], [Err(Denied::NoUser), Err(Denied::NoUser)]);
     }
 
     #[test]
     fn a_token_is_ignored_without_users() {
-        let open = NamespaceName::new("plain").unwrap();
-        let guest = Access::default().select(Some("Bearer of.another.server"), Some(&open)).unwrap();
-        assert_eq!(guest, Guest { namespace: open, user: None });
+        let token = Some("Bearer of.another.server");
+        assert_eq!(select(&Access::default(), token, &at("plain"), &Catalog::default()).unwrap(), "plain ");
     }
 
     #[test]
     fn a_namespace_with_users_needs_one() {
-        let access = access();
-        let name = |name| NamespaceName::new(name).unwrap();
-        assert_eq!(access.select(None, Some(&name("kube"))).unwrap().namespace, name("kube"));
-        assert!(access.select(None, Some(&name("orders"))).is_err());
-        assert!(access.select(None, None).is_err());
-        assert_eq!(access.host("Kube.Example"), Some(&name("kube")));
+        let found = ["kube", "orders", ""].map(|name| select(&access(), None, &at(name), &Catalog::default()));
+        assert_eq!(found, [Ok("kube ".into()), Err(Denied::NoUser), Err(Denied::NoUser)]);
+        assert_eq!(access().host("Kube.Example").unwrap().as_str(), "kube");
     }
 
     #[test]

@@ -28,7 +28,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Busy, Drivers, Durable, Metrics, Seen},
+    metrics::{Busy, Drivers, Durable, Metrics, Seen, Teams},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -40,7 +40,7 @@ struct Shape {
 }
 
 /// Labels whose possible values are listed in the tables.
-const LISTED: &[&str] = &["event", "state", "lane", "direction", "result", "certificate", "op", "engine"];
+const LISTED: &[&str] = &["event", "state", "lane", "direction", "result", "certificate", "op", "engine", "quota"];
 
 /// Labels that Prometheus adds to every metric. A metric with a label of the same name would be
 /// queried as `exported_…`.
@@ -105,6 +105,12 @@ fn text() -> String {
     metrics.collect(Certificates::new(&tls(), clock.clone()));
     metrics.collect(ClockMetrics(clock));
     metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
+    metrics.collect(Teams(|| {
+        let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
+        let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });
+        let (namespace, terms) = ("orders".parse().unwrap(), duet_proto::Terms { quota, ..Default::default() });
+        (Default::default(), vec![duet_proto::Usage { namespace, terms, amount, watches: 1, unrecorded: false }])
+    }));
     for op in [Op::Get { key: Bytes::from_static(b"k") }, Op::Write { mutation: Mutation::delete("k") }] {
         let asked = metrics.requests.asked(&asks("orders", op), |_| true);
         metrics.requests.answered(&asked, &Response::Done, Duration::from_millis(1));

@@ -1,39 +1,40 @@
 //! Connects the service for etcd clients with the node. Its requests reach this node by a function
 //! call, and other members over the network like those of any client.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, ClientError, LocalNamespace, LocalNode, LocalTerm, Options};
-use duet_etcd::Server;
-use duet_proto::{Error, NamespaceName, NodeId, Op, Request, Requester, Response};
+use duet_etcd::{Host, Server};
+use duet_gate::Visitor;
+use duet_proto::{Error, NamespaceName, NodeId, Request, Requester, Response};
 use duet_transport::Tls;
 use tokio::sync::watch;
 
 use crate::{Node, node::WeakNode, serve::answer_within};
 
-/// The time for a request, as in etcd.
-const TIMEOUT: Duration = Duration::from_secs(7);
-
 /// This node, as a client in the same process sees it. It does not keep the node alive.
 #[derive(Debug)]
-struct Within(WeakNode);
+struct Within(WeakNode, Arc<Visitor>);
+
+/// Answers a request of a visitor.
+fn answer(
+    node: &WeakNode,
+    visitor: Arc<Visitor>,
+    request: Request,
+    timeout: Duration,
+) -> BoxFuture<'static, Response> {
+    let (node, id) = (node.upgrade(), node.id());
+    Box::pin(async move {
+        match node {
+            Some(node) => answer_within(&node, &visitor, &request, timeout).await,
+            None => Response::Error(stopped(id)),
+        }
+    })
+}
 
 impl LocalNode for Within {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
-        let (node, id) = (self.0.upgrade(), self.0.id());
-        Box::pin(async move {
-            match node {
-                Some(node) => answer_within(&node, &request, timeout).await,
-                None => Response::Error(stopped(id)),
-            }
-        })
-    }
-
-    fn permit(&self, requester: &Requester, namespace: &NamespaceName, op: &Op) -> Result<(), Error> {
-        match self.0.upgrade() {
-            Some(node) => node.router().permit_op(requester, namespace, op),
-            None => Err(stopped(self.0.id())),
-        }
+        answer(&self.0, self.1.clone(), request, timeout)
     }
 
     fn now_ms(&self) -> u64 {
@@ -61,9 +62,10 @@ fn stopped(node: NodeId) -> Error {
 
 /// Returns a client that prefers this node.
 pub(crate) fn client(node: &Node, tls: Tls) -> Result<Client, ClientError> {
-    let options = Options { timeout: TIMEOUT, ..Options::default() };
+    let options = Options { timeout: duet_etcd::TIMEOUT, ..Options::default() };
+    let me = node.router().gate().visit(Requester::node(node.config().node));
     Client::builder()
-        .within(node.config().node, std::sync::Arc::new(Within(node.downgrade())))
+        .within(node.config().node, Arc::new(Within(node.downgrade(), me)))
         .tls(tls)
         .options(options)
         .build()
@@ -71,7 +73,14 @@ pub(crate) fn client(node: &Node, tls: Tls) -> Result<Client, ClientError> {
 
 /// Serves etcd clients until `stop` has a value.
 pub(crate) async fn serve(node: Node, server: Server, client: Client, stop: watch::Receiver<bool>) {
-    let (cluster, id) = (node.config().cluster.to_string(), node.config().node);
+    let weak = node.downgrade();
+    let host = Host {
+        client,
+        cluster: node.config().cluster.to_string(),
+        node: node.config().node,
+        gate: node.router().gate().clone(),
+        answer: Box::new(move |visitor, request| answer(&weak, visitor, request, duet_etcd::TIMEOUT)),
+    };
     drop(node);
-    server.run(client, cluster, id, stop).await;
+    server.run(host, stop).await;
 }

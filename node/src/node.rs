@@ -41,7 +41,7 @@ use crate::{
     config::Resolved,
     daemon::{COMMIT, VERSION},
     etcd,
-    metrics::{Busy, Drivers, Durable, Metrics, Seen},
+    metrics::{Busy, Drivers, Durable, Metrics, Seen, Teams},
     scrub, serve,
     settings::{self, Settings},
     wiring,
@@ -223,6 +223,8 @@ impl Node {
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
+        let of_teams = router.clone();
+        metrics.collect(Teams(move || (of_teams.gate().counts(), of_teams.usage(None))));
         let engines = (strong.clone(), eventual.clone());
         metrics.collect(Busy(move || Drivers {
             strong: engines.0.busy_us(),
@@ -490,6 +492,7 @@ impl Node {
             tracing::warn!("the clean stop exceeded its time limit (`timing.stop_ms`) and was aborted");
             self.kill();
         }
+        inner.router.gate().close();
         if let Err(error) = inner.store.sync() {
             tracing::error!(%error, "the last sync of the store failed");
         }

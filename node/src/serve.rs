@@ -1,18 +1,20 @@
-//! Serving clients: a frame in, a check of the client's rights, the router, a frame out.
+//! Serving clients: a frame in, the gate, the router, a frame out.
 //!
 //! One task per connection holds the futures of all its requests, so that requests overlap without a task for each,
 //! and they end with the connection. The transport reads no further from a connection that has too
 //! many requests waiting: the client feels QUIC's flow control instead of a growing queue.
 
 use bytes::Bytes;
+use duet_gate::{Charge, Visitor};
 use duet_proto::{
-    Error, IdentifiedRequest, Op, RepeatedWrite, Request, Requester, Resource, Response, StampWindow, TimedWrite,
+    Answer, DataRequest, Error, IdentifiedRequest, LeaseId, NamespaceInfo, Op, Outcome, RepeatedWrite, Request,
+    Requester, Resource, Response, StampWindow, TimedWrite,
     frame::{self, RequestFrame, ResponseFrame},
     limits,
     readable::span,
 };
 use duet_transport::{ClientConnection, ReplySender};
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{
     task::JoinSet,
@@ -46,6 +48,7 @@ pub(crate) async fn accept(node: Node) {
 
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
+    let visitor = node.router().gate().visit(requester);
     let (version, mut waiting) = (connection.version, FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -53,7 +56,7 @@ async fn serve(node: Node, mut connection: ClientConnection) {
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
                 Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
-                Some(request) => waiting.push(answer(&node, &requester, version, request.body, request.reply)),
+                Some(request) => waiting.push(answer(&node, &visitor, version, request.body, request.reply)),
                 None => break,
             },
         }
@@ -70,7 +73,7 @@ fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
     }
 }
 
-async fn answer(node: &Node, requester: &Requester, version: u32, body: Bytes, mut reply: ReplySender) {
+async fn answer(node: &Node, visitor: &Visitor, version: u32, body: Bytes, mut reply: ReplySender) {
     let arrived = Instant::now();
     let requests = &node.counters().requests;
     // Borrow the request: futures would store a moved value twice.
@@ -82,8 +85,8 @@ async fn answer(node: &Node, requester: &Requester, version: u32, body: Bytes, m
             let under_way = if held(request).is_some() { &counters.watches } else { &counters.in_flight };
             under_way.inc();
             let response = match held(request) {
-                Some(_) => Box::pin(hold(node, requester, request, arrived, wait, &mut reply)).await,
-                None => perform(node, requester, request, arrived, wait).await,
+                Some(_) => Box::pin(hold(node, visitor, request, arrived, wait, &mut reply)).await,
+                None => perform(node, visitor, request, arrived, wait).await,
             };
             under_way.dec();
             (*id, asked, response.unwrap_or_else(|error| Response::Error(error.for_version(version))))
@@ -118,17 +121,15 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// Answers a request of a service within this process. It has the node's rights, and checks those of its own clients
-/// with [`Router::permit_op`](duet_router::Router::permit_op).
-pub(crate) async fn answer_within(node: &Node, request: &Request, timeout: Duration) -> Response {
+/// Answers a request of a service within this process. Usually `visitor` is the node itself, and the service has passed the
+/// gate for its own client.
+pub(crate) async fn answer_within(node: &Node, visitor: &Visitor, request: &Request, timeout: Duration) -> Response {
     let arrived = Instant::now();
     let counters = node.counters();
     let asked = counters.requests.asked(request, |name| node.router().view().namespace(name).is_some());
     let _under_way = UnderWay::new(if held(request).is_some() { &counters.watches } else { &counters.in_flight });
     let wait = timeout.min(node.config().timing.request);
-    let response = perform(node, &Requester::node(node.config().node), request, arrived, wait)
-        .await
-        .unwrap_or_else(Response::Error);
+    let response = perform(node, visitor, request, arrived, wait).await.unwrap_or_else(Response::Error);
     counters.requests.answered(&asked, &response, arrived.elapsed());
     response
 }
@@ -139,10 +140,10 @@ fn held(request: &Request) -> Option<Duration> {
     Some(Duration::from_millis(data.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
 }
 
-/// Performs a request that is held, but not longer than its client stays.
+/// Performs a request that is held, but not longer than its client stays and has the right.
 async fn hold(
     node: &Node,
-    requester: &Requester,
+    visitor: &Visitor,
     request: &Request,
     arrived: Instant,
     wait: Duration,
@@ -154,7 +155,7 @@ async fn hold(
     }
     tokio::select! {
         biased;
-        response = perform(node, requester, request, arrived, wait) => response,
+        response = perform(node, visitor, request, arrived, wait) => response,
         () = reply.due() => {
             let why = "the connection is about to close; the watch can continue on another one".into();
             Err(Error::Unavailable { node: node.config().node, why })
@@ -164,65 +165,131 @@ async fn hold(
 
 async fn perform(
     node: &Node,
-    requester: &Requester,
+    visitor: &Visitor,
     request: &Request,
     arrived: Instant,
     wait: Duration,
 ) -> Result<Response, Error> {
     node.admit()?;
-    let router = node.router();
-    router.permit(requester, request)?;
     let deadline = arrived + wait;
+    let Some(data) = request.data() else {
+        // Rare requests are boxed, because each request's future has room for the largest of them.
+        return Box::pin(tell(node, visitor, request, deadline, wait)).await;
+    };
+    let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(lease_keys(node, data, lease, deadline)) };
+    let pass = visitor.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?;
+    let end = deadline + GRACE + held(request).unwrap_or_default();
+    let called = timeout_at(end, call(node, request, data, deadline));
+    let called = match data.op.watch() {
+        Some(watch) => Box::pin(visitor.while_readable(&data.namespace, &watch.range, called)).await?,
+        None => called.await,
+    };
+    let answer = called.unwrap_or_else(|_| Err(late(data.op.is_write(), wait)));
+    pass.end(answer.as_ref().err());
+    answer.map(Response::Data)
+}
+
+fn late(writes: bool, wait: Duration) -> Error {
     let after_ms = wait.as_millis() as u64;
-    let late = |writes: bool| match writes {
+    match writes {
         true => Error::OutcomeUnknown { why: format!("no confirmation within {}", span(after_ms)) },
         false => Error::TimedOut { after_ms, why: "the namespace did not answer".into() },
-    };
-    match request {
-        Request::Topology => Ok(Response::Topology(router.topology())),
-        // Rare requests are boxed, because each request's future has room for the largest of them.
-        Request::Status => Ok(Response::Status(Box::new(Box::pin(node.status()).await))),
-        Request::Certificates => Ok(Response::Certificates(node.certificates().ends())),
-        Request::Peers => Ok(Response::Peers(node.endpoint().peers().status())),
-        Request::EtcdUrls { namespace } => Ok(Response::Urls(node.etcd_urls(namespace))),
-        Request::Term { namespace } => node.tell_term(namespace).map(Response::Term),
-        Request::Data(data) => {
-            let writes = data.op.is_write();
-            let end = deadline + GRACE + held(request).unwrap_or_default();
-            let called = timeout_at(end, router.call(data, deadline)).await;
-            called.map_err(|_| late(writes))?.map(Response::Data)
+    }
+}
+
+/// Runs the operation of a request.
+async fn call(node: &Node, request: &Request, data: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    let router = node.router();
+    let window = match request {
+        Request::Identified(IdentifiedRequest { id, .. }) => {
+            return router.call_identified(*id, data, deadline).await;
         }
-        Request::Identified(IdentifiedRequest { id, data }) => {
-            let end = deadline + GRACE + held(request).unwrap_or_default();
-            let called = timeout_at(end, router.call_identified(*id, data, deadline)).await;
-            called.map_err(|_| late(data.op.is_write()))?.map(Response::Data)
-        }
-        Request::TimedWrite(TimedWrite { data, window }) => {
+        Request::TimedWrite(TimedWrite { window, .. }) => {
             let timed = matches!(data.op, Op::Write { .. } | Op::Batch { .. }) && data.op.is_write();
             if !timed || data.op.is_conditional() || data.attempt.is_some() {
                 let why = "only an unnumbered, unconditional write has a stamp window".into();
                 return Err(Error::InvalidRequest { why });
             }
-            let called = timeout_at(deadline + GRACE, router.call_within(data, *window, deadline)).await;
-            called.map_err(|_| late(true))?.map(Response::Data)
+            *window
         }
-        Request::RepeatedWrite(RepeatedWrite { write: TimedWrite { data, window }, since }) => {
+        Request::RepeatedWrite(RepeatedWrite { write, since }) => {
             if !data.op.is_repeatable() || data.attempt.is_some() {
                 let why = "only an unnumbered write of one key can be repeated".into();
                 return Err(Error::InvalidRequest { why });
             }
-            let window = StampWindow { since: *since, ..*window };
-            let called = timeout_at(deadline + GRACE, router.call_within(data, window, deadline)).await;
-            called.map_err(|_| late(true))?.map(Response::Data)
+            StampWindow { since: *since, ..write.window }
+        }
+        _ => StampWindow::ANY,
+    };
+    router.call_within(data, window, deadline).await
+}
+
+/// Returns the keys of a lease in the namespace of a request.
+async fn lease_keys(node: &Node, data: &DataRequest, lease: LeaseId, deadline: Instant) -> Result<Vec<Bytes>, Error> {
+    let request =
+        DataRequest { epoch: data.epoch, ..DataRequest::new(data.namespace.clone(), Op::Leases { id: Some(lease) }) };
+    match node.router().call(&request, deadline).await?.outcome {
+        Outcome::Leases { leases, .. } => Ok(leases.into_iter().flat_map(|lease| lease.keys).collect()),
+        _ => {
+            Err(Error::Internal { node: node.config().node, why: "a request for a lease has another answer".into() })
+        }
+    }
+}
+
+/// Answers a request that is not for data. A client learns only of namespaces that it may use.
+async fn tell(
+    node: &Node,
+    visitor: &Visitor,
+    request: &Request,
+    deadline: Instant,
+    wait: Duration,
+) -> Result<Response, Error> {
+    let router = node.router();
+    let sees = |info: &NamespaceInfo| visitor.sees(&info.name);
+    match request {
+        Request::Topology => {
+            let mut topology = router.topology();
+            topology.namespaces.retain(sees);
+            Ok(Response::Topology(topology))
+        }
+        Request::Status => {
+            let mut status = node.status().await;
+            status.namespaces.retain(|replica| visitor.sees(&replica.name));
+            status.expected.retain(|(name, _)| visitor.sees(name));
+            status.answered.retain(|answered| visitor.sees(&answered.namespace));
+            Ok(Response::Status(Box::new(status)))
+        }
+        Request::Usage { namespace } => {
+            let usage = router.usage(namespace.as_ref()).into_iter();
+            Ok(Response::Usage(usage.filter(|usage| visitor.sees(&usage.namespace)).collect()))
+        }
+        Request::Whoami => {
+            router.gate().catch_up().await;
+            Ok(Response::Whoami(Box::new(duet_gate::whoami(&*router.gate().policy(), visitor.requester()))))
+        }
+        Request::Certificates => Ok(Response::Certificates(node.certificates().ends())),
+        Request::Peers => Ok(Response::Peers(node.endpoint().peers().status())),
+        Request::EtcdUrls { namespace } => visitor.see(namespace).map(|()| Response::Urls(node.etcd_urls(namespace))),
+        Request::Term { namespace } => {
+            visitor.see(namespace).and_then(|()| node.tell_term(namespace)).map(Response::Term)
         }
         Request::Timestamps { count } => {
-            let taken = timeout_at(deadline + GRACE, Box::pin(router.timestamps(*count, deadline))).await;
-            taken.map_err(|_| late(false))?.map(|first| Response::Timestamps { first })
+            let taken = timeout_at(deadline + GRACE, router.timestamps(*count, deadline)).await;
+            taken.map_err(|_| late(false, wait))?.map(|first| Response::Timestamps { first })
         }
         Request::Upgrade => Ok(Response::Upgrade(Box::new(router.upgrade()))),
         Request::Admin(admin) => {
-            let done = Box::pin(router.admin(requester, admin.clone(), deadline));
-            timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write()))?
+            visitor.permit(admin, deadline).await?;
+            let done = router.admin(visitor.requester(), admin.clone(), deadline);
+            let mut response =
+                timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write(), wait))??;
+            if let Response::Namespaces(namespaces) = &mut response {
+                namespaces.retain(sees);
+            }
+            Ok(response)
+        }
+        Request::Data(_) | Request::Identified(_) | Request::TimedWrite(_) | Request::RepeatedWrite(_) => {
+            Err(Error::Internal { node: node.config().node, why: "a request for data has taken another way".into() })
         }
     }
 }

@@ -167,6 +167,7 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         value_max: config.limits.value_bytes,
         build,
         process,
+        gate: duet_gate::Config { fair: config.limits.fair, files: config.audit.clone(), planted: None },
         #[cfg(feature = "planted")]
         planted: None,
     }

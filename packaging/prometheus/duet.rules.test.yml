@@ -868,3 +868,32 @@ tests:
       - expr: 'ALERTS{alertname="DuetModeUnexpected", alertstate="firing"}'
         eval_time: 8m
         exp_samples: []
+
+  - name: DuetQuotaNearlyUsed
+    interval: 1m
+    input_series:
+      - series: 'duet_quota_used_ratio{job="duet", instance="a:7401", namespace="orders", quota="bytes"}'
+        values: '0.95+0x30'
+      - series: 'duet_quota_used_ratio{job="duet", instance="a:7401", namespace="orders", quota="keys"}'
+        values: '0.5+0x30'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetQuotaNearlyUsed", alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetQuotaNearlyUsed", alertstate="firing", severity="warning", job="duet", namespace="orders", quota="bytes"}'
+            value: 1
+
+  - name: DuetRequestsUnrecorded
+    interval: 1m
+    input_series:
+      - series: 'duet_requests_unrecorded_total{job="duet", instance="a:7401"}'
+        values: '0+0x5 7+0x25'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetRequestsUnrecorded", alertstate="firing"}'
+        eval_time: 8m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetRequestsUnrecorded", alertstate="firing", severity="warning", job="duet", instance="a:7401"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetRequestsUnrecorded", alertstate="firing"}'
+        eval_time: 25m
+        exp_samples: []

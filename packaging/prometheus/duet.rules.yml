@@ -217,6 +217,23 @@ groups:
           summary: "One percent of the {{ $labels.op }} requests to {{ $labels.namespace }} take {{ $value | humanizeDuration }} or longer"
           description: "Check the disks (DuetFsyncSlow, DuetCommitQueueLong), the latency between the nodes (ping), duet_requests_in_flight, and the CPU load of the nodes. Writes to an eventual namespace wait for `copies` members, reads of a strong one for a majority."
 
+      - alert: DuetQuotaNearlyUsed
+        expr: max by (job, namespace, quota) (duet_quota_used_ratio) > 0.9
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.namespace }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.quota }}"
+          description: "At the quota, requests that need more fail with quota_exceeded. Deletes continue. `duet ns quota {{ $labels.namespace }}` shows and changes the quotas."
+
+      - alert: DuetRequestsUnrecorded
+        expr: increase(duet_requests_unrecorded_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} loses entries of recorded requests"
+          description: "The node cannot write the files in `audit.dir`, or not fast enough. Its log has the reason, and `duet status` names the namespaces. Free some space, or record only writes."
+
   - name: duet-strong
     rules:
       # A member that is cut off may not know that the others have switched the namespace to another mode. The newest epoch

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Mode, NamespaceName, NodeId, Retention};
+use crate::{Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange};
 
 /// A request for administration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,9 +121,78 @@ pub enum Admin {
         /// The namespace.
         name: NamespaceName,
     },
+    /// Changes the table of rights. This and all later requests exist from protocol version 3 on.
+    ChangeRights {
+        /// The namespace whose realm changes, or `None` for that of the cluster.
+        name: Option<NamespaceName>,
+        /// The change.
+        change: Box<RightsChange>,
+    },
+    /// Returns the part of the table of rights that the client may see.
+    ShowRights {
+        /// The only namespace of interest.
+        name: Option<NamespaceName>,
+    },
+    /// Returns the clients of the node that answers that would lose access if their namespace were closed.
+    ListUngranted {
+        /// The only namespace of interest.
+        name: Option<NamespaceName>,
+    },
+    /// Replaces the quotas of a namespace.
+    SetQuota {
+        /// The namespace.
+        name: NamespaceName,
+        /// The quotas.
+        quota: Box<Quota>,
+    },
+    /// Sets which requests of a namespace the nodes record.
+    SetRecording {
+        /// The namespace.
+        name: NamespaceName,
+        /// The setting.
+        recording: Recording,
+    },
+    /// Returns the terms of a namespace.
+    ShowTerms {
+        /// The namespace.
+        name: NamespaceName,
+    },
+    /// Counts the records that the node that answers has of a namespace.
+    Recount {
+        /// The namespace.
+        name: NamespaceName,
+    },
 }
 
 impl Admin {
+    /// Returns the namespace that the request concerns, if it concerns a single one.
+    #[must_use]
+    pub fn namespace(&self) -> Option<&NamespaceName> {
+        match self {
+            Admin::ListNamespaces | Admin::AddNode { .. } | Admin::RemoveNode { .. } | Admin::SetLevel { .. } => None,
+            Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
+                name.as_ref()
+            }
+            Admin::CreateNamespace { name, .. }
+            | Admin::ShowNamespace { name }
+            | Admin::DeleteNamespace { name }
+            | Admin::SetMembers { name, .. }
+            | Admin::SetCopies { name, .. }
+            | Admin::SwitchMode { name, .. }
+            | Admin::AbortSwitch { name }
+            | Admin::Forget { name, .. }
+            | Admin::ShowSwitch { name }
+            | Admin::ListLate { name, .. }
+            | Admin::SetHistory { name, .. }
+            | Admin::Compact { name, .. }
+            | Admin::ShowHistory { name }
+            | Admin::SetQuota { name, .. }
+            | Admin::SetRecording { name, .. }
+            | Admin::ShowTerms { name }
+            | Admin::Recount { name } => Some(name),
+        }
+    }
+
     /// Returns whether the request can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
@@ -134,19 +203,28 @@ impl Admin {
                 | Admin::ShowSwitch { .. }
                 | Admin::ListLate { .. }
                 | Admin::ShowHistory { .. }
+                | Admin::ShowRights { .. }
+                | Admin::ListUngranted { .. }
+                | Admin::ShowTerms { .. }
+                | Admin::Recount { .. }
         )
     }
 
     /// Returns the lowest protocol version that has this request.
     #[must_use]
     pub fn version(&self) -> u32 {
-        if matches!(
-            self,
-            Admin::SetLevel { .. } | Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }
-        ) {
-            2
-        } else {
-            1
+        match self {
+            Admin::SetLevel { .. } | Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. } => {
+                2
+            }
+            Admin::ChangeRights { .. }
+            | Admin::ShowRights { .. }
+            | Admin::ListUngranted { .. }
+            | Admin::SetQuota { .. }
+            | Admin::SetRecording { .. }
+            | Admin::ShowTerms { .. }
+            | Admin::Recount { .. } => 3,
+            _ => 1,
         }
     }
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClockFault, Epoch, InvalidName, Kind, LeaseId, Level, Mode, NamespaceName, NodeId, Role, Stamp,
+    ClockFault, Denial, Epoch, InvalidName, Kind, LeaseId, Level, Mode, NamespaceName, NodeId, QuotaLimit,
+    RightsFault, Role, Stamp,
     readable::quoted,
     readable::{count, moment, size, span},
 };
@@ -348,6 +349,20 @@ pub enum Error {
         /// The type of its value, or `None` for a plain value.
         found: Option<Kind>,
     },
+    /// The client lacks a right. This and the next two exist from protocol version 3 on.
+    #[error("permission denied: {0}")]
+    Denied(Box<Denial>),
+    /// The request would exceed a quota of its namespace.
+    #[error("namespace {namespace} has reached its quota of {quota}")]
+    QuotaExceeded {
+        /// The namespace.
+        namespace: NamespaceName,
+        /// The quota.
+        quota: QuotaLimit,
+    },
+    /// The table of rights cannot be changed in this way.
+    #[error(transparent)]
+    Rights(#[from] RightsFault),
 }
 
 impl Error {
@@ -361,7 +376,13 @@ impl Error {
     #[must_use]
     pub fn for_version(self, version: u32) -> Error {
         match self {
-            Error::WrongType { .. } if version < 3 => Error::InvalidRequest { why: self.to_string() },
+            _ if version >= 3 => self,
+            Error::QuotaExceeded { .. } if self.class() == Class::Retry => {
+                Error::Overloaded { why: self.to_string() }
+            }
+            Error::WrongType { .. } | Error::Denied(_) | Error::QuotaExceeded { .. } | Error::Rights(_) => {
+                Error::InvalidRequest { why: self.to_string() }
+            }
             error => error,
         }
     }
@@ -381,6 +402,7 @@ impl Error {
             | E::Overloaded { .. }
             | E::TimedOut { .. }
             | E::Late { .. }
+            | E::QuotaExceeded { quota: QuotaLimit::Requests(_) | QuotaLimit::Changes(_), .. }
             | E::Unavailable { .. } => Class::Retry,
             E::CompareFailed { .. }
             | E::NamespaceNotFound { .. }
@@ -396,6 +418,9 @@ impl Error {
             | E::LeaseExists { .. }
             | E::Compacted { .. }
             | E::WrongType { .. }
+            | E::Denied(_)
+            | E::QuotaExceeded { .. }
+            | E::Rights(_)
             | E::Malformed { .. } => Class::Caller,
             E::DiskFull { .. } | E::Corrupt { .. } | E::Internal { .. } | E::NeedsUpgrade { .. } => Class::Fatal,
             E::OutcomeUnknown { .. } | E::NotEnoughCopies { .. } => Class::Unknown,
@@ -439,6 +464,9 @@ impl Error {
             E::LeaseExists { .. } => "lease_exists",
             E::Compacted { .. } => "compacted",
             E::WrongType { .. } => "wrong_type",
+            E::Denied(_) => "permission_denied",
+            E::QuotaExceeded { .. } => "quota_exceeded",
+            E::Rights(fault) => fault.code(),
         }
     }
 }

@@ -27,6 +27,8 @@ impl Level {
     pub const CLOCKS: Level = Level(3);
     /// The same level, for counters, sets and maps.
     pub const TYPES: Level = Level::CLOCKS;
+    /// The same level, for rights, quotas and the audit log.
+    pub const TEAMS: Level = Level::CLOCKS;
 
     /// Returns the next level.
     #[must_use]

@@ -10,6 +10,7 @@
 
 mod address;
 mod admin;
+pub mod audit;
 mod batch;
 mod bounded;
 mod digest;
@@ -27,10 +28,12 @@ mod record;
 mod request;
 mod requester;
 mod response;
+mod rights;
 pub mod row;
 mod stamp;
 mod status;
 mod switch;
+mod terms;
 mod typed;
 mod watch;
 
@@ -55,14 +58,19 @@ pub use request::{
     Consistency, DataRequest, IdentifiedRequest, RepeatedWrite, Request, SessionId, StampWindow, TimedWrite, Token,
     Try,
 };
-pub use requester::{Guest, Requester, Who};
+pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
+pub use rights::{
+    Denial, Grant, Grantee, Missing, NamedRealm, PasswordHash, Pattern, Realm, Right, RightsChange, RightsFault,
+    Ungranted, User, Whoami,
+};
 pub use stamp::Stamp;
 pub use status::{
     Answered, Certificate, CertificateEnd, CertificateStatus, EventualCounters, EventualStatus, GroupRole,
     MemberProgress, NamespaceStatus, NodeStatus, PeerStatus, QuorumHealth,
 };
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
+pub use terms::{Amount, Quota, QuotaLimit, Recorded, Recording, Terms, Usage, WhenFull};
 pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
 pub use watch::{KeyChange, LocalPlace, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 

@@ -65,6 +65,10 @@ pub const LEASES: usize = 100_000;
 pub const WATCH_HOLD_MS: u32 = 60_000;
 /// Requests of one connection that wait for changes.
 pub const HELD_REQUESTS: usize = 20_000;
+/// The longest name of a user or a role, in bytes.
+pub const USER_NAME: usize = 256;
+/// The users, roles and grants of the cluster, and those of each namespace, in bytes.
+pub const REALM_BYTES: usize = 1 << 20;
 /// Timestamps in one request.
 pub const TIMESTAMPS: u32 = 1 << 20;
 

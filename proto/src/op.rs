@@ -218,7 +218,11 @@ impl KeyRange {
             .then_some(&self.start)
     }
 
-    pub(crate) fn validate(&self) -> Result<(), Error> {
+    /// Checks the bounds against the limits.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`], or [`Error::InvalidRequest`] for a reserved key.
+    pub fn validate(&self) -> Result<(), Error> {
         check(Resource::Key, self.start.len(), limits::KEY_MAX)?;
         self.only_key().map_or(Ok(()), check_unreserved)?;
         // The end may be the first key after one of the greatest length.

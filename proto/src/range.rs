@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::{KeyRange, limits};
+use crate::{KeyRange, limits, readable::quoted};
 
 /// Returns the first possible key after a key.
 #[must_use]
@@ -41,6 +41,26 @@ pub fn unescape(mut bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
 }
 
 impl KeyRange {
+    /// Describes the keys for a message.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let start = quoted(&self.start);
+        match &self.end {
+            None if self.start[..] <= [0][..] => "all keys".into(),
+            _ if self.only_key().is_some() => format!("the key {start}"),
+            _ if *self == KeyRange::prefix(self.start.clone()) => format!("the keys that begin with {start}"),
+            None => format!("the keys from {start} on"),
+            Some(end) => format!("the keys from {start} to before {}", quoted(end)),
+        }
+    }
+
+    /// Returns whether the range has all keys of another one.
+    #[must_use]
+    pub fn includes(&self, other: &KeyRange) -> bool {
+        let ends_later = |end| other.end.as_ref().is_some_and(|other| other <= end);
+        self.start <= other.start && self.end.as_ref().is_none_or(ends_later)
+    }
+
     /// Returns the keys of the range that follow `key`. `None` if there cannot be any.
     #[must_use]
     pub fn after(&self, key: &[u8]) -> Option<KeyRange> {

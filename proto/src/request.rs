@@ -17,7 +17,7 @@ pub enum Request {
     Data(DataRequest),
     /// Returns the state of the node that answers. For any role.
     Status,
-    /// Administers the cluster. For the role admin.
+    /// Administers the cluster. For the role admin, and in part for users with rights to a namespace.
     Admin(Admin),
     /// Returns numbers that increase in the whole cluster. For any role. From protocol version 2
     /// and [`Level::TIMESTAMPS`](crate::Level::TIMESTAMPS) on.
@@ -54,6 +54,13 @@ pub enum Request {
     /// Runs an operation on one certain namespace, whichever has its name now. For any role. From protocol
     /// version 3 on.
     Identified(IdentifiedRequest),
+    /// Returns the user of the client, and its rights. For any role. From protocol version 3 on.
+    Whoami,
+    /// Returns the use of namespaces on the node that answers. For any role. From protocol version 3 on.
+    Usage {
+        /// The namespace, or `None` for all that have quotas or record their requests.
+        namespace: Option<NamespaceName>,
+    },
 }
 
 impl Request {
@@ -94,7 +101,11 @@ impl Request {
             | Request::Certificates
             | Request::EtcdUrls { .. }
             | Request::Peers => 2,
-            Request::RepeatedWrite(_) | Request::Term { .. } | Request::Identified(_) => 3,
+            Request::RepeatedWrite(_)
+            | Request::Term { .. }
+            | Request::Identified(_)
+            | Request::Whoami
+            | Request::Usage { .. } => 3,
         }
     }
 
@@ -117,6 +128,8 @@ impl Request {
             Request::Admin(Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }) => {
                 "histories"
             }
+            Request::Admin(admin) if admin.version() > 2 => "rights and quotas",
+            Request::Whoami | Request::Usage { .. } => "rights and quotas",
             Request::Admin(_) => "administration",
             Request::Timestamps { .. } => "timestamps",
             Request::Certificates => "the end of certificates",

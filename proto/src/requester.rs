@@ -35,8 +35,19 @@ pub enum Who {
 pub struct Guest {
     /// The namespace.
     pub namespace: NamespaceName,
-    /// The user who has proved a password.
-    pub user: Option<String>,
+    /// The user, and how the client has proved the name.
+    pub user: Option<(String, Proof)>,
+}
+
+/// The way in which a client has proved the name of its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// With a password from the node's configuration, which gives the user the whole namespace.
+    File,
+    /// With a certificate.
+    Certificate,
+    /// With the password in the table of rights that has this [fingerprint](crate::PasswordHash::fingerprint).
+    Password(u64),
 }
 
 impl Requester {
@@ -44,6 +55,21 @@ impl Requester {
     #[must_use]
     pub fn node(node: NodeId) -> Requester {
         Requester { who: Who::Node(node), address: None }
+    }
+
+    /// Returns the name of the user, if the requester has proved one.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        match &self.who {
+            Who::Client { name, .. } | Who::Guest(Guest { user: Some((name, _)), .. }) => Some(name),
+            Who::Node(_) | Who::Guest(_) => None,
+        }
+    }
+
+    /// Returns whether the requester may do everything: it is a node, or its certificate has the role admin.
+    #[must_use]
+    pub fn rules_cluster(&self) -> bool {
+        matches!(self.who, Who::Node(_) | Who::Client { role: Role::Admin, .. })
     }
 }
 
@@ -55,7 +81,7 @@ impl fmt::Display for Requester {
             Who::Client { name, role } => write!(f, "client {name} ({role})")?,
             Who::Guest(Guest { namespace, user: None }) => write!(f, "a client of {namespace}")?,
             // A name may have any characters.
-            Who::Guest(Guest { namespace, user: Some(user) }) => write!(f, "user {user:?} of {namespace}")?,
+            Who::Guest(Guest { namespace, user: Some((user, _)) }) => write!(f, "user {user:?} of {namespace}")?,
         }
         match self.address {
             Some(address) => write!(f, " at {address}"),
@@ -77,6 +103,6 @@ mod tests {
         assert_eq!(Requester::node(NodeId(3)).to_string(), "node 3");
         let guest = |user| Who::Guest(Guest { namespace: NamespaceName::new("shop").unwrap(), user });
         assert_eq!(text(guest(None), None), "a client of shop");
-        assert_eq!(text(guest(Some("a\nb".into())), None), r#"user "a\nb" of shop"#);
+        assert_eq!(text(guest(Some(("a\nb".into(), Proof::File))), None), r#"user "a\nb" of shop"#);
     }
 }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo, Mode,
-    NamespaceId, NamespaceName, NodeId, NodeStatus, PeerStatus, Retention, Stamp, SwitchInfo, Token, UpgradeInfo,
-    WatchPage,
+    Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo,
+    Mode, NamedRealm, NamespaceId, NamespaceName, NodeId, NodeStatus, PeerStatus, Retention, Stamp, SwitchInfo,
+    Terms, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -50,6 +50,18 @@ pub enum Response {
     Peers(Vec<PeerStatus>),
     /// To `Term`.
     Term(u64),
+    /// To `ShowRights`.
+    Rights(Vec<NamedRealm>),
+    /// To `Whoami`.
+    Whoami(Box<Whoami>),
+    /// To `ListUngranted`.
+    Ungranted(Vec<Ungranted>),
+    /// To `SetQuota`, `SetRecording` and `ShowTerms`.
+    Terms(Box<Terms>),
+    /// To `Usage`.
+    Usage(Vec<Usage>),
+    /// To `Recount`: the amount of the records, and then the amount that the node had stored with them.
+    Recount(Box<[Amount; 2]>),
 }
 
 /// The answer to an operation on a namespace.

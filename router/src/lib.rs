@@ -42,5 +42,6 @@ mod planted;
 mod service;
 
 pub use catalog::{Entry, View};
+pub use duet_gate::Planted as GatePlanted;
 pub use planted::Planted;
 pub use service::{Config, Founder, Metrics, PeerLink, Router};

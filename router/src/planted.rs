@@ -37,6 +37,12 @@ pub enum Planted {
     RevisionsOfAnyEpoch,
     /// Lets a new namespace use the revisions of a deleted one with its name.
     RevisionsAgain,
+    /// Changes the catalog for an administrator without an entry in the audit log.
+    ChangesWithoutEntry,
+    /// Checks a quota without regard to the writes under way.
+    SpaceNotReserved,
+    /// A bug of the gate.
+    Gate(duet_gate::Planted),
 }
 
 impl Inner {

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Body, KeyRange, NamespaceId, Place, Record, Stamp, row};
+use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, row};
 use tokio::sync::oneshot;
 
 use self::{packed::Packed, waiting::Waiting};
@@ -153,6 +153,7 @@ struct FeedState {
     latest: HashMap<Box<[u8]>, u64>,
     indexed: u64,
     waiting: Waiting,
+    amount: Amount,
 }
 
 /// A commit in the feed.
@@ -199,12 +200,24 @@ impl Feed {
             latest: HashMap::new(),
             indexed: 0,
             waiting: Waiting::default(),
+            amount: Amount::default(),
         };
         Feed { state: state.into(), room }
     }
 
     fn lock(&self) -> MutexGuard<'_, FeedState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes how much data the replica has. An engine calls this before it answers the writes that the numbers include.
+    pub fn set_amount(&self, summary: &Summary, bytes: Option<u64>) {
+        self.lock().amount = Amount { digest: summary.digest, keys: summary.keys, bytes };
+    }
+
+    /// Returns how much data the replica has.
+    #[must_use]
+    pub fn amount(&self) -> Amount {
+        self.lock().amount
     }
 
     /// Adds changes, and wakes the watchers of their keys. The renewal of a lease is no change, as in a strong epoch.

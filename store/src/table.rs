@@ -22,7 +22,7 @@ use bytes::Bytes;
 use duet_proto::{Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 
 use self::size::Size;
-pub use self::size::stored_size;
+pub use self::size::{recount, stored_size};
 use crate::{Batch, Family, Overlay, StoreError, View, layout};
 
 /// An error while reading a record.

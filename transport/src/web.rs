@@ -25,6 +25,15 @@ pub struct WebTls {
 }
 
 impl WebTls {
+    /// Returns the common name in a client's certificate, if it has exactly one.
+    #[must_use]
+    pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        let mut names = certificate.subject().iter_common_name();
+        let name = names.next()?.as_str().ok().filter(|name| !name.is_empty())?;
+        names.next().is_none().then(|| name.to_owned())
+    }
+
     /// Reads a certificate and its private key, in the forms that [`Tls::load`](crate::Tls::load) accepts. If there is a
     /// file with authorities for `clients`, each client needs a certificate of one of them.
     ///

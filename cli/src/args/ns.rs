@@ -83,6 +83,10 @@ pub(crate) enum Ns {
         #[arg(value_parser = super::history, value_name = "TIME|NUMBER|off")]
         history: Option<History>,
     },
+    /// Set the quotas of a namespace; without options, show them and their use
+    Quota(super::Quota),
+    /// Set which requests of a namespace the nodes record in files; without any, print the setting
+    Record(super::Record),
     /// Delete the history of a strong namespace up to a revision
     Compact {
         /// Name of the namespace

@@ -1,10 +1,10 @@
 //! `duet backup`: writes each namespace into a file, and a list with the settings of all
 //! namespaces.
 
-use std::{fs, path::Path};
+use std::{fs, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
 use duet_client::Client;
-use duet_proto::{ClusterName, Error, Mode, NamespaceInfo, NamespaceName, Phase, Retention};
+use duet_proto::{ClusterName, Error, Mode, NamespaceInfo, NamespaceName, Phase, Retention, Role, Terms};
 use serde::{Deserialize, Serialize};
 
 use super::export::export_file;
@@ -17,6 +17,8 @@ use crate::{
 
 /// The name of the list. It is written last, so a backup without it may be incomplete.
 pub(super) const LIST: &str = "backup.json";
+/// The name of the file with the table of rights. It exists only if the table has entries.
+pub(super) const RIGHTS: &str = "rights.json";
 /// The contents of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct List {
@@ -35,6 +37,9 @@ pub(super) struct Kept {
     /// How long it keeps earlier values. Backups of earlier releases do not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<Retention>,
+    /// Its quotas and the recording of its requests, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) terms: Option<Terms>,
     pub(super) records: u64,
 }
 
@@ -51,12 +56,33 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
         )));
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new() };
+    keep_rights(client, &verb.dir.join(RIGHTS)).await?;
+    let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
     for info in all.iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting) {
-        list.namespaces.push(keep(client, verb, info).await?);
+        let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
+        list.namespaces.push(Kept { terms, ..keep(client, verb, info).await? });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
     printer.answer(&list, || list.render())
+}
+
+/// Writes the table of rights. Only an administrator of the cluster sees all of it.
+async fn keep_rights(client: &Client, path: &Path) -> Result<(), Failure> {
+    match client.whoami().await {
+        Ok(me) if me.certificate == Role::Admin => {}
+        Err(error) if !matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => return Err(error.into()),
+        _ => return Ok(()),
+    }
+    let mut realms = client.admin().rights(None).await?;
+    realms.retain(|part| part.realm.revision > 0);
+    if realms.is_empty() {
+        return Ok(());
+    }
+    let text = serde_json::to_vec(&realms).map_err(|error| Failure::failed(error.to_string()))?;
+    // The file has the hashes of passwords.
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))?;
+    file.write_all(&text).and_then(|()| file.sync_all()).map_err(about(path))
 }
 
 async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Kept, Failure> {
@@ -72,7 +98,7 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let history = history(client, verb, &info.name).await.map_err(|failure| failure.context(&info.name))?;
     let (name, mode, copies) = (info.name.clone(), info.mode, info.copies);
-    Ok(Kept { name, mode, members, copies, history, records: done.records })
+    Ok(Kept { name, mode, members, copies, history, terms: None, records: done.records })
 }
 
 /// Returns how long a namespace keeps earlier values, if the cluster can tell.

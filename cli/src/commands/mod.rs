@@ -1,5 +1,6 @@
 //! One module for each command.
 
+mod audit;
 mod backup;
 mod bench;
 mod cas;
@@ -17,9 +18,11 @@ pub(crate) mod playground;
 mod put;
 mod records;
 mod restore;
+mod rights;
 mod scan;
 mod status;
 mod switch;
+mod terms;
 mod timestamp;
 mod top;
 mod txn;
@@ -55,6 +58,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
         Command::Import(import) if import.dry_run => {
             return import::dry_run(&import, printer).await.map(|()| Exit::Done);
         }
+        Command::Audit(verb) if !verb.files.is_empty() => return audit::of_files(&verb, printer).await,
         Command::Top(options) => top::fits(&options, printer)?,
         _ => {}
     }
@@ -95,6 +99,12 @@ async fn with_cluster(
         Command::Backup(verb) => backup::run(client, &verb, printer).await,
         Command::Restore(verb) => restore::run(client, &verb, printer).await,
         Command::Node(verb) => node::run(client, verb, printer).await,
+        Command::Grant(verb) => rights::grant(client, *verb, printer).await,
+        Command::Revoke(verb) => rights::revoke(client, verb, printer).await,
+        Command::Whoami => rights::whoami(client, printer).await,
+        Command::User(verb) => rights::user(client, verb, printer).await,
+        Command::Role(verb) => rights::role(client, verb, printer).await,
+        Command::Audit(verb) => return audit::of_cluster(client, &verb, printer).await,
         Command::Timestamp(verb) => timestamp::run(client, &verb, printer).await,
         Command::Watch(verb) => watch::run(client, &verb, printer).await,
         Command::Lock(verb) => return lock::run(client, &verb, printer).await,

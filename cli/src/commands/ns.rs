@@ -15,7 +15,7 @@ use crate::{
             self,
             past::{self, Late},
         },
-        verify,
+        terms, verify,
     },
     failure::{Exit, Failure},
     output::{Printer, counted, span, table},
@@ -53,6 +53,8 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
             };
             printer.answer(&json!({ "namespace": name, "history": history }), || text)
         }
+        Ns::Quota(verb) => terms::quota(client, &verb, printer).await,
+        Ns::Record(verb) => terms::record(client, &verb, printer).await,
         Ns::List => {
             let list = admin.namespaces().await?;
             printer.answer(&json!({ "namespaces": list }), || namespace_table(&list))

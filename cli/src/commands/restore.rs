@@ -3,11 +3,11 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace};
-use duet_proto::{Error, NamespaceName, Retention};
+use duet_proto::{Error, NamedRealm, NamespaceName, Retention, RightsChange, Terms};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    backup::{Kept, LIST, List, file_of},
+    backup::{Kept, LIST, List, RIGHTS, file_of},
     import::{Trust, import_file},
 };
 use crate::{
@@ -33,8 +33,12 @@ pub(super) async fn run(client: &Client, verb: &Restore, printer: Printer) -> Re
         )));
     }
     list.namespaces.retain(|kept| verb.namespaces.is_empty() || verb.namespaces.contains(&kept.name));
+    let realms = read_rights(&verb.dir)?;
+    if verb.namespaces.is_empty() {
+        set_rights(client, &realms, None).await?;
+    }
     for kept in &list.namespaces {
-        put_back(client, verb, kept).await.map_err(|failure| failure.context(&kept.name))?;
+        put_back(client, verb, kept, &realms).await.map_err(|failure| failure.context(&kept.name))?;
     }
     printer.answer(&list, || list.render())
 }
@@ -52,7 +56,38 @@ fn read_list(dir: &Path) -> Result<List, Failure> {
     })
 }
 
-async fn put_back(client: &Client, verb: &Restore, kept: &Kept) -> Result<(), Failure> {
+fn read_rights(dir: &Path) -> Result<Vec<NamedRealm>, Failure> {
+    let path = dir.join(RIGHTS);
+    match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        text => serde_json::from_slice(&text.map_err(about(&path))?)
+            .map_err(|error| Failure::failed(format!("{} is damaged: {error}", path.display()))),
+    }
+}
+
+/// Restores the realm of a namespace or of the cluster, before any data is there. A realm that was ever changed stays: the
+/// backup could bring back rights that were revoked since.
+async fn set_rights(client: &Client, realms: &[NamedRealm], name: Option<&NamespaceName>) -> Result<(), Failure> {
+    let Some(kept) = realms.iter().find(|part| part.namespace.as_ref() == name) else { return Ok(()) };
+    let (admin, text) = (client.admin(), name.map(NamespaceName::as_str));
+    if admin.rights(text).await?.iter().any(|part| part.namespace == kept.namespace && part.realm.revision > 0) {
+        say(format!("{} keeps its present users and roles", text.unwrap_or("the cluster")));
+        return Ok(());
+    }
+    Ok(once_supported(async || admin.change_rights(text, RightsChange::Replace(kept.realm.clone())).await).await?)
+}
+
+/// Restores the terms of a namespace that has none.
+async fn set_terms(client: &Client, name: &NamespaceName, terms: Terms) -> Result<(), ClientError> {
+    let (admin, name) = (client.admin(), name.as_str());
+    if admin.terms(name).await? == Terms::default() {
+        once_supported(async || admin.set_recording(name, terms.recording).await).await?;
+        admin.set_quota(name, terms.quota).await?;
+    }
+    Ok(())
+}
+
+async fn put_back(client: &Client, verb: &Restore, kept: &Kept, realms: &[NamedRealm]) -> Result<(), Failure> {
     let is_new = match create(client, kept).await {
         Err(error) if matches!(error.cluster(), Some(Error::NamespaceExists { .. })) => {
             let is_empty = first_key(client, &kept.name).await?.is_none();
@@ -76,6 +111,7 @@ async fn put_back(client: &Client, verb: &Restore, kept: &Kept) -> Result<(), Fa
     if let Some(history) = kept.history.filter(|_| is_new) {
         set_history(client, &kept.name, history).await?;
     }
+    set_rights(client, realms, Some(&kept.name)).await?;
     let file = file_of(&verb.dir, &kept.name);
     let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, verb.concurrency);
     let done = import_file(client, &import, Trust::Own).await?;
@@ -84,6 +120,10 @@ async fn put_back(client: &Client, verb: &Restore, kept: &Kept) -> Result<(), Fa
         let expected = count(kept.records);
         let message = format!("{file} contains {found}, but {expected} were written; the file is incomplete");
         return Err(Failure::failed(message));
+    }
+    // After the records, because a namespace may have been over its quota.
+    if let Some(terms) = kept.terms {
+        set_terms(client, &kept.name, terms).await?;
     }
     say(format!("{}: {}", kept.name, counted(done.records, "record")));
     Ok(())
@@ -107,19 +147,28 @@ async fn create(client: &Client, kept: &Kept) -> Result<(), ClientError> {
     }
 }
 
-/// Lets a namespace keep earlier values, which a cluster cannot do in its first seconds.
+/// Lets a namespace keep earlier values.
 async fn set_history(client: &Client, name: &NamespaceName, history: Retention) -> Result<(), Failure> {
+    match once_supported(async || client.admin().set_history(name.as_str(), Some(history)).await).await {
+        Err(error) if is_unsupported(&error) => {
+            say(format!("{name} does not keep its history, unlike before: {error}"))
+        }
+        set => drop(set?),
+    }
+    Ok(())
+}
+
+/// Makes a change that a new cluster does not support in its first seconds.
+async fn once_supported<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
     let deadline = Instant::now() + START_TIME;
     loop {
-        match client.admin().set_history(name.as_str(), Some(history)).await {
-            Err(error) if matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => {
-                if Instant::now() >= deadline {
-                    say(format!("{name} does not keep its history, unlike before: {error}"));
-                    return Ok(());
-                }
-                sleep(PAUSE).await;
-            }
-            set => return set.map(|_| ()).map_err(Failure::from),
+        match change().await {
+            Err(error) if is_unsupported(&error) && Instant::now() < deadline => sleep(PAUSE).await,
+            changed => return changed,
         }
     }
+}
+
+fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error.cluster(), Some(Error::NeedsUpgrade { .. }))
 }

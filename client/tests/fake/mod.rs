@@ -272,7 +272,9 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 }
                 Request::Admin(admin) => Act::Answer((stage.admin)(node, &admin)),
                 Request::Timestamps { .. } => Act::Answer(Response::Timestamps { first: 7 }),
-                Request::Status
+                Request::Whoami
+                | Request::Usage { .. }
+                | Request::Status
                 | Request::Upgrade
                 | Request::Certificates
                 | Request::EtcdUrls { .. }

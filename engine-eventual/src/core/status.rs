@@ -89,6 +89,11 @@ impl Replica {
         })
     }
 
+    /// Tells the feed how much data there is. No step may be under way.
+    pub fn tell_amount(&self, feed: &duet_store::Feed) {
+        feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));
+    }
+
     /// Returns the counters since the start.
     #[must_use]
     pub fn counters(&self) -> EventualCounters {

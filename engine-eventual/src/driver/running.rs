@@ -111,6 +111,7 @@ impl StepContext<'_> {
 impl Running {
     pub(crate) fn new(replica: Replica, window: Arc<Window>, feed: Arc<Feed>, now: Instant) -> Running {
         let lag = Lag::new(replica.written());
+        replica.tell_amount(&feed);
         if let Some(place) = replica.place() {
             feed.reach(place);
         }
@@ -319,6 +320,7 @@ impl Running {
         let was_whole = self.replica.place().is_some();
         let mut effects = persisting.persisted(&mut self.replica);
         self.in_flight = false;
+        self.replica.tell_amount(&self.feed);
         if news {
             self.publish(was_whole, std::mem::take(&mut effects.changed));
         }

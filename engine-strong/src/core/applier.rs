@@ -169,10 +169,11 @@ impl Applier {
     }
 
     /// Continues to measure the size of the records, if it is unknown. All changes must be written.
-    pub(super) fn measure(&mut self, cx: &StepContext<'_>) -> Result<(), Fault> {
+    pub(super) fn measure(&mut self, feed: &Feed, cx: &StepContext<'_>) -> Result<(), Fault> {
         let Some(machine) = self.machine_mut().filter(|machine| machine.is_measuring()) else { return Ok(()) };
         let mut batch = Batch::new();
         machine.measure(&**cx.store, &mut batch)?;
+        machine.tell_amount(feed);
         if !batch.is_empty() {
             cx.store.write(batch)?;
         }
@@ -270,6 +271,7 @@ fn change_members(raw: &mut RawNode<Log>, data: &[u8], batch: &mut Batch) -> Res
 /// Shows the changes of applied entries to watchers. A majority has them, so none can be undone.
 pub(super) fn publish(machine: &mut Machine, feed: &Feed) {
     let epoch = machine.group().epoch;
+    machine.tell_amount(feed);
     for Changeset { revision, updates } in machine.take_changesets() {
         if revision > 0 {
             feed.publish(Place::Revision { epoch, revision }, updates);

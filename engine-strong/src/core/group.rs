@@ -346,7 +346,7 @@ impl Group {
     /// Advances Raft's clock by one tick.
     pub(crate) fn tick(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         self.write_applied(cx)?;
-        self.applier.measure(cx)?;
+        self.applier.measure(&self.feed, cx)?;
         let candidate = |role| matches!(role, StateRole::PreCandidate | StateRole::Candidate);
         let before = self.raw.raft.state;
         self.check_all = true;

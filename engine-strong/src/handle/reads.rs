@@ -236,7 +236,21 @@ impl Handle {
         }
     }
 
-    /// Returns all live records of a namespace and their position. The position is 0 if there is no
+    /// Returns the size that a namespace's table has stored last, in either mode.
+    #[must_use]
+    pub fn stored_size(&self, namespace: NamespaceId) -> Option<u64> {
+        duet_store::stored_size(&*self.store, namespace).ok().flatten()
+    }
+
+    /// Reads all records of a namespace, in either mode, which takes long. See [`duet_store::recount`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn recount(&self, namespace: NamespaceId) -> Result<[duet_proto::Amount; 2], StoreError> {
+        duet_store::recount(&*self.store.snapshot(), namespace)
+    }
+
+    /// Returns all live records of a namespace and their position, without the catalog's audit log. The position is 0 if there is no
     /// replica. Use this only for small namespaces like the catalog. Does not wait for the driver.
     ///
     /// # Errors
@@ -246,6 +260,11 @@ impl Handle {
         let view: &dyn View = &*snapshot;
         let Some(state) = get::<State>(view, &state_key(namespace))? else { return Ok((0, Vec::new())) };
         let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
+        let to = if namespace == NamespaceId::SYSTEM {
+            layout::data_key(namespace, duet_proto::audit::PREFIX.as_bytes())
+        } else {
+            to
+        };
         let mut records = Vec::new();
         for row in view.scan(Family::Data, &from, Some(&to))? {
             let (row, bytes) = row?;

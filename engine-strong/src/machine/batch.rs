@@ -8,7 +8,9 @@ use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Element, Error, Expect, Expiry,
     KeyRange, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
-    TypedAction, limits, parts,
+    TypedAction,
+    audit::{self, Chain},
+    limits, parts,
 };
 use duet_store::{Overlay, Table, View, plain_records};
 use duet_typed::{Context, Deleted, Editor, Fault, Stored};
@@ -107,6 +109,9 @@ impl<'a> BatchRun<'a> {
     /// Changes a key. A put does not replace a typed value, and a delete removes it.
     pub(super) fn write(&mut self, Mutation { key, change }: Mutation) -> Result<Outcome, Abort> {
         match change {
+            Change::Put(events) if self.namespace == NamespaceId::SYSTEM && key == audit::HEAD => {
+                return self.audit(key, &events);
+            }
             Change::Put(_) => self.check_plain(&key)?,
             Change::Delete if self.delete_typed(&KeyRange::key(key.clone()), 1)?.rest.is_some() => {
                 return Err(too_many(limits::DELETED_KEYS).into());
@@ -187,6 +192,19 @@ impl<'a> BatchRun<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Appends events to the catalog's audit log, and deletes as many old entries. The events are lines. If the proposer
+    /// computed the hashes, all changes of the catalog would exclude each other.
+    fn audit(&mut self, head: Bytes, events: &[u8]) -> Result<Outcome, Abort> {
+        let mut chain = self.get(&head)?.and_then(|head| Chain::decode(head.live()?)).unwrap_or_default();
+        for event in events.split(|byte| *byte == b'\n') {
+            let line = chain.append(event);
+            self.over.insert(audit::key(chain.number), record_of(Change::Put(line.into()), self.stamp));
+            self.over.extend(chain.number.checked_sub(audit::KEPT).map(|old| (audit::key(old), None)));
+        }
+        self.over.insert(head, record_of(Change::Put(chain.encode()), self.stamp));
+        Ok(Outcome::Written(self.stamp))
     }
 
     fn rows(&self) -> Stored<'_> {

@@ -384,6 +384,13 @@ impl Machine {
         self.table.size().is_none() && self.state.sealed.is_none()
     }
 
+    /// Tells the feed how much data there is, unless the records belong to the next epoch.
+    pub(crate) fn tell_amount(&self, feed: &duet_store::Feed) {
+        if self.state.sealed.is_none() {
+            feed.set_amount(&self.state.summary, self.table.size());
+        }
+    }
+
     /// Measures a further page of the records, and adds their size to `batch` after the last one. All changes
     /// must be [written](Machine::write).
     pub(crate) fn measure(&mut self, view: &dyn View, batch: &mut Batch) -> Result<(), StoreError> {

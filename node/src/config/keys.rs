@@ -146,6 +146,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
          docs/etcd.md",
     ),
     ("limits", "Limits for clients"),
+    ("audit", "The files of namespaces that record their requests (duet ns record); see docs/teams.md"),
     ("disk", "Disk space and memory of the store"),
     (
         "log",
@@ -284,6 +285,25 @@ pub(super) const KEYS: &[Key] = &[
         Default("8192"),
         "Maximum number of unanswered requests on one connection; beyond it, the node reads no further ones",
     ),
+    key(
+        "limits.fairness",
+        Kind::Choice(&["on", "off"]),
+        Default("on"),
+        "In a cluster with grants, let a namespace with very many requests wait while a quiet one is in use",
+    ),
+    key(
+        "audit.dir",
+        Kind::Path,
+        Absent("/var/log/duet"),
+        "Directory for the files; if not set, `audit` in `data_dir`. For another one, the systemd unit needs `ReadWritePaths=`",
+    ),
+    key(
+        "audit.file_bytes",
+        number("bytes", 4096, 1 << 40),
+        Default("67108864"),
+        "Size from which a namespace begins another file",
+    ),
+    key("audit.files", number("", 2, 1000), Default("4"), "Number of files that each namespace keeps"),
     key(
         "disk.reserve_bytes",
         number("bytes", 1 << 20, 1 << 40),

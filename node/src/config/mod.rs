@@ -60,6 +60,8 @@ pub struct Resolved {
     pub expect: BTreeMap<NamespaceName, Mode>,
     /// Limits for requests of clients.
     pub limits: Limits,
+    /// The files for recorded requests. The simulation has none.
+    pub audit: Option<duet_gate::Files>,
     /// The limits for disk and memory.
     pub disk: Disk,
     /// The time between two gossip messages, or `None` for no gossip. Gossip takes time and
@@ -97,6 +99,8 @@ pub struct Limits {
     pub connections: usize,
     /// The greatest number of unanswered requests on one connection.
     pub in_flight: usize,
+    /// Whether busy namespaces wait while quiet ones are in use.
+    pub fair: bool,
 }
 
 /// The limits for disk and memory.
@@ -163,6 +167,7 @@ impl Resolved {
             tls: TlsFiles::default(),
             founders,
             etcd: None,
+            audit: None,
             expect: read.expect(),
             limits: read.limits(),
             disk: read.disk(),
@@ -259,6 +264,15 @@ impl Reader<'_> {
             listen,
             etcd,
             advertise,
+            audit: Some(duet_gate::Files {
+                folder: if self.0.get("audit.dir").is_some() {
+                    path("audit.dir")?
+                } else {
+                    path("data_dir")?.join("audit")
+                },
+                bytes: self.number("audit.file_bytes"),
+                count: self.number("audit.files") as u32,
+            }),
             data_dir: path("data_dir")?,
             http: self.socket("http")?,
             tls: TlsFiles {
@@ -371,6 +385,7 @@ impl Reader<'_> {
             value_bytes: self.number("limits.value_bytes") as usize,
             connections: self.number("limits.connections") as usize,
             in_flight: self.number("limits.in_flight") as usize,
+            fair: self.text("limits.fairness").is_ok_and(|word| word == "on"),
         }
     }
 

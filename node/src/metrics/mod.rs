@@ -10,6 +10,7 @@ mod eventual;
 mod gossip;
 mod requests;
 mod switch;
+mod teams;
 mod transport;
 
 use std::{
@@ -39,6 +40,7 @@ use eventual::Convergence;
 use gossip::Gossip;
 pub(crate) use requests::Requests;
 use switch::Switches;
+pub(crate) use teams::Teams;
 use transport::Transport;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -66,6 +66,8 @@ impl Kind {
             | Request::Certificates
             | Request::EtcdUrls { .. }
             | Request::Peers
+            | Request::Whoami
+            | Request::Usage { .. }
             | Request::Term { .. } => Kind::Status,
             Request::Timestamps { .. } => Kind::Timestamps,
             Request::Admin(_) => Kind::Admin,

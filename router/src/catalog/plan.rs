@@ -8,12 +8,13 @@
 pub(crate) mod level;
 mod members;
 mod switch;
+mod teams;
 
 use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Boot, Change, Compare, DiskId, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
-    NodeId, Op, Resource, Retention, Stamp, check_address, limits,
+    NodeId, Op, Resource, Retention, Stamp, Terms, check_address, limits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +28,8 @@ pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_d
 /// Replicas of a new namespace by default, if there are enough nodes.
 const DEFAULT_REPLICAS: usize = 3;
 /// Namespaces that one transaction changes, at most.
-const NAMESPACES_AT_ONCE: usize = 200;
-const _: () = assert!(5 * NAMESPACES_AT_ONCE <= limits::TXN_OPS);
+const NAMESPACES_AT_ONCE: usize = 140;
+const _: () = assert!(7 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
 
 /// The revisions between the last one that is known of a deleted namespace, and the first one of the next namespace with
 /// its name. The members that remove their replicas first may lack the latest changes.
@@ -55,6 +56,8 @@ pub(crate) enum Goal {
     Level,
     /// How long the namespace keeps earlier values.
     History(NamespaceId),
+    /// The terms of the namespace.
+    Terms(NamespaceId),
     /// A confirmation, once the namespace is deleted.
     Gone(NamespaceName, NamespaceId),
     /// A confirmation.
@@ -72,6 +75,11 @@ impl Plan {
     pub(crate) fn transaction(&self) -> Option<Op> {
         let (compares, then) = (self.compares.clone(), self.then.clone());
         (!then.is_empty()).then_some(Op::Transaction { compares, then, otherwise: Vec::new(), reads: Vec::new() })
+    }
+
+    /// Returns the keys that the plan changes.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &bytes::Bytes> {
+        self.then.iter().map(|mutation| &mutation.key)
     }
 
     fn compare(mut self, key: Key, stamp: Option<Stamp>) -> Plan {
@@ -120,7 +128,17 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::ShowHistory { name } => Ok(Plan::new(Goal::History(find(view, name)?.record.id))),
         Admin::AddNode { address } => add_node(view, address),
         Admin::RemoveNode { node } => remove_node(view, *node),
-        Admin::ListNamespaces | Admin::ListLate { .. } => Ok(Plan::new(Goal::Done)),
+        Admin::ChangeRights { name, change } => teams::change_rights(view, name.as_ref(), change),
+        Admin::SetQuota { name, quota } => teams::change_terms(view, name, |terms| Terms { quota: **quota, ..terms }),
+        Admin::SetRecording { name, recording } => {
+            teams::change_terms(view, name, |terms| Terms { recording: *recording, ..terms })
+        }
+        Admin::ShowTerms { name } => Ok(Plan::new(Goal::Terms(find(view, name)?.record.id))),
+        Admin::ListNamespaces
+        | Admin::ListLate { .. }
+        | Admin::ShowRights { .. }
+        | Admin::ListUngranted { .. }
+        | Admin::Recount { .. } => Ok(Plan::new(Goal::Done)),
         Admin::ShowNamespace { name } | Admin::ShowSwitch { name } => {
             find(view, name)?;
             Ok(Plan::new(Goal::Namespace(name.clone())))
@@ -506,7 +524,9 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
             .compare(key.clone(), Some(entry.stamp))
             .delete(key)
             .delete(Key::Revision(record.id))
-            .delete(Key::History(record.id));
+            .delete(Key::History(record.id))
+            .delete(Key::Realm(record.id))
+            .delete(Key::Terms(record.id));
         return if remembers(view, record.id) { remember_revisions(plan, view, name, record.id) } else { plan };
     }
     let state = NamespaceState::Deleting { gone };

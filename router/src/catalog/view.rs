@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use duet_proto::{History, NamespaceId, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Phase, Stamp};
+use duet_gate::Policy;
+use duet_proto::{History, NamespaceId, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Phase, Realm, Stamp, Terms};
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
@@ -48,6 +49,12 @@ pub struct View {
     pub level: Option<Entry<ClusterLevel>>,
     /// The builds that nodes run.
     pub builds: OrdMap<NodeId, Entry<BuildRecord>>,
+    /// The table of rights. The realm of the cluster has the id of the catalog's namespace.
+    pub realms: OrdMap<NamespaceId, Entry<Realm>>,
+    /// The quotas of namespaces, and the recording of their requests.
+    pub terms: OrdMap<NamespaceId, Entry<Terms>>,
+    /// The number of changes of realms, terms and the ids of names that this view has seen.
+    pub policy_revision: u64,
     /// Entries that this build cannot read. While there are any, the node deletes no replica.
     pub unreadable: OrdMap<Bytes, EntryError>,
 }
@@ -56,6 +63,13 @@ impl View {
     /// Applies a change of one key: its new version and value, or its deletion.
     pub fn apply(&mut self, key: &Bytes, value: Option<(Stamp, &[u8])>) {
         let Some(decoded) = Key::decode(key) else { return };
+        let id = |view: &View| if let Key::Namespace(name) = &decoded { view.id(name) } else { None };
+        let before = id(self);
+        self.replace(key, decoded.clone(), value);
+        self.policy_revision += u64::from(matches!(decoded, Key::Realm(_) | Key::Terms(_)) || id(self) != before);
+    }
+
+    fn replace(&mut self, key: &Bytes, decoded: Key, value: Option<(Stamp, &[u8])>) {
         self.forget(&decoded);
         self.unreadable.remove(key);
         let Some((stamp, bytes)) = value else { return };
@@ -76,6 +90,16 @@ impl View {
             }),
             Key::Reached(name) => read(stamp, bytes).map(|entry| {
                 self.reached.insert(name, entry);
+            }),
+            Key::Realm(namespace) => {
+                // A realm that cannot be read permits nothing.
+                let closed = || Entry { stamp, record: Arc::new(Realm { closed: true, ..Realm::default() }) };
+                let entry = read(stamp, bytes);
+                self.realms.insert(namespace, entry.clone().unwrap_or_else(|_| closed()));
+                entry.map(drop)
+            }
+            Key::Terms(namespace) => read(stamp, bytes).map(|entry| {
+                self.terms.insert(namespace, entry);
             }),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
             Key::Build(node) => read(stamp, bytes).map(|entry| {
@@ -107,6 +131,12 @@ impl View {
             }
             Key::Reached(name) => {
                 self.reached.remove(name);
+            }
+            Key::Realm(namespace) => {
+                self.realms.remove(namespace);
+            }
+            Key::Terms(namespace) => {
+                self.terms.remove(namespace);
             }
             Key::Level => self.level = None,
             Key::Build(node) => {
@@ -198,6 +228,33 @@ impl View {
             boot: entry.record.boot,
         };
         self.active().map(info).collect()
+    }
+}
+
+impl Policy for View {
+    fn revision(&self) -> u64 {
+        self.policy_revision
+    }
+
+    fn id(&self, name: &NamespaceName) -> Option<NamespaceId> {
+        self.namespace(name).map(|entry| entry.record.id)
+    }
+
+    fn realm(&self, id: NamespaceId) -> Option<&Realm> {
+        self.realms.get(&id).map(|entry| &*entry.record)
+    }
+
+    fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+        let own = self.realms.iter().filter(|(id, _)| **id != NamespaceId::SYSTEM);
+        own.filter_map(|(id, entry)| Some((self.by_id.get(id)?, &*entry.record))).collect()
+    }
+
+    fn has_rights(&self) -> bool {
+        !self.realms.is_empty()
+    }
+
+    fn terms(&self, id: NamespaceId) -> Terms {
+        self.terms.get(&id).map(|entry| *entry.record).unwrap_or_default()
     }
 }
 

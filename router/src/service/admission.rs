@@ -26,7 +26,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, frame};
+use duet_gate::Demand;
+use duet_proto::{DiskId, Epoch, Error, Level, NamespaceId, NodeId, frame};
 use duet_store::{Founders, founders_batch};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,8 @@ enum Message {
     /// The node with this start no longer belongs to the cluster. This is not `Never`, because a
     /// delayed `Never` may date from the time when a founder was blank.
     Gone(Started, String),
+    /// The quietest namespaces that the sender serves. From [`Level::TEAMS`] on.
+    Demands(Vec<Demand>),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -204,9 +207,26 @@ pub(crate) async fn answer(inner: &Inner, founders: &Founders, mut link: PeerLin
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
+            Ok(Message::Demands(demands)) => {
+                inner.gate.hear(from, demands);
+                continue;
+            }
             _ => continue,
         };
         let _ = link.out.send((Some(from), frame::encode(&answer))).await;
+    }
+}
+
+/// Tells the other nodes which quiet namespaces are in use here, so that busy ones wait at their gates, too. Runs until the
+/// router ends.
+pub(crate) async fn tell_demands(inner: &Inner, out: mpsc::Sender<(Option<NodeId>, Bytes)>) -> Error {
+    loop {
+        let demands = inner.gate.measure().await;
+        let view = inner.view();
+        // The catalog's namespace is one of them.
+        if !demands.is_empty() && view.cluster_level().level >= Level::TEAMS && view.namespaces.len() > 2 {
+            let _ = out.try_send((None, frame::encode(&Message::Demands(demands))));
+        }
     }
 }
 

@@ -148,6 +148,11 @@ impl Inner {
         if token.is_some() && record.mode == Mode::Eventual && request.op.typed_actions().any(TypedAction::removes) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
         }
+        let quota = view.terms.get(&record.id).map(|terms| terms.record.quota);
+        let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some() && request.op.is_write()) {
+            Some(quota) => Some(Box::pin(self.reserve(&record, quota, request, deadline)).await?),
+            None => None,
+        };
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
         let copy = DataRequest { namespace, op, tokens, ..*request };
@@ -245,7 +250,7 @@ impl Inner {
 
     /// Returns whether this node serves a namespace. In eventual mode, nodes that receive their
     /// first copy or are leaving have a replica, but only members serve requests.
-    fn serves(&self, record: &NamespaceRecord) -> bool {
+    pub(super) fn serves(&self, record: &NamespaceRecord) -> bool {
         match record.mode {
             Mode::Strong => record.id == NamespaceId::SYSTEM || record.holds(self.config.me),
             Mode::Eventual => record.members.contains(&self.config.me),

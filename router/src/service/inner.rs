@@ -4,7 +4,7 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -12,8 +12,10 @@ use std::{
 
 use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
+use duet_gate::{Gate, Policy, Refresh};
 use duet_proto::{
-    Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Response, Try,
+    Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Requester,
+    Response, Try,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{
@@ -22,8 +24,8 @@ use tokio::{
 };
 
 use super::{
-    Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, timestamps::TimestampRequest,
-    write_ids::WriteIds,
+    Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, space::Space,
+    timestamps::TimestampRequest, write_ids::WriteIds,
 };
 use crate::catalog::{
     Key, NodeState, View, namespace_info,
@@ -39,6 +41,8 @@ pub(crate) struct Inner {
     pub(crate) eventual: Eventual,
     pub(crate) clock: Arc<NodeClock>,
     pub(crate) committer: Committer,
+    pub(crate) gate: Arc<Gate>,
+    pub(super) space: Space,
     pub(super) local_view: LocalView,
     /// Notified when a local replica was created or removed, or accepts writes again.
     pub(crate) replicas_changed: Notify,
@@ -58,6 +62,8 @@ pub(crate) struct Inner {
     /// Held during a change of the catalog. Two changes from one node would only make each other's
     /// compares fail.
     admin: tokio::sync::Mutex<()>,
+    /// Held before that by the administrators of namespaces, so that one of the cluster waits for one of them at most.
+    tenants: tokio::sync::Mutex<()>,
     /// Returns the nodes to which this one is connected.
     pub(super) connected: OnceLock<Connected>,
 }
@@ -73,8 +79,22 @@ impl Inner {
         clock: Arc<NodeClock>,
         committer: Committer,
         timestamp_requests: mpsc::UnboundedSender<TimestampRequest>,
+        me: Weak<Inner>,
     ) -> Inner {
+        let (node, time) = (config.me, clock.clone());
+        let refresh: Refresh = Box::new(move |deadline| {
+            let inner = me.upgrade().ok_or_else(|| Error::Unavailable { node, why: "it has stopped".into() });
+            Box::pin(async move { inner?.refresh(deadline).await })
+        });
+        #[cfg(not(feature = "planted"))]
+        let planted = None;
+        #[cfg(feature = "planted")]
+        let planted = if let Some(crate::Planted::Gate(bug)) = config.planted { Some(bug) } else { None };
+        let gate = duet_gate::Config { planted, ..config.gate.clone() };
         Inner {
+            gate: Gate::new(node, gate, Arc::new(View::default()), move || time.now_ms(), refresh),
+            space: Space::default(),
+            tenants: tokio::sync::Mutex::default(),
             required: watch::Sender::new(config.start.level),
             timestamp_requests,
             write_ids: WriteIds::new(config.me, config.start.boot),
@@ -112,8 +132,10 @@ impl Inner {
             let why = format!("the catalog cannot be read: {error}");
             Error::Internal { node: self.config.me, why }
         })?;
+        // Also without a change: the task that has made it may not have told the gate yet.
+        let view = self.view();
+        self.gate.follow(view.clone());
         if let Some(mut namespaces) = changed {
-            let view = self.view();
             // Some features of replicas depend on the level.
             let level = view.cluster_level().level.0;
             if self.level.swap(level, Ordering::Relaxed) != level {
@@ -125,8 +147,17 @@ impl Inner {
     }
 
     /// Plans a change and executes it. If the view was behind, plans again.
-    pub(super) async fn change(&self, admin: &Admin, deadline: Instant) -> Result<Goal, Error> {
-        let _turn = timeout_at(deadline, self.admin.lock()).await.map_err(|_| Error::Overloaded {
+    pub(super) async fn change(
+        &self,
+        requester: &Requester,
+        admin: &Admin,
+        deadline: Instant,
+    ) -> Result<Goal, Error> {
+        let turn = async {
+            let tenant = if requester.rules_cluster() { None } else { Some(self.tenants.lock().await) };
+            (tenant, self.admin.lock().await)
+        };
+        let _turn = timeout_at(deadline, turn).await.map_err(|_| Error::Overloaded {
             why: "too many changes of the catalog are waiting; try again later".into(),
         })?;
         // A refusal, or a plan without changes, counts only if the view is at least as new as the
@@ -136,7 +167,7 @@ impl Inner {
             let admin = self.with_members(admin);
             match plan::plan(&self.view(), &admin, self.clock.now_ms()) {
                 Ok(plan) => {
-                    let done = match plan.transaction() {
+                    let done = match self.audited(&plan, Some((requester, &admin))) {
                         Some(op) => self.commit(op, deadline).await?,
                         None => fresh,
                     };
@@ -174,7 +205,7 @@ impl Inner {
 
     /// Executes a plan of the reconciler. Returns false if the view was behind.
     pub(crate) async fn execute(&self, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
-        match plan.transaction() {
+        match self.audited(plan, None) {
             Some(op) => self.commit(op, deadline).await,
             None => Ok(true),
         }
@@ -190,7 +221,7 @@ impl Inner {
     ///   proposed, and in the logs of others ─ the leader is cut off: unknown ─ again: no quorum, not proposed
     ///   "no quorum, nothing was done" ─ the network heals: it is done
     /// ```
-    async fn commit(&self, op: Op, deadline: Instant) -> Result<bool, Error> {
+    pub(super) async fn commit(&self, op: Op, deadline: Instant) -> Result<bool, Error> {
         let id = self.write_ids.begin(self.view().version);
         let mut unknown = None;
         loop {
@@ -235,6 +266,7 @@ impl Inner {
             Goal::Done | Goal::Again => Ok(Response::Done),
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
             Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
+            Goal::Terms(id) => Ok(Response::Terms(Box::new(view.terms(id)))),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);
                 found.map(Response::Node).ok_or(Error::NodeNotFound { node })

@@ -11,13 +11,15 @@
 //! | `system_group` | the catalog's own replica on this node |
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `feature_level` | this node's part in raising the feature level |
-//! | `rights` | decides what a client may do |
+//! | `audit` | the entries of the audit log that the catalog gets |
+//! | `space` | the quotas of bytes and keys |
 //! | `timestamps` | numbers that rise across the cluster |
 //! | `watch` | the changes after a position, in both modes |
 //! | `switch_status`, `metrics` | reports for operators |
 //! | `write_ids` | makes retries of the router's own writes safe |
 
 mod admission;
+mod audit;
 mod dispatch;
 mod feature_level;
 mod inner;
@@ -25,8 +27,8 @@ mod local_view;
 mod metrics;
 mod past;
 mod reconcile;
-mod rights;
 mod router;
+mod space;
 mod switch_status;
 mod system_group;
 mod timestamps;
@@ -61,6 +63,7 @@ async fn run(
     if let Err(error) = system_group::create(&inner, &founders).await {
         return inner.fatal(&error.into());
     }
+    let out = link.out.clone();
     tokio::select! {
         biased;
         error = system_group::follow(&inner) => error,
@@ -69,5 +72,7 @@ async fn run(
         error = admission::answer(&inner, &founders, link) => error,
         error = feature_level::run(&inner) => error,
         error = timestamps::serve(&inner, requests) => error,
+        error = audit::write_refusals(&inner) => error,
+        error = admission::tell_demands(&inner, out) => error,
     }
 }

@@ -9,9 +9,11 @@ use std::{
 
 use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
+use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, Build, ClusterName, DataRequest, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
-    NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, StampWindow, Topology, UpgradeInfo, limits,
+    NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, StampWindow, Topology, UpgradeInfo, Usage,
+    limits,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -55,6 +57,8 @@ pub struct Config {
     pub build: Build,
     /// The identity of this process.
     pub process: Process,
+    /// The settings of the gate for clients.
+    pub gate: duet_gate::Config,
     /// The bug that the simulation has planted.
     #[cfg(feature = "planted")]
     pub planted: Option<crate::Planted>,
@@ -88,7 +92,9 @@ impl Router {
         peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
         let (timestamp_requests, requests) = mpsc::unbounded_channel();
-        let inner = Arc::new(Inner::new(config, strong, eventual, clock, committer, timestamp_requests));
+        let inner = Arc::new_cyclic(|me| {
+            Inner::new(config, strong, eventual, clock, committer, timestamp_requests, me.clone())
+        });
         if let Err(error) = inner.catch_up(u64::MAX) {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
@@ -103,7 +109,7 @@ impl Router {
     }
 
     /// Executes an operation on the data of a namespace. [`NamespaceName::SYSTEM`] can be read like
-    /// any other namespace, so the caller must check the rights with [`Router::permit`]. Writes to it
+    /// any other namespace, so the request must have passed the [gate](Router::gate). Writes to it
     /// are refused.
     ///
     /// # Errors
@@ -164,8 +170,8 @@ impl Router {
         self.inner.dispatch(request, conditions, deadline).await
     }
 
-    /// Executes a request of an administrator, and logs who has made a change. The caller must check the rights with
-    /// [`Router::permit`].
+    /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
+    /// [gate](Router::gate).
     ///
     /// The answer to a change comes when the catalog contains it, and the replicas follow. The
     /// answer to a deletion comes when the namespace can accept no more writes. Each change is
@@ -186,19 +192,68 @@ impl Router {
                 return self.inner.show_switch(name);
             }
             Admin::ListLate { name, limit } => return self.inner.list_late(name, *limit),
+            Admin::ShowRights { name } => {
+                // Without a quorum, this is the table by which the node decides. A backup needs it, too.
+                self.inner.gate.catch_up().await;
+                let view = self.view();
+                // Others must not learn which names exist.
+                if let Some(name) =
+                    name.clone().filter(|name| view.namespace(name).is_none() && requester.rules_cluster())
+                {
+                    return Err(Error::NamespaceNotFound { name });
+                }
+                return Ok(Response::Rights(duet_gate::shown(&*view, requester, name.as_ref())));
+            }
+            Admin::ListUngranted { name } => {
+                self.inner.gate.catch_up().await;
+                return Ok(Response::Ungranted(self.inner.gate.ungranted(name.as_ref())));
+            }
+            Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }
-        let changed = match self.inner.change(&admin, deadline).await {
+        let changed = match self.inner.change(requester, &admin, deadline).await {
             Ok(goal) => self.inner.await_goal(goal, deadline).await,
             Err(error) => Err(error),
         };
         match &changed {
+            _ if !admin.is_write() => {}
             Ok(_) => tracing::info!(by = %requester, change = ?admin, "an administrator has changed the cluster"),
             Err(error) => {
                 tracing::info!(by = %requester, change = ?admin, %error, "a change of the cluster was not confirmed");
             }
         }
         changed
+    }
+
+    async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
+        let (strong, node) = (self.inner.strong.clone(), self.inner.config.me);
+        let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
+        let counted = tokio::task::spawn_blocking(move || strong.recount(id)).await;
+        let counted = counted.map_err(|error| Error::Internal { node, why: error.to_string() })?;
+        Ok(Response::Recount(Box::new(counted.map_err(|error| error.at(node))?)))
+    }
+
+    /// Returns the gate, which decides the requests of clients by this router's view.
+    #[must_use]
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.inner.gate
+    }
+
+    /// Returns the use of a namespace on this node, or that of all namespaces with terms.
+    #[must_use]
+    pub fn usage(&self, only: Option<&NamespaceName>) -> Vec<Usage> {
+        let (view, gate) = (self.view(), self.gate());
+        let ids =
+            only.map_or_else(|| Vec::from_iter(view.terms.keys().copied()), |name| Vec::from_iter(view.id(name)));
+        let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
+            namespace: name.clone(),
+            terms: view.terms(record.id),
+            amount: (self.inner.serves(record) && record.holds(self.inner.config.me))
+                .then(|| self.inner.amount(record.id)),
+            watches: gate.watches(name),
+            unrecorded: gate.fails_to_record(name),
+        };
+        ids.into_iter().filter_map(|id| view.by_id(id)).map(usage).collect()
     }
 
     /// Returns the feature level that every peer must support: the cluster's, or the next one while

@@ -4,9 +4,9 @@
 //! snapshots change the records without the row. The digests then differ, and the size is measured again.
 
 use bytes::Bytes;
-use duet_proto::{Digest, KeyRange, NamespaceId, Record, Summary};
+use duet_proto::{Amount, Digest, KeyRange, NamespaceId, Record, Summary};
 
-use crate::{Batch, Family, Records, StoreError, View, layout};
+use crate::{Batch, Family, Overlay, Records, StoreError, View, layout};
 
 /// The limits of one page of a measurement. Requests of the namespace wait meanwhile.
 const PAGE_RECORDS: usize = if cfg!(test) { 2 } else { 2048 };
@@ -18,6 +18,21 @@ const PAGE_BYTES: u64 = 2 << 20;
 /// If the store cannot be read.
 pub fn stored_size(view: &dyn View, namespace: NamespaceId) -> Result<Option<u64>, StoreError> {
     Ok(read_row(view, namespace)?.map(|(_, bytes)| bytes))
+}
+
+/// Reads all records of a namespace. Returns their amount, and the same with the size that a table has stored for them.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn recount(view: &dyn View, namespace: NamespaceId) -> Result<[Amount; 2], StoreError> {
+    let (mut summary, mut bytes) = (Summary::EMPTY, 0);
+    for found in crate::records(view, namespace, &KeyRange::all(), Overlay::new())? {
+        let (key, record) = found?;
+        summary.replace(&key, None, record.as_ref().ok());
+        bytes += size_of(&key, record.as_ref().ok());
+    }
+    let counted = Amount { digest: summary.digest, keys: summary.keys, bytes: Some(bytes) };
+    Ok([counted, Amount { bytes: Size::open(view, namespace, &summary)?.bytes(), ..counted }])
 }
 
 #[derive(Debug)]

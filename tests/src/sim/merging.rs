@@ -219,7 +219,7 @@ async fn follow(mut changes: Changes, copy: Arc<Mutex<Copy>>) {
 }
 
 /// Repeats an attempt until it succeeds, for as long as a cluster may need to recover.
-async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+pub(super) async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let deadline = Instant::now() + RECOVERY;
     loop {
         match attempt().await {

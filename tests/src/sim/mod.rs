@@ -26,6 +26,7 @@ mod sessions;
 mod stopping;
 mod switcher;
 mod switching;
+mod teams;
 mod upgrading;
 mod watch;
 mod watchers;
@@ -48,6 +49,7 @@ pub use restored::run_restored;
 pub use stopping::run_stopping;
 pub use switcher::Switches;
 pub use switching::{SwitchPlan, SwitchReport, SwitchedSpacePlan, run_switching};
+pub use teams::{Shared, run_teams};
 pub use upgrading::run_upgrading;
 pub use world::{Bug, Planted, World};
 

@@ -236,7 +236,29 @@ fn maintenance(ctl: &Etcdctl<'_>, api: &EtcdApi) -> Result<()> {
     if api.are_duet() {
         ctl.refused(&["move-leader", "1"], "Unimplemented")?;
         ctl.refused(&["member", "remove", "1"], "Unimplemented")?;
-        ctl.refused(&["user", "add", "somebody:password"], "Unimplemented")?;
     }
+    users(ctl)
+}
+
+/// Closes the namespace, and uses it with a role.
+fn users(ctl: &Etcdctl<'_>) -> Result<()> {
+    ctl.refused(&["auth", "enable"], "root user does not exist")?;
+    ctl.expect(&["user", "add", "root:secret"], "User root created")?;
+    ctl.expect(&["user", "add", "ada:hers"], "User ada created")?;
+    ctl.expect(&["role", "add", "readers"], "Role readers created")?;
+    ctl.expect(&["role", "grant-permission", "readers", "read", "/a/", "--prefix"], "Role readers updated")?;
+    ctl.expect(&["user", "grant-role", "ada", "readers"], "Role readers is granted to user ada")?;
+    ctl.expect(&["auth", "enable"], "Authentication Enabled")?;
+    ctl.expect(&["--user", "root:secret", "put", "/a/1", "one"], "OK")?;
+    ctl.expect(&["--user", "ada:hers", "get", "/a/", "--prefix"], "/a/1 one")?;
+    ctl.refused(&["--user", "ada:hers", "put", "/a/1", "two"], "permission denied")?;
+    ctl.refused(&["--user", "ada:wrong", "get", "/a/1"], "authentication failed")?;
+    ctl.refused(&["get", "/a/1"], "user name is empty")?;
+    ctl.expect(&["--user", "ada:hers", "user", "get", "ada"], "User: ada Roles: readers")?;
+    ctl.expect(
+        &["--user", "root:secret", "role", "get", "readers"],
+        "Role readers KV Read: [/a/, /a0) (prefix /a/) KV Write:",
+    )?;
+    ctl.expect(&["--user", "root:secret", "auth", "disable"], "Authentication Disabled")?;
     Ok(())
 }

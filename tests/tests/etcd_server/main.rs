@@ -2,6 +2,7 @@
 //!
 //! Most tests also run against etcd itself, with `DUET_ETCD_REFERENCE=1`. They demand no more than etcd gives.
 
+mod auth;
 mod frames;
 mod limits;
 mod lines;

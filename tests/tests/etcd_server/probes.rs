@@ -81,12 +81,10 @@ fn refused_calls_say_what_to_use() -> Result<()> {
             return Ok(());
         }
         let endpoint = members.endpoints()[0].clone();
-        for call in ["auth/user/add", "auth/enable", "auth/role/list"] {
-            let (status, answer) = post(&endpoint, call, &Value::Object(Default::default()))?;
-            let why = answer["message"].as_str().unwrap_or_default();
-            ensure!(status == 501 && why.contains("duetd.toml"), "{call}: {answer}");
-        }
-        for (path, why) in [("Auth/UserAdd", "duetd.toml"), ("Cluster/MemberAdd", "duet node add")] {
+        let (status, answer) = post(&endpoint, "cluster/member/add", &Value::Object(Default::default()))?;
+        let why = answer["message"].as_str().unwrap_or_default();
+        ensure!(status == 501 && why.contains("duet node add"), "{answer}");
+        for (path, why) in [("Cluster/MemberRemove", "duet node"), ("Cluster/MemberAdd", "duet node add")] {
             let mut client = Grpc::new(connect(members, 0).await?);
             client.ready().await?;
             let uri = format!("/etcdserverpb.{path}").parse()?;

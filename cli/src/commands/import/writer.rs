@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{Batch, ClientError, Namespace};
 use duet_proto::{Element, Kind, TypedAction, number};
+use duet_proto::{Error, QuotaLimit};
 use futures::{StreamExt, stream::FuturesUnordered};
 use indicatif::ProgressBar;
 use tokio::{
@@ -26,6 +27,8 @@ use crate::{
 
 /// The time between two writes of the state.
 const SAVE_EVERY: Duration = Duration::from_millis(500);
+/// The pause of a write that the quota of requests has refused.
+const QUOTA_PAUSE: Duration = Duration::from_millis(250);
 
 /// Keeps many writes in flight, but never two of one key: the later record must win.
 pub(super) struct Writer<'a> {
@@ -120,7 +123,7 @@ impl<'a> Writer<'a> {
                 self.keys.insert(name.clone());
                 let namespace = self.namespace;
                 flying.push(async move {
-                    let result = write(namespace, record).await;
+                    let result = write_in_time(namespace, record).await;
                     drop(room);
                     (number, line, name, result)
                 });
@@ -212,6 +215,20 @@ impl<'a> Writer<'a> {
                 }
                 Err(failure)
             }
+        }
+    }
+}
+
+/// Writes a record, and waits while the namespace is at its quota of requests.
+async fn write_in_time(namespace: &Namespace, record: Record) -> Result<bool, duet_client::ClientError> {
+    loop {
+        match write(namespace, record.clone()).await {
+            Err(error)
+                if matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. })) =>
+            {
+                tokio::time::sleep(QUOTA_PAUSE).await;
+            }
+            written => return written,
         }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) async fn switches(client: &Client, report: &Report) -> BTreeMap<Names
 
 /// Asks all nodes and compares their answers.
 pub(crate) async fn report(client: &Client) -> Result<Report, Failure> {
-    let (answers, ends) = tokio::join!(answers(client), client.certificates());
+    let (answers, ends, usage) = tokio::join!(answers(client), client.certificates(), client.usage(None));
     let ((topology, answers), ends) = (answers?, ends?);
     let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
     let links = join_all(up.map(|node| async move { (node, client.ask(node, Request::Peers).await) })).await;
@@ -64,6 +64,7 @@ pub(crate) async fn report(client: &Client) -> Result<Report, Failure> {
     });
     let mut report = Report::new(&topology, &answers);
     report.tell_of_links(&links.collect());
+    report.tell_of_usage(&usage?);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     report.tell_of_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     Ok(report)

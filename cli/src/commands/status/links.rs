@@ -17,7 +17,7 @@ impl Report {
     /// Adds what the nodes say of their connections to each other. `links` lacks the nodes of earlier
     /// versions.
     pub(crate) fn tell_of_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
-        if self.namespaces.is_empty() {
+        if !self.exists {
             self.problems.push(
                 "the cluster does not exist yet: it begins when all founders run and reach each other over UDP"
                     .into(),

@@ -9,6 +9,7 @@ mod certificates;
 pub(crate) mod collect;
 mod eventual;
 mod links;
+mod quotas;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,9 @@ pub(crate) struct Report {
     pub(crate) namespaces: Vec<NamespaceRow>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
     pub(crate) upgrade: Option<Plan>,
+    /// Whether the catalog exists. A client without rights sees no namespace even then.
+    #[serde(skip)]
+    exists: bool,
 }
 
 /// A node of the catalog. Optional fields are `None` if the node did not answer.
@@ -171,7 +175,8 @@ impl Report {
             .collect();
         let notes = namespaces.iter().filter_map(NamespaceRow::unfinished_change).collect();
         let (cluster, healthy) = (topology.cluster.to_string(), problems.is_empty());
-        Report { cluster, healthy, problems, notes, nodes, namespaces, upgrade: None }
+        let exists = !namespaces.is_empty() || topology.nodes.iter().any(|node| node.boot.0 > 0);
+        Report { cluster, healthy, problems, notes, nodes, namespaces, upgrade: None, exists }
     }
 
     /// Adds the switches in the catalog.

@@ -4,6 +4,7 @@
 //! compared only at the same *point*: a position in the log, or a frontier without any write beyond
 //! it. The command asks again until each member was at the same point as another one.
 
+mod counts;
 mod deep;
 
 use std::{
@@ -251,6 +252,8 @@ struct Document<'a> {
     verified: Option<bool>,
     why: Option<String>,
     members: Vec<MemberRow>,
+    /// The size of keys and values, by member.
+    bytes: BTreeMap<NodeId, u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deep: Option<Deep>,
 }
@@ -271,9 +274,13 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
             (n, _) => (equal, why) = (Some(false), Some(format!("{} keys differ between the members", count(n)))),
         }
     }
+    let counts::Counts { bytes, wrong } = counts::compare(client, &info, verb.deep).await?;
+    if wrong.is_some() && equal != Some(false) {
+        (equal, why) = (Some(false), wrong);
+    }
     let (mode, epoch) = (info.mode, info.epoch.0);
     let document =
-        Document { namespace: name.as_str(), mode, epoch, verified: equal, why: why.clone(), members, deep };
+        Document { namespace: name.as_str(), mode, epoch, verified: equal, why: why.clone(), members, bytes, deep };
     printer.answer(&document, || {
         let mut text = format!("{name} is {mode}, in epoch {epoch}\n\n{}", members_table(&document.members));
         if let Some(deep) = &document.deep {

@@ -53,7 +53,9 @@ impl Run<'_> {
         };
         let mut missed = Vec::new();
         if !scanned.is_empty() {
-            let done = if typed { range.clone() } else { KeyRange { end: Some(next_key(scanned)), ..range.clone() } };
+            // A client can send any cursor. It must not widen the range, to which the client's rights apply.
+            let until = range.end.clone().into_iter().chain((!typed).then(|| next_key(scanned))).min();
+            let done = KeyRange { start: range.start.clone(), end: until };
             missed = match known.zip(end).and_then(|(known, end)| self.between(known, end, &done).ok()) {
                 Some(missed) => missed,
                 None => self.earlier_between(&cursor.place, &place, &done).await?,

@@ -314,7 +314,7 @@ fn an_end_that_is_in_the_log_cannot_be_taken_back() {
     assert!(back(&world), "one disk alone does not hold the base for all");
     let noted =
         |world: &World| world.store.view().revisions.values().map(|last| last.record.revision).collect::<Vec<_>>();
-    assert_eq!(noted(&world), [], "a slow member may still begin this epoch");
+    assert_eq!(noted(&world), [0u64; 0], "a slow member may still begin this epoch");
     assert_eq!(said(&world, 2, ReplicaReport::Strong(Some(base.clone()))), None, "it has said so");
     let plan = said(&world, 3, ReplicaReport::Strong(Some(base))).unwrap();
     assert!(world.store.commit(&plan));

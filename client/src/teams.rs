@@ -1,0 +1,224 @@
+//! Rights, quotas and the audit log. They need feature level 3.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duet_proto::{
+    self as proto, Amount, Error, Grant, Grantee, NamedRealm, NamespaceName, NodeId, Quota, Recording, Request,
+    Response, RightsChange, RightsFault, ScanLimit, Terms, Ungranted, Usage, Whoami, audit,
+};
+
+use crate::{
+    Admin, Client, ClientError,
+    client::{deadline, unexpected},
+    request::{NodeAnswer, RequestPolicy},
+};
+
+/// The answer of each node, or the reason why it has given none.
+pub type EachNode<T> = BTreeMap<NodeId, Result<T, ClientError>>;
+
+impl Client {
+    /// Returns the user of this client, and its rights.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn whoami(&self) -> Result<Whoami, ClientError> {
+        match self.shared.run(self.shared.default_policy(), Request::Whoami).await? {
+            NodeAnswer { response: Response::Whoami(me), .. } => Ok(*me),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Asks all nodes how much of its quotas a namespace uses. Without a name, they tell of all namespaces that have quotas or
+    /// record their requests.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node returns the topology in time.
+    pub async fn usage(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Usage>>, ClientError> {
+        let request = Request::Usage { namespace: optional(namespace)? };
+        self.of_each(
+            &request,
+            |response| if let Response::Usage(usage) = response { Some(usage.clone()) } else { None },
+        )
+        .await
+    }
+
+    async fn of_each<T>(
+        &self,
+        request: &Request,
+        read: fn(&Response) -> Option<T>,
+    ) -> Result<EachNode<T>, ClientError> {
+        let topology = self.topology().await?;
+        let read = |answer: NodeAnswer| read(&answer.response).ok_or_else(|| unexpected(&answer));
+        Ok(self
+            .ask_each(&topology, request)
+            .await
+            .into_iter()
+            .map(|(node, answer)| (node.id, answer.and_then(read)))
+            .collect())
+    }
+}
+
+impl Admin {
+    /// Adds rights. A grant for one namespace belongs to its realm, and ends with it. A grant for a pattern, or for a role of
+    /// the cluster, belongs to the realm of the cluster.
+    ///
+    /// ```no_run
+    /// # async fn example(client: duet_client::Client) -> Result<(), duet_client::ClientError> {
+    /// use duet_client::{Grant, Grantee, KeyRange, Right};
+    ///
+    /// let grant = Grant::new("team-a.*", [Right::Read, Right::Write])?.of(KeyRange::prefix("carts/"));
+    /// client.admin().grant(Grantee::User("app-a".into()), grant).await?;
+    /// client.admin().set_closed(None, true).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError`]; `Rights` if there is no such role.
+    pub async fn grant(&self, to: Grantee, grant: Grant) -> Result<(), ClientError> {
+        self.change_grant(grant.namespaces.name(), RightsChange::Grant { to, grant, replaces: false }).await
+    }
+
+    /// Removes rights from all grants for the same pattern, and for the same keys or a part of them.
+    ///
+    /// # Errors
+    /// [`ClientError`]; `Rights` if there is no such grant.
+    pub async fn revoke(&self, from: Grantee, grant: Grant) -> Result<(), ClientError> {
+        self.change_grant(grant.namespaces.name(), RightsChange::Revoke { from, grant, within: true }).await
+    }
+
+    async fn change_grant(&self, name: Option<NamespaceName>, change: RightsChange) -> Result<(), ClientError> {
+        let changed = self.change_rights(name.as_ref().map(NamespaceName::as_str), change.clone()).await;
+        let is_of_role = matches!(
+            change,
+            RightsChange::Grant { to: Grantee::Role(_), .. } | RightsChange::Revoke { from: Grantee::Role(_), .. }
+        );
+        match changed.as_ref().err().and_then(ClientError::cluster) {
+            Some(Error::Rights(RightsFault::RoleNotFound(_)) | Error::NamespaceNotFound { .. })
+                if name.is_some() && is_of_role =>
+            {
+                match self.change_rights(None, change).await {
+                    Err(ClientError::Cluster(Error::Unauthorized { .. })) => changed,
+                    shared => shared,
+                }
+            }
+            _ => changed,
+        }
+    }
+
+    /// Sets whether clients have only the rights that were granted, in a namespace or in the whole cluster.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_closed(&self, namespace: Option<&str>, closed: bool) -> Result<(), ClientError> {
+        self.change_rights(namespace, RightsChange::SetClosed(closed)).await
+    }
+
+    /// Changes the realm of a namespace, or that of the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError`], `Rights` among them.
+    pub async fn change_rights(&self, namespace: Option<&str>, change: RightsChange) -> Result<(), ClientError> {
+        self.done(proto::Admin::ChangeRights { name: optional(namespace)?, change: Box::new(change) }).await
+    }
+
+    /// Returns the table of rights, as far as this client may see it. The realm of the cluster comes first. With a name, only
+    /// the part for that namespace is returned.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn rights(&self, namespace: Option<&str>) -> Result<Vec<NamedRealm>, ClientError> {
+        match self.ask(proto::Admin::ShowRights { name: optional(namespace)? }).await? {
+            NodeAnswer { response: Response::Rights(realms), .. } => Ok(realms),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Asks all nodes for their clients that would lose access if a namespace, or the cluster, were closed.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node returns the topology in time.
+    pub async fn ungranted(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Ungranted>>, ClientError> {
+        let request = Request::Admin(proto::Admin::ListUngranted { name: optional(namespace)? });
+        let read = |response: &Response| {
+            if let Response::Ungranted(clients) = response { Some(clients.clone()) } else { None }
+        };
+        Client { shared: self.shared.clone() }.of_each(&request, read).await
+    }
+
+    /// Replaces the quotas of a namespace.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_quota(&self, name: impl AsRef<str>, quota: Quota) -> Result<Terms, ClientError> {
+        self.with_terms(proto::Admin::SetQuota { name: NamespaceName::new(name)?, quota: Box::new(quota) }).await
+    }
+
+    /// Sets which requests of a namespace the nodes record.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_recording(&self, name: impl AsRef<str>, recording: Recording) -> Result<Terms, ClientError> {
+        self.with_terms(proto::Admin::SetRecording { name: NamespaceName::new(name)?, recording }).await
+    }
+
+    /// Returns the quotas of a namespace, and which of its requests are recorded.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn terms(&self, name: impl AsRef<str>) -> Result<Terms, ClientError> {
+        self.with_terms(proto::Admin::ShowTerms { name: NamespaceName::new(name)? }).await
+    }
+
+    async fn with_terms(&self, request: proto::Admin) -> Result<Terms, ClientError> {
+        match self.ask(request).await? {
+            NodeAnswer { response: Response::Terms(terms), .. } => Ok(*terms),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Lets a member read all its records of a namespace. Returns their amount, and then the amount that it had stored.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn recount(&self, name: impl AsRef<str>, node: NodeId) -> Result<[Amount; 2], ClientError> {
+        let request = proto::Admin::Recount { name: NamespaceName::new(name)? };
+        let policy =
+            RequestPolicy { only_node: Some(node), ..self.shared.policy(deadline(self.timeout), self.timeout) };
+        match self.shared.run(policy, Request::Admin(request)).await? {
+            NodeAnswer { response: Response::Recount(amounts), .. } => Ok(*amounts),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns up to a thousand lines of the audit log, from the entry with a number on. Each is an object of JSON.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn audit(&self, from: u64) -> Result<Vec<Bytes>, ClientError> {
+        let (catalog, limit) = (self.catalog()?, ScanLimit { entries: 1000, ..ScanLimit::default() });
+        let (mut entries, mut next) = catalog.scan_page(audit::keys_from(from), limit, None).await?;
+        while entries.is_empty() && next.is_some() {
+            (entries, next) = catalog.scan_page(audit::keys_from(from), limit, next).await?;
+        }
+        Ok(entries.into_iter().map(|entry| entry.value).collect())
+    }
+
+    /// Returns the number and the hash of the last entry of the audit log.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn audit_end(&self) -> Result<audit::Chain, ClientError> {
+        let head = self.catalog()?.get(audit::HEAD).await?;
+        Ok(head.and_then(|head| audit::Chain::decode(&head.value)).unwrap_or_default())
+    }
+
+    fn catalog(&self) -> Result<crate::Namespace, ClientError> {
+        Ok(Client { shared: self.shared.clone() }.namespace(NamespaceName::SYSTEM)?.timeout(self.timeout))
+    }
+}
+
+fn optional(name: Option<&str>) -> Result<Option<NamespaceName>, ClientError> {
+    Ok(name.map(NamespaceName::new).transpose()?)
+}

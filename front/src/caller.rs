@@ -1,0 +1,46 @@
+//! Who has opened a connection.
+
+use std::{
+    collections::VecDeque,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use duet_gate::{Gate, Visitor};
+use duet_proto::{Guest, NamespaceName, Requester, Who};
+
+/// The number of users that a connection remembers. A proxy may send the requests of many.
+const VISITORS: usize = 16;
+
+/// Who has opened a connection. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The address of the client, or of a proxy before it.
+    pub address: SocketAddr,
+    /// The namespace that the host name or the listener has selected.
+    pub namespace: Option<NamespaceName>,
+    /// The common name in the client's certificate.
+    pub certified: Option<Arc<str>>,
+    visitors: Arc<Mutex<VecDeque<Arc<Visitor>>>>,
+}
+
+impl Caller {
+    /// Returns a client without a certificate.
+    #[must_use]
+    pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
+        Caller { address, namespace, certified: None, visitors: Arc::default() }
+    }
+
+    /// Returns the way through the gate for a request of this connection.
+    #[must_use]
+    pub fn visitor(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<Visitor> {
+        let (who, mut visitors) = (Who::Guest(guest), self.visitors.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some(known) = visitors.iter().find(|visitor| visitor.requester().who == who) {
+            return known.clone();
+        }
+        let visitor = gate.visit(Requester { who, address: Some(self.address) });
+        visitors.truncate(VISITORS - 1);
+        visitors.push_front(visitor.clone());
+        visitor
+    }
+}

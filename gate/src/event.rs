@@ -1,0 +1,152 @@
+//! What an entry of the audit log says about a request.
+
+use bytes::Bytes;
+use duet_proto::{Action, Admin, Change, Grant, Grantee, KeyRange, LeaseChange, Op, RightsChange, audit::AuditEvent};
+
+use crate::needs::{self, Keys};
+
+/// The longest key in an entry, in bytes. Longer ones are cut.
+const KEY_BYTES: usize = 1024;
+
+/// Returns events as the lines that a put of [`audit::HEAD`](duet_proto::audit::HEAD) appends.
+#[must_use]
+pub fn lines(events: &[AuditEvent]) -> Bytes {
+    events.iter().map(json).collect::<Vec<_>>().join(&b'\n').into()
+}
+
+pub(crate) fn json(event: &AuditEvent) -> Vec<u8> {
+    // An event has only texts and numbers, so this cannot fail.
+    serde_json::to_vec(event).unwrap_or_default()
+}
+
+/// Returns a key as text, with the escapes of `duet --escaped`.
+#[must_use]
+pub fn escaped(key: &[u8]) -> String {
+    let mut text = String::with_capacity(key.len().min(KEY_BYTES));
+    for chunk in key[..key.len().min(KEY_BYTES)].utf8_chunks() {
+        text += &chunk.valid().replace('\\', "\\\\");
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    if key.len() > KEY_BYTES { text + "…" } else { text }
+}
+
+/// Returns the first key of a range, and its end unless that is the only key.
+pub(crate) fn bounds(range: &KeyRange) -> (String, Option<String>) {
+    let end = || escaped(range.end.as_deref().unwrap_or_default());
+    (escaped(&range.start), range.only_key().is_none().then(end))
+}
+
+/// Adds all keys of an operation to an event.
+pub(crate) fn with_keys(mut event: AuditEvent, op: &Op) -> AuditEvent {
+    let mut keys = Vec::new();
+    needs::of_op(op, &mut |_, needed| match needed {
+        Keys::One(key) => keys.push((escaped(key), None)),
+        Keys::Range(range) => keys.push(bounds(range)),
+        Keys::Leased(_) => {}
+    });
+    keys.dedup();
+    match op {
+        Op::Lease { id, .. } | Op::Leases { id: Some(id) } => event.detail = Some(format!("lease {id}")),
+        Op::Compact { revision } => event.detail = Some(format!("up to revision {revision}")),
+        _ if !keys.is_empty() => {
+            let (key, range_end) = keys.remove(0);
+            (event.key, event.range_end, event.more_keys) = (Some(key), range_end, keys);
+        }
+        _ => {}
+    }
+    event
+}
+
+/// Returns the name of an operation. It is the same for all protocols.
+pub(crate) fn action(op: &Op) -> &'static str {
+    match op {
+        Op::Get { .. } => "get",
+        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => "scan",
+        Op::Write { mutation } if mutation.change == Change::Delete => "delete",
+        Op::Write { .. } => "put",
+        Op::CompareAndSet { .. } | Op::Transaction { .. } => "txn",
+        Op::Batch { actions } => match &actions[..] {
+            [] => "status",
+            [Action::Read { range, .. }] if range.only_key().is_some() => "get",
+            [Action::Read { .. }] => "scan",
+            // The read is that of the previous value.
+            [Action::Put { .. } | Action::Update { .. }] | [Action::Read { .. }, Action::Put { .. }] => "put",
+            [Action::Delete { .. }] | [Action::Read { .. }, Action::Delete { .. }] => "delete",
+            _ if op.is_conditional() => "txn",
+            _ if op.is_write() => "write",
+            _ => "read",
+        },
+        Op::Watch(_) | Op::WatchAll(_) => "watch",
+        Op::Lease { change: LeaseChange::Renew, .. } => "renew lease",
+        Op::Lease { change: LeaseChange::Revoke, .. } => "revoke lease",
+        Op::Lease { .. } => "grant lease",
+        Op::Leases { .. } => "show leases",
+        Op::Compact { .. } => "compact",
+    }
+}
+
+/// Returns the name of a request for administration, and its arguments for people.
+#[must_use]
+pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
+    let limit = |limit: Option<u64>| limit.map_or("off".into(), |limit| limit.to_string());
+    let ids = |nodes: &[duet_proto::NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let (action, detail) = match admin {
+        Admin::CreateNamespace { mode, .. } => ("create namespace", mode.to_string()),
+        Admin::DeleteNamespace { .. } => ("delete namespace", String::new()),
+        Admin::SetMembers { members, .. } => ("set members", ids(members)),
+        Admin::SetCopies { copies, .. } => ("set copies", copies.to_string()),
+        Admin::SwitchMode { to, without, .. } if without.is_empty() => ("switch", format!("to {to}")),
+        Admin::SwitchMode { to, without, .. } => ("switch", format!("to {to}, without {}", ids(without))),
+        Admin::AbortSwitch { .. } => ("abort switch", String::new()),
+        Admin::Forget { node, .. } => ("forget", format!("node {node}")),
+        Admin::AddNode { address } => ("add node", address.clone()),
+        Admin::RemoveNode { node } => ("remove node", node.to_string()),
+        Admin::SetLevel { hold } => (if *hold { "hold level" } else { "raise level" }, String::new()),
+        Admin::SetHistory { history, .. } => {
+            ("set history", history.map_or("off".into(), |keep| format!("{keep:?}")))
+        }
+        Admin::Compact { revision, .. } => ("compact", format!("up to revision {revision}")),
+        Admin::ChangeRights { change, .. } => describe_change(change),
+        Admin::SetQuota { quota, .. } => {
+            let [bytes, keys, requests, watches] =
+                [quota.bytes, quota.keys, quota.requests, quota.watches].map(limit);
+            ("set quota", format!("bytes {bytes}, keys {keys}, requests {requests}, watches {watches}"))
+        }
+        Admin::SetRecording { recording, .. } => {
+            ("set recording", format!("{:?}, when full {:?}", recording.requests, recording.when_full).to_lowercase())
+        }
+        Admin::ListNamespaces
+        | Admin::ShowNamespace { .. }
+        | Admin::ShowSwitch { .. }
+        | Admin::ListLate { .. }
+        | Admin::ShowHistory { .. }
+        | Admin::ShowRights { .. }
+        | Admin::ListUngranted { .. }
+        | Admin::ShowTerms { .. }
+        | Admin::Recount { .. } => ("show", String::new()),
+    };
+    // A request that is refused may have arguments of any size.
+    (action, (!detail.is_empty()).then(|| detail.chars().take(KEY_BYTES).collect()))
+}
+
+fn describe_change(change: &RightsChange) -> (&'static str, String) {
+    let of = |holder: &Grantee, Grant { namespaces, range, rights }: &Grant| {
+        let rights = rights.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        format!("role {}: {rights} {} in {namespaces}", holder.role(), range.describe())
+    };
+    match change {
+        RightsChange::SetClosed(closed) => (if *closed { "close" } else { "open" }, String::new()),
+        RightsChange::AddUser(user, _) => ("add user", user.clone()),
+        RightsChange::DeleteUser(user) => ("delete user", user.clone()),
+        RightsChange::SetPassword(user, _) => ("set password", user.clone()),
+        RightsChange::AddRole(role) => ("add role", role.clone()),
+        RightsChange::DeleteRole(role) => ("delete role", role.clone()),
+        RightsChange::GiveRole { user, role } => ("give role", format!("{role} to {user}")),
+        RightsChange::TakeRole { user, role } => ("take role", format!("{role} from {user}")),
+        RightsChange::Grant { to, grant, .. } => ("grant", of(to, grant)),
+        RightsChange::Revoke { from, grant, .. } => ("revoke", of(from, grant)),
+        RightsChange::Replace(realm) => {
+            ("replace rights", format!("{} users, {} roles", realm.users.len(), realm.roles.len()))
+        }
+    }
+}

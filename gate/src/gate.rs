@@ -1,0 +1,298 @@
+//! The state of the gate on one node.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duet_proto::{Error, Missing, NamespaceId, NamespaceName, NodeId, Requester, Ungranted, Who, audit::AuditEvent};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout_at},
+};
+
+use crate::{
+    Demand, Files, Planted, Policy, Visitor,
+    event::bounds,
+    rate::Rate,
+    recorder::Recorder,
+    refusals::Refusals,
+    turns::{Demands, Turns},
+};
+
+/// The time for which a refusal waits for news of the catalog. A node that is cut off then decides by its last view.
+const NEWS_WAIT: Duration = Duration::from_millis(300);
+/// The pause between two measurements of the demands.
+const MEASURE: Duration = Duration::from_millis(250);
+
+/// Makes the gate follow a catalog that is at least as new as the call, before a deadline.
+pub type Refresh = Box<dyn Fn(Instant) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+
+/// The settings of a gate.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// Whether busy namespaces wait while quiet ones are in use, as soon as the cluster has rights.
+    pub fair: bool,
+    /// The files for recorded requests. Without them, nothing is recorded.
+    pub files: Option<Files>,
+    /// The bug that the simulation has planted.
+    pub planted: Option<Planted>,
+}
+
+/// Counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Requests that have waited for their turn.
+    pub delayed: u64,
+    /// Requests that should have been recorded, and were not.
+    pub unrecorded: u64,
+}
+
+/// The gate of a node.
+pub struct Gate {
+    pub(crate) node: NodeId,
+    pub(crate) config: Config,
+    now_ms: Box<dyn Fn() -> u64 + Send + Sync>,
+    pub(crate) refresh: Refresh,
+    /// When the last request for news began.
+    asked: tokio::sync::Mutex<Option<Instant>>,
+    pub(crate) policy: watch::Sender<Arc<dyn Policy>>,
+    /// The revision of the policy.
+    pub(crate) revision: AtomicU64,
+    tenants: Mutex<BTreeMap<NamespaceName, Arc<Tenant>>>,
+    visitors: Mutex<Vec<Weak<Visitor>>>,
+    pub(crate) demands: Demands,
+    pub(crate) recorder: Recorder,
+    pub(crate) delayed: AtomicU64,
+    refusals: Mutex<Refusals>,
+    refused: Notify,
+}
+
+/// The use of one namespace.
+#[derive(Debug)]
+pub(crate) struct Tenant {
+    id: NamespaceId,
+    pub(crate) turns: Arc<Turns>,
+    pub(crate) requests: Mutex<Rate>,
+    pub(crate) changes: Mutex<Rate>,
+    pub(crate) watches: AtomicU64,
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+impl Gate {
+    /// Opens a gate. `now_ms` returns the time of the cluster.
+    pub fn new(
+        node: NodeId,
+        config: Config,
+        policy: Arc<dyn Policy>,
+        now_ms: impl Fn() -> u64 + Send + Sync + 'static,
+        refresh: Refresh,
+    ) -> Arc<Gate> {
+        Arc::new(Gate {
+            node,
+            now_ms: Box::new(now_ms),
+            refresh,
+            asked: tokio::sync::Mutex::default(),
+            revision: AtomicU64::new(policy.revision()),
+            policy: watch::Sender::new(policy),
+            tenants: Mutex::default(),
+            visitors: Mutex::default(),
+            demands: Demands::default(),
+            recorder: Recorder::new(config.files.clone()),
+            delayed: AtomicU64::new(0),
+            refusals: Mutex::default(),
+            refused: Notify::new(),
+            config,
+        })
+    }
+
+    /// Decides by this policy from now on, if it is newer.
+    pub fn follow(&self, policy: Arc<dyn Policy>) {
+        self.policy.send_if_modified(|known| {
+            if policy.revision() <= known.revision() {
+                return false;
+            }
+            self.tenants.lock().retain(|name, tenant| policy.id(name) == Some(tenant.id));
+            self.revision.store(policy.revision(), Relaxed);
+            // In a cluster without rights, no watch needs to wake.
+            let may_refuse = policy.cluster().is_some() || !policy.realms().is_empty();
+            *known = policy;
+            may_refuse
+        });
+    }
+
+    /// Returns the present policy.
+    #[must_use]
+    pub fn policy(&self) -> Arc<dyn Policy> {
+        self.policy.borrow().clone()
+    }
+
+    /// Waits a moment for the latest policy. Another node may have just changed it. Callers that arrive meanwhile share one
+    /// request to the catalog.
+    pub async fn catch_up(&self) {
+        let called = Instant::now();
+        let ask = async {
+            let mut asked = self.asked.lock().await;
+            if asked.is_none_or(|asked| asked <= called) {
+                let begun = Instant::now();
+                *asked = (self.refresh)(called + NEWS_WAIT).await.ok().map(|()| begun);
+            }
+        };
+        timeout_at(called + NEWS_WAIT, ask).await.ok();
+    }
+
+    /// Admits a connection. Its requests pass through the visitor.
+    #[must_use]
+    pub fn visit(self: &Arc<Gate>, requester: Requester) -> Arc<Visitor> {
+        let visitor = Arc::new(Visitor::new(self.clone(), requester));
+        let mut visitors = self.visitors.lock();
+        if visitors.len() == visitors.capacity() {
+            visitors.retain(|visitor| visitor.strong_count() > 0);
+            let left = visitors.len();
+            visitors.reserve(left);
+        }
+        visitors.push(Arc::downgrade(&visitor));
+        visitor
+    }
+
+    /// Returns the connected clients that would lose access if a namespace, or the cluster, were closed.
+    #[must_use]
+    pub fn ungranted(&self, only: Option<&NamespaceName>) -> Vec<Ungranted> {
+        let visitors: Vec<_> = self.visitors.lock().iter().filter_map(Weak::upgrade).collect();
+        visitors.iter().flat_map(|visitor| visitor.ungranted(only)).collect()
+    }
+
+    pub(crate) fn tenant(&self, name: &NamespaceName, id: NamespaceId) -> Arc<Tenant> {
+        let mut tenants = self.tenants.lock();
+        if let Some(tenant) = tenants.get(name).filter(|tenant| tenant.id == id) {
+            return tenant.clone();
+        }
+        let (requests, changes, watches) = Default::default();
+        let tenant = Arc::new(Tenant { id, turns: Turns::new(id), requests, changes, watches });
+        tenants.insert(name.clone(), tenant.clone());
+        tenant
+    }
+
+    /// Returns the number of open watches of a namespace.
+    #[must_use]
+    pub fn watches(&self, name: &NamespaceName) -> u64 {
+        self.tenants.lock().get(name).map_or(0, |tenant| tenant.watches.load(Relaxed))
+    }
+
+    /// Returns whether the requests of a namespace cannot be recorded now.
+    #[must_use]
+    pub fn fails_to_record(&self, name: &NamespaceName) -> bool {
+        self.recorder.fault(name).is_some()
+    }
+
+    /// Returns the counters.
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        Counts { delayed: self.delayed.load(Relaxed), unrecorded: self.recorder.lost() }
+    }
+
+    /// Writes the recorded requests that still wait. This blocks the thread.
+    pub fn close(&self) {
+        self.recorder.close();
+    }
+
+    /// Measures the demands of the namespaces a moment after their next use. Returns those that the other nodes must hear of.
+    /// The caller repeats this for ever.
+    pub async fn measure(&self) -> Vec<Demand> {
+        self.demands.used.notified().await;
+        sleep(MEASURE).await;
+        let least = self.demands.measure(self.node, Instant::now());
+        if !least.is_empty() {
+            self.demands.used.notify_one();
+        }
+        least
+    }
+
+    /// Notes what another node has measured.
+    pub fn hear(&self, node: NodeId, demands: Vec<Demand>) {
+        self.demands.note(node, demands, Instant::now());
+    }
+
+    /// Returns the beginning of an entry for the audit log.
+    #[must_use]
+    pub fn event(&self, requester: &Requester, namespace: Option<&NamespaceName>, action: &str) -> AuditEvent {
+        AuditEvent {
+            time_ms: (self.now_ms)(),
+            node: self.node,
+            user: match requester.who {
+                Who::Node(node) => Some(format!("node {node}")),
+                _ => requester.user().map(ToOwned::to_owned),
+            },
+            address: requester.address.map(|address| address.to_string()),
+            namespace: namespace.cloned(),
+            action: action.into(),
+            outcome: "ok".into(),
+            ..AuditEvent::default()
+        }
+    }
+
+    /// Notes a refusal for the audit log, and returns it.
+    pub(crate) fn refuse(
+        &self,
+        requester: &Requester,
+        namespace: Option<&NamespaceName>,
+        action: &str,
+        error: Error,
+    ) -> Error {
+        self.note_refusal(requester, error.code(), || {
+            let mut event =
+                AuditEvent { detail: Some(error.to_string()), ..self.event(requester, namespace, action) };
+            if let Error::Denied(denial) = &error
+                && let Missing::Keys(_, range) = &denial.missing
+            {
+                let (key, range_end) = bounds(range);
+                (event.key, event.range_end) = (Some(key), range_end);
+            }
+            event
+        });
+        error
+    }
+
+    /// Notes a refusal for the audit log. A flood of one user or host is only counted.
+    pub fn note_refusal(&self, requester: &Requester, code: &str, event: impl FnOnce() -> AuditEvent) {
+        let host = requester.address.map(|address| address.ip().to_string());
+        let source = match (&requester.who, requester.user()) {
+            (Who::Client { name, .. }, _) => name.clone(),
+            // An administrator of a namespace can invent any number of users.
+            (Who::Guest(guest), Some(_)) => format!("{} {}", guest.namespace, host.unwrap_or_default()),
+            _ => format!(" {}", host.unwrap_or_default()),
+        };
+        let event = || AuditEvent { outcome: code.into(), ..event() };
+        if self.refusals.lock().add(source, code, event, Instant::now()) {
+            self.refused.notify_one();
+        }
+    }
+
+    /// Waits for refusals, and returns their entries for the catalog.
+    pub async fn refusals(&self) -> Vec<AuditEvent> {
+        loop {
+            let (due, next) = self.refusals.lock().take(Instant::now());
+            match next {
+                _ if !due.is_empty() => return due,
+                Some(next) => _ = timeout_at(next, self.refused.notified()).await,
+                None => self.refused.notified().await,
+            }
+        }
+    }
+
+    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+        cfg!(feature = "planted") && self.config.planted == Some(bug)
+    }
+}

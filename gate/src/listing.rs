@@ -1,0 +1,99 @@
+//! The part of the table of rights that a client sees.
+
+use std::collections::BTreeSet;
+
+use duet_proto::{
+    Grant, KeyRange, NamedRealm, NamespaceName, PasswordHash, Realm, Requester, Right, Role, User, Who, Whoami,
+};
+
+use crate::{
+    Policy, needs,
+    permits::{Permits, users},
+};
+
+/// Returns the realms as a client sees them. With `only`, these are the realm of one namespace, and the grants for it in the
+/// realm of the cluster.
+///
+/// A user sees its own roles, and the grants that it administers. Only an administrator of the cluster sees the hashes of
+/// passwords.
+#[must_use]
+pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&NamespaceName>) -> Vec<NamedRealm> {
+    let (who, nothing, rules) = (&requester.who, Realm::default(), requester.rules_cluster());
+    let cluster = policy.cluster().unwrap_or(&nothing);
+    let administered = |name: &NamespaceName| {
+        let permits = Permits::granted(policy, who, name);
+        let all = rules || matches!(who, Who::Guest(guest) if guest.namespace == *name && !policy.is_closed(name));
+        move |range: &KeyRange| all || permits.covers(Right::Admin, range)
+    };
+    let shared = match only {
+        None if rules => cluster.clone(),
+        None => part(cluster, users(who, Some(cluster), None)[0], |_, own| own),
+        Some(name) => {
+            let (administers, me) = (administered(name), users(who, Some(cluster), policy.realm_of(name))[0]);
+            part(cluster, me, |grant, own| grant.namespaces.matches(name) && (own || administers(&grant.range)))
+        }
+    };
+    let realms = only.map_or_else(|| policy.realms(), |name| vec![(name, policy.realm_of(name).unwrap_or(&nothing))]);
+    let own = realms.into_iter().filter_map(|(name, realm)| {
+        let (administers, me) = (administered(name), users(who, Some(cluster), Some(realm))[1]);
+        let realm = match administers(&needs::ALL) {
+            true if rules => realm.clone(),
+            true => Realm {
+                users: realm.users.iter().map(|(name, user)| (name.clone(), hidden(user))).collect(),
+                ..realm.clone()
+            },
+            false => Some(part(realm, me, |grant, own| own || administers(&grant.range)))
+                .filter(|part| !part.users.is_empty())?,
+        };
+        Some(NamedRealm { namespace: Some(name.clone()), realm })
+    });
+    [NamedRealm { namespace: None, realm: shared }].into_iter().chain(own).collect()
+}
+
+/// Returns the chosen grants with their roles and users. `chosen` learns whether a grant is one of `me`.
+fn part(realm: &Realm, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> Realm {
+    let mut part = Realm { closed: realm.closed, revision: realm.revision, ..Realm::default() };
+    for (role, grants) in &realm.roles {
+        let own = me.is_some_and(|me| me.roles.contains(role));
+        let found: Vec<Grant> = grants.iter().filter(|grant| chosen(grant, own)).cloned().collect();
+        if !found.is_empty() || own && grants.is_empty() {
+            part.roles.insert(role.clone(), found);
+        }
+    }
+    for (name, user) in &realm.users {
+        let is_me = me.is_some_and(|me| std::ptr::eq(me, user));
+        let is_seen = |role: &&String| {
+            part.roles.get(*role).is_some_and(|grants| is_me || grants.iter().any(|grant| chosen(grant, false)))
+        };
+        let roles: BTreeSet<String> = user.roles.iter().filter(is_seen).cloned().collect();
+        if is_me || !roles.is_empty() {
+            part.users.insert(name.clone(), User { roles, ..hidden(user) });
+        }
+    }
+    part
+}
+
+fn hidden(user: &User) -> User {
+    User { password: user.password.as_ref().map(|_| PasswordHash::default()), roles: user.roles.clone() }
+}
+
+/// Returns a client's user, and all its grants.
+#[must_use]
+pub fn whoami(policy: &dyn Policy, requester: &Requester) -> Whoami {
+    let (who, cluster) = (&requester.who, policy.cluster());
+    let of = |realm: &Realm, user: &User| -> Vec<Grant> {
+        user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten().cloned().collect()
+    };
+    let mut grants = cluster.zip(users(who, cluster, None)[0]).map_or(Vec::new(), |(realm, user)| of(realm, user));
+    for (name, realm) in policy.realms() {
+        let Some(user) = users(who, cluster, Some(realm))[1] else { continue };
+        let root = || Grant { namespaces: name.into(), range: KeyRange::all(), rights: [Right::Admin].into() };
+        grants.extend(user.roles.contains(Realm::ROOT).then(root).into_iter().chain(of(realm, user)));
+    }
+    Whoami {
+        user: requester.user().map_or_else(|| requester.to_string(), ToOwned::to_owned),
+        certificate: if requester.rules_cluster() { Role::Admin } else { Role::Client },
+        closed: cluster.is_some_and(|realm| realm.closed),
+        grants,
+    }
+}

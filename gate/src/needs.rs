@@ -1,0 +1,141 @@
+//! The rights that a request needs. Both branches of a condition count, because a refusal must not depend on data.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, Admin, Change, KeyRange, LeaseChange, LeaseId, Lifetime, Mutation, NamespaceName, Op, Right,
+    RightsChange, TypedAction,
+};
+
+/// The key on which the API servers of Kubernetes agree who compacts. The right to write it permits compaction.
+static COMPACTS: Bytes = Bytes::from_static(b"compact_rev_key");
+pub(crate) static ALL: LazyLock<KeyRange> = LazyLock::new(KeyRange::all);
+
+/// The keys to which a request needs a right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keys<'a> {
+    One(&'a Bytes),
+    Range(&'a KeyRange),
+    /// All keys that have this lease.
+    Leased(LeaseId),
+}
+
+/// Calls `need` for each right that an operation needs.
+pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
+    use Right::{Read, Write};
+    match op {
+        Op::Get { key } => need(Read, Keys::One(key)),
+        Op::Scan { range, .. } | Op::Past { range, .. } => need(Read, Keys::Range(range)),
+        Op::Items(scan) => need(Read, Keys::Range(&scan.range)),
+        Op::Watch(watch) | Op::WatchAll(watch) => need(Read, Keys::Range(&watch.range)),
+        Op::Write { mutation } => need(Write, Keys::One(&mutation.key)),
+        Op::CompareAndSet { mutation, .. } => {
+            [Write, Read].into_iter().for_each(|right| need(right, Keys::One(&mutation.key)))
+        }
+        Op::Transaction { compares, then, otherwise, reads } => {
+            then.iter().chain(otherwise).for_each(|mutation| need(Write, Keys::One(&mutation.key)));
+            compares.iter().map(|compare| &compare.key).chain(reads).for_each(|key| need(Read, Keys::One(key)));
+        }
+        Op::Batch { actions } => actions.iter().for_each(|action| of_action(action, need)),
+        // A new lease has no keys.
+        Op::Lease { change: LeaseChange::Create { .. }, .. } => {}
+        Op::Lease { id, .. } => need(Write, Keys::Leased(*id)),
+        Op::Leases { id: Some(id) } => need(Read, Keys::Leased(*id)),
+        Op::Leases { id: None } => need(Read, Keys::Range(&ALL)),
+        Op::Compact { .. } => need(Write, Keys::One(&COMPACTS)),
+    }
+}
+
+fn of_action<'a>(action: &'a Action, need: &mut impl FnMut(Right, Keys<'a>)) {
+    use Right::{Read, Write};
+    let mut write = |key, lifetime: Option<&Lifetime>| {
+        need(Write, Keys::One(key));
+        // A stranger's key would keep the holder from renewing the lease.
+        if let Some(Lifetime::Lease(lease) | Lifetime::Renewable { lease, .. }) = lifetime {
+            need(Write, Keys::Leased(*lease));
+        }
+    };
+    match action {
+        Action::Put { key, lifetime, .. } => write(key, Some(lifetime)),
+        Action::Update { key, lifetime, .. } => write(key, lifetime.as_ref()),
+        Action::Read { range, .. } => need(Read, Keys::Range(range)),
+        Action::Delete { range, .. } => need(Write, Keys::Range(range)),
+        Action::If { conditions, .. } => conditions.iter().for_each(|it| need(Read, Keys::Range(&it.range))),
+        // The answer has the sum.
+        Action::Typed(TypedAction::Add(element, _)) => {
+            [Write, Read].into_iter().for_each(|right| need(right, Keys::One(&element.key)));
+        }
+        Action::Typed(action) => need(if action.is_write() { Write } else { Read }, Keys::One(action.key())),
+    }
+}
+
+/// Returns whether an operation only deletes, or keeps a lease alive. No quota refuses it.
+pub(crate) fn always_works(op: &Op) -> bool {
+    let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
+    let removes = |action: &Action| match action {
+        Action::Typed(action) => matches!(action, TypedAction::Remove(_) | TypedAction::Clear { .. }),
+        action => matches!(action, Action::Delete { .. }),
+    };
+    match op {
+        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
+        Op::Transaction { then, otherwise, .. } => {
+            then.len() + otherwise.len() > 0 && then.iter().chain(otherwise).all(deletes)
+        }
+        Op::Batch { actions } => op.is_write() && actions.iter().filter(|action| action.is_write()).all(removes),
+        Op::Lease { change, .. } => matches!(change, LeaseChange::Renew | LeaseChange::Revoke),
+        _ => false,
+    }
+}
+
+/// Who may make a request for administration, apart from the administrators of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AdminNeed<'a> {
+    /// Nobody. The request concerns the cluster, or spends its resources.
+    Cluster,
+    /// Every client. The answer has only what it may see.
+    Nothing,
+    /// A client with a grant, or any client of a closed cluster. The answer has only what it may see.
+    SomeGrant,
+    /// A client with any right in the namespace.
+    Any(&'a NamespaceName),
+    /// An administrator of these keys.
+    Keys(&'a NamespaceName, &'a KeyRange),
+}
+
+pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
+    match admin {
+        _ if admin.namespace().is_some_and(NamespaceName::is_system) => AdminNeed::Cluster,
+        Admin::CreateNamespace { .. }
+        | Admin::DeleteNamespace { .. }
+        | Admin::SetMembers { .. }
+        | Admin::SetHistory { .. }
+        | Admin::SetQuota { .. }
+        | Admin::SetRecording { .. }
+        | Admin::AddNode { .. }
+        | Admin::RemoveNode { .. }
+        | Admin::SetLevel { .. }
+        | Admin::ChangeRights { name: None, .. }
+        | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
+        Admin::ShowRights { .. } => AdminNeed::Nothing,
+        Admin::ListNamespaces => AdminNeed::SomeGrant,
+        Admin::ShowNamespace { name }
+        | Admin::ShowSwitch { name }
+        | Admin::ShowHistory { name }
+        | Admin::ShowTerms { name } => AdminNeed::Any(name),
+        Admin::ChangeRights { name: Some(name), change } => match &**change {
+            RightsChange::Grant { grant, .. } | RightsChange::Revoke { grant, .. } => {
+                AdminNeed::Keys(name, &grant.range)
+            }
+            _ => AdminNeed::Keys(name, &ALL),
+        },
+        Admin::SetCopies { name, .. }
+        | Admin::SwitchMode { name, .. }
+        | Admin::AbortSwitch { name }
+        | Admin::Forget { name, .. }
+        | Admin::ListLate { name, .. }
+        | Admin::Compact { name, .. }
+        | Admin::Recount { name }
+        | Admin::ListUngranted { name: Some(name) } => AdminNeed::Keys(name, &ALL),
+    }
+}

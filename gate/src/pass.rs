@@ -1,0 +1,158 @@
+//! A request that has passed the gate, until its end.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use duet_proto::{Action, Error, Op, QuotaLimit, Recorded, WatchStart, WhenFull, audit::AuditEvent};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use crate::{
+    Charge,
+    event::{action, with_keys},
+    gate::Tenant,
+    needs::always_works,
+    rate::Pace,
+    turns::Turn,
+    visitor::Seat,
+};
+
+/// So many written bytes weigh as much as a small request.
+const WEIGHT_BYTES: usize = 8 << 10;
+/// The weight of a read of many keys.
+const SCAN_WEIGHT: u32 = 8;
+
+/// A request that may run. It keeps its turn, or its place among the watches, until it is dropped.
+#[derive(Debug, Default)]
+pub struct Pass {
+    /// `None` for a request of a node.
+    seat: Option<Arc<Seat>>,
+    turn: Option<Turn>,
+    is_watch: bool,
+    action: &'static str,
+    /// The entry of a recorded request.
+    event: Option<Box<AuditEvent>>,
+}
+
+impl Pass {
+    /// Checks the quotas of an operation that has the rights. If it must wait, also returns its place in the line.
+    pub(crate) fn begin(
+        seat: Arc<Seat>,
+        op: &Op,
+        charge: Charge,
+    ) -> Result<(Pass, Option<oneshot::Receiver<Turn>>), Error> {
+        let (mut pass, mut place) = (Pass::default(), None);
+        let (Some(tenant), gate) = (&seat.tenant, &seat.client.gate) else { return Ok((pass, None)) };
+        pass.event = event(&seat, op)?;
+        within_quotas(&seat, tenant, op, charge).map_err(|quota| seat.refuse(action(op), seat.exceeded(quota)))?;
+        (pass.is_watch, pass.action) = (op.watch().is_some(), action(op));
+        // A renewal that waits could cost the lease.
+        if seat.takes_turns && !pass.is_watch && !matches!(op, Op::Lease { .. }) {
+            (pass.turn, place) = match tenant.turns.take(weight(op), &gate.demands) {
+                Ok(turn) => (Some(turn), None),
+                Err(place) => (None, Some(place)),
+            };
+        }
+        pass.seat = Some(seat);
+        if pass.is_watch {
+            pass.record("ok");
+        }
+        Ok((pass, place))
+    }
+
+    /// Waits for the turn.
+    pub(crate) async fn wait(&mut self, place: oneshot::Receiver<Turn>, deadline: Instant) -> Result<(), Error> {
+        let began = Instant::now();
+        self.seat.iter().for_each(|seat| _ = seat.client.gate.delayed.fetch_add(1, Relaxed));
+        self.turn = timeout_at(deadline, place).await.ok().and_then(Result::ok);
+        if let Some(turn) = &mut self.turn {
+            if let Some(begins) = turn.begins.filter(|begins| *begins > Instant::now()) {
+                sleep_until(begins).await;
+                turn.begins = Some(Instant::now());
+            }
+            return Ok(());
+        }
+        let why = "the namespace has more requests than its share of the node".into();
+        let error = Error::TimedOut { after_ms: began.elapsed().as_millis() as u64, why };
+        self.record(error.code());
+        Err(error)
+    }
+
+    /// Ends the request. `error` is its error, if it has failed.
+    pub fn end(mut self, error: Option<&Error>) {
+        if let (Some(seat), Some(error @ Error::QuotaExceeded { .. })) = (&self.seat, error) {
+            seat.refuse(self.action, error.clone());
+        }
+        self.record(error.map_or("ok", Error::code));
+    }
+
+    fn record(&mut self, outcome: &str) {
+        if let Some((mut event, seat)) = self.event.take().zip(self.seat.as_ref()) {
+            event.outcome = outcome.into();
+            seat.client.gate.recorder.add(&seat.name, &event, seat.terms.recording.when_full);
+        }
+    }
+}
+
+impl Drop for Pass {
+    fn drop(&mut self) {
+        self.record("outcome_unknown");
+        if let Some(tenant) = self.seat.as_ref().filter(|_| self.is_watch).and_then(|seat| seat.tenant.as_ref()) {
+            tenant.watches.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+/// Returns the entry of an operation that must be recorded.
+fn event(seat: &Seat, op: &Op) -> Result<Option<Box<AuditEvent>>, Error> {
+    let (recording, gate) = (seat.terms.recording, &seat.client.gate);
+    let is_recorded = match recording.requests {
+        Recorded::Off => false,
+        Recorded::Writes => op.is_write(),
+        Recorded::All => !matches!(op, Op::Batch { actions } if actions.is_empty()),
+    };
+    if !is_recorded {
+        return Ok(None);
+    }
+    if recording.when_full == WhenFull::Refuse
+        && let Some(fault) = gate.recorder.fault(&seat.name)
+    {
+        let why = format!("it must record the requests of {} for the audit, and cannot: {fault}", seat.name);
+        return Err(seat.refuse(action(op), Error::Unavailable { node: gate.node, why }));
+    }
+    Ok(Some(Box::new(with_keys(gate.event(&seat.client.requester, Some(&seat.name), action(op)), op))))
+}
+
+/// Counts an operation, or returns the quota that it would exceed.
+fn within_quotas(seat: &Seat, tenant: &Tenant, op: &Op, charge: Charge) -> Result<(), QuotaLimit> {
+    let (quota, watch) = (seat.terms.quota, op.watch());
+    let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
+    if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues)
+        && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
+        && !always_works(op)
+    {
+        return Err(QuotaLimit::Requests(limit));
+    }
+    if watch.is_some() {
+        // A watch is not counted between two of its requests. It must not end because a new one has taken its place.
+        let limit = quota.watches.unwrap_or(u64::MAX);
+        let room = if continues { limit.saturating_mul(2) } else { limit };
+        let counted = tenant.watches.fetch_update(Relaxed, Relaxed, |open| (open < room).then_some(open + 1));
+        counted.map_err(|_| QuotaLimit::Watches(limit))?;
+    }
+    Ok(())
+}
+
+/// Returns the number of small requests that an operation is worth.
+fn weight(op: &Op) -> u32 {
+    let scans = |action: &Action| matches!(action, Action::Read { range, .. } | Action::Delete { range, .. } if range.only_key().is_none());
+    let base = match op {
+        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => SCAN_WEIGHT,
+        Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,
+        Op::Batch { actions } => 1 + actions.len() as u32 / 8,
+        Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,
+        _ => 1,
+    };
+    base + (op.written_bytes() / WEIGHT_BYTES) as u32
+}

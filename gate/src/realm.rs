@@ -1,0 +1,143 @@
+//! Changes of a realm.
+
+use duet_proto::{
+    Error, Grant, Grantee, NamespaceName, PasswordHash, Realm, RightsChange, RightsFault, User, limits,
+    readable::size,
+};
+
+use crate::permits::{has_no_key, normal};
+
+/// The highest cost of a password's hash. Each step doubles the time of a login, which is about a second at this one.
+const COST: u8 = 14;
+
+/// Returns a realm after a change. `name` is its namespace, or `None` for the cluster. If nothing changes, the revision
+/// stays.
+///
+/// # Errors
+/// [`Error::Rights`], or [`Error::InvalidRequest`] for a change that is never valid.
+pub fn changed(before: &Realm, name: Option<&NamespaceName>, change: &RightsChange) -> Result<Realm, Error> {
+    let mut realm = before.clone();
+    match change.clone() {
+        RightsChange::SetClosed(closed) => realm.closed = closed,
+        RightsChange::AddUser(user, _) if realm.users.contains_key(&user) => Err(RightsFault::UserExists(user))?,
+        RightsChange::AddUser(user, password) => drop(realm.users.insert(user, User { password, ..User::default() })),
+        RightsChange::DeleteUser(user) => {
+            // Another user with this name must not find the grants.
+            delete_role(&mut realm, &Grantee::User(user.clone()).role());
+            realm.users.remove(&user).ok_or(RightsFault::UserNotFound(user))?;
+        }
+        RightsChange::SetPassword(user, password) => find(&mut realm, user)?.password = password,
+        RightsChange::AddRole(role) if realm.roles.contains_key(&role) => Err(RightsFault::RoleExists(role))?,
+        RightsChange::AddRole(role) => drop(realm.roles.insert(role, Vec::new())),
+        RightsChange::DeleteRole(role) if !realm.roles.contains_key(&role) => Err(RightsFault::RoleNotFound(role))?,
+        RightsChange::DeleteRole(role) => delete_role(&mut realm, &role),
+        RightsChange::GiveRole { user, role } => {
+            let exists = realm.roles.contains_key(&role) || role == Realm::ROOT && name.is_some();
+            let user = find(&mut realm, user)?;
+            user.roles.insert(if exists { role } else { Err(RightsFault::RoleNotFound(role))? });
+        }
+        RightsChange::TakeRole { user, role } => {
+            find(&mut realm, user)?.roles.take(&role).ok_or(RightsFault::RoleNotGiven(role))?;
+        }
+        RightsChange::Grant { to, grant, replaces } => add_grant(&mut realm, to, grant, replaces)?,
+        RightsChange::Revoke { from, grant, within } => revoke(&mut realm, &from, &grant, within)?,
+        RightsChange::Replace(other) => realm = Realm { revision: realm.revision, ..other },
+    }
+    check(&realm, name)?;
+    realm.revision += u64::from(realm != *before);
+    Ok(realm)
+}
+
+fn find(realm: &mut Realm, user: String) -> Result<&mut User, RightsFault> {
+    realm.users.get_mut(&user).ok_or(RightsFault::UserNotFound(user))
+}
+
+fn delete_role(realm: &mut Realm, role: &str) {
+    realm.roles.remove(role);
+    for user in realm.users.values_mut() {
+        user.roles.remove(role);
+    }
+}
+
+fn add_grant(realm: &mut Realm, to: Grantee, mut grant: Grant, replaces: bool) -> Result<(), RightsFault> {
+    let role = to.role();
+    if let Grantee::User(user) = to {
+        let user = realm.users.entry(user).or_default();
+        // An administrator of some keys must not hand out the other grants of a role that was taken from the user.
+        if user.roles.insert(role.clone()) {
+            realm.roles.insert(role.clone(), Vec::new());
+        }
+    }
+    let grants = realm.roles.get_mut(&role).ok_or(RightsFault::RoleNotFound(role))?;
+    grant.range = normal(&grant.range);
+    match grants.iter_mut().find(|other| (&other.namespaces, &other.range) == (&grant.namespaces, &grant.range)) {
+        Some(same) if replaces => same.rights = grant.rights,
+        Some(same) => same.rights.extend(grant.rights),
+        None => grants.push(grant),
+    }
+    grants.sort_by(|one, other| (&one.namespaces, &one.range.start).cmp(&(&other.namespaces, &other.range.start)));
+    Ok(())
+}
+
+fn revoke(realm: &mut Realm, from: &Grantee, revoked: &Grant, within: bool) -> Result<(), RightsFault> {
+    let (role, range) = (from.role(), normal(&revoked.range));
+    let grants = realm.roles.get_mut(&role).ok_or_else(|| match from {
+        Grantee::User(_) => RightsFault::NotGranted(role.clone()),
+        Grantee::Role(_) => RightsFault::RoleNotFound(role.clone()),
+    })?;
+    let before = grants.clone();
+    grants.retain_mut(|grant| {
+        if grant.namespaces == revoked.namespaces && (grant.range == range || within && range.includes(&grant.range))
+        {
+            grant.rights.retain(|right| !revoked.rights.contains(right));
+        }
+        !grant.rights.is_empty()
+    });
+    if *grants == before {
+        return Err(RightsFault::NotGranted(role));
+    }
+    // Undo what the first grant has created.
+    if let (Grantee::User(user), true) = (from, grants.is_empty()) {
+        delete_role(realm, &role);
+        realm.users.retain(|name, rest| name != user || *rest != User::default());
+    }
+    Ok(())
+}
+
+fn check(realm: &Realm, name: Option<&NamespaceName>) -> Result<(), Error> {
+    let invalid = |why: String| Err(Error::InvalidRequest { why });
+    let own_roles =
+        realm.roles.keys().map(|role| role.strip_prefix("user:").filter(|user| !user.is_empty()).unwrap_or(role));
+    let mut names = realm.users.keys().map(String::as_str).chain(own_roles);
+    if names.any(|name| name.is_empty() || name.len() > limits::USER_NAME || name.contains(char::is_control)) {
+        return invalid(format!(
+            "the name of a user or a role has 1 to {} bytes, without control characters",
+            limits::USER_NAME
+        ));
+    }
+    if !realm.users.values().filter_map(|user| user.password.as_ref()).all(is_bcrypt) {
+        return invalid(format!("the hash of a password must be of the kind bcrypt, with a cost of at most {COST}"));
+    }
+    for Grant { namespaces, range, rights } in realm.roles.values().flatten() {
+        range.validate()?;
+        if rights.is_empty() || has_no_key(range) {
+            return invalid("a grant needs at least one right, and a range that ends after its beginning".into());
+        }
+        if let Some(name) = name.filter(|name| namespaces.name().as_ref() != Some(name)) {
+            return invalid(format!("a role of namespace {name} cannot have rights in {namespaces}"));
+        }
+    }
+    if postcard::experimental::serialized_size(realm).is_ok_and(|bytes| bytes > limits::REALM_BYTES) {
+        let whose = name.map_or("the cluster".into(), |name| format!("namespace {name}"));
+        return invalid(format!(
+            "the users and roles of {whose} would take more than {}",
+            size(limits::REALM_BYTES as u64)
+        ));
+    }
+    Ok(())
+}
+
+fn is_bcrypt(hash: &PasswordHash) -> bool {
+    let parts: Vec<&str> = hash.0.splitn(5, '$').collect();
+    matches!(parts[..], ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && cost.parse().is_ok_and(|cost| (4..=COST).contains(&cost)))
+}

@@ -1,0 +1,364 @@
+//! The client of one connection, and the decisions about its requests.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duet_proto::{
+    Admin, Denial, Error, KeyRange, LeaseId, Missing, NamespaceName, Op, QuotaLimit, Requester, Right, Role, Terms,
+    Ungranted, Who,
+};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    Gate, Pass, Planted,
+    event::{action, describe},
+    gate::Tenant,
+    needs::{self, AdminNeed},
+    permits::Permits,
+    rate::Pace,
+    whoami,
+};
+
+/// The changes of the catalog that the administrators of one namespace may make. Without a limit, they could push all
+/// other entries out of the audit log.
+const CHANGES: Pace = Pace { period: Duration::from_secs(1), burst: 2000 };
+
+/// Returns the keys of a lease.
+pub type LeaseKeys<'a> = &'a (dyn Fn(LeaseId) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> + Sync);
+
+/// Whether an operation counts for the quota of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Charge {
+    /// It is a request of the client.
+    Request,
+    /// It is a further part of a request, or a part of one that no quota may refuse.
+    Part,
+}
+
+/// The client of one connection.
+#[derive(Debug)]
+pub struct Visitor {
+    client: Arc<Client>,
+    seats: Mutex<BTreeMap<NamespaceName, Arc<Seat>>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) requester: Requester,
+}
+
+/// Everything that decides the requests of one client in one namespace, as of one revision of the policy.
+#[derive(Debug)]
+pub(crate) struct Seat {
+    pub(crate) client: Arc<Client>,
+    pub(crate) name: NamespaceName,
+    revision: u64,
+    /// `None` if the policy has no such namespace.
+    pub(crate) tenant: Option<Arc<Tenant>>,
+    pub(crate) terms: Terms,
+    pub(crate) takes_turns: bool,
+    granted: Permits,
+    is_open: bool,
+    /// In an open namespace: rights that requests have needed although they were not granted, for reading and for writing.
+    used: Arc<Mutex<[Option<Missing>; 2]>>,
+}
+
+impl Visitor {
+    pub(crate) fn new(gate: Arc<Gate>, requester: Requester) -> Visitor {
+        Visitor { client: Arc::new(Client { gate, requester }), seats: Mutex::default() }
+    }
+
+    /// Returns who the client is.
+    #[must_use]
+    pub fn requester(&self) -> &Requester {
+        &self.client.requester
+    }
+
+    /// Lets an operation pass, as soon as it has its turn.
+    ///
+    /// # Errors
+    /// [`Error::Denied`], [`Error::Unauthorized`], [`Error::QuotaExceeded`] and [`Error::NamespaceNotFound`];
+    /// [`Error::TimedOut`] without a turn; [`Error::Unavailable`] if the operation must be recorded and cannot be.
+    pub async fn enter(
+        &self,
+        name: &NamespaceName,
+        op: &Op,
+        charge: Charge,
+        lease_keys: LeaseKeys<'_>,
+        deadline: Instant,
+    ) -> Result<Pass, Error> {
+        // The node that a guest is connected to has decided already.
+        if matches!(self.requester().who, Who::Node(_)) {
+            return Ok(Pass::default());
+        }
+        let (mut seat, mut has_leases) = (self.seat(name), false);
+        if seat.tenant.is_none() || seat.decide(op, |_, _| has_leases = true).is_err() || has_leases {
+            // This is rare. The box keeps the future of all other requests small.
+            seat = Box::pin(self.look_closer(name, op, lease_keys, deadline)).await?;
+        }
+        let (mut pass, place) = Pass::begin(seat, op, charge)?;
+        if let Some(place) = place {
+            Box::pin(pass.wait(place, deadline)).await?;
+        }
+        Ok(pass)
+    }
+
+    /// Decides by the latest policy, and by the keys of leases.
+    async fn look_closer(
+        &self,
+        name: &NamespaceName,
+        op: &Op,
+        lease_keys: LeaseKeys<'_>,
+        deadline: Instant,
+    ) -> Result<Arc<Seat>, Error> {
+        let (seat, mut leases) =
+            (self.latest(name, deadline, |seat| seat.decide(op, |_, _| ()).is_ok()).await?, Vec::new());
+        let mut decided = seat.decide(op, |right, lease| leases.push((right, lease)));
+        if decided.is_ok() && seat.tenant.is_none() {
+            return Err(Error::NamespaceNotFound { name: name.clone() });
+        }
+        leases.sort_unstable();
+        leases.dedup();
+        while decided.is_ok()
+            && let Some((right, lease)) = leases.pop()
+        {
+            if !lease_keys(lease).await?.iter().all(|key| seat.granted.covers_key(right, key)) {
+                decided = Err(seat.denied(Missing::Lease(right, lease)));
+            }
+        }
+        decided.map_err(|error| seat.refuse(action(op), error))?;
+        Ok(seat)
+    }
+
+    /// Returns the seat in a namespace. If that is unknown or the seat does not suffice, the catalog may have news.
+    async fn latest(
+        &self,
+        name: &NamespaceName,
+        deadline: Instant,
+        suffices: impl Fn(&Seat) -> bool,
+    ) -> Result<Arc<Seat>, Error> {
+        let (seat, gate) = (self.seat(name), &self.client.gate);
+        match suffices(&seat) {
+            true if seat.tenant.is_some() => return Ok(seat),
+            // The namespace may exist, and be closed.
+            true => (gate.refresh)(deadline).await?,
+            false => gate.catch_up().await,
+        }
+        Ok(self.seat(name))
+    }
+
+    /// Checks a request for administration.
+    ///
+    /// # Errors
+    /// [`Error::Denied`], [`Error::Unauthorized`] or [`Error::QuotaExceeded`].
+    pub async fn permit(&self, admin: &Admin, deadline: Instant) -> Result<(), Error> {
+        let Client { gate, requester } = &*self.client;
+        let decided = match needs::of_admin(admin) {
+            _ if requester.rules_cluster() => Ok(()),
+            AdminNeed::Nothing => Ok(()),
+            AdminNeed::SomeGrant
+                if self.is_granted() || gate.policy().cluster().is_some_and(|realm| realm.closed) =>
+            {
+                Ok(())
+            }
+            AdminNeed::SomeGrant | AdminNeed::Cluster => Err(unauthorized()),
+            AdminNeed::Any(name) => {
+                self.latest(name, deadline, |seat| seat.administer(None).is_ok()).await?.administer(None)
+            }
+            AdminNeed::Keys(name, range) => {
+                let seat = self.latest(name, deadline, |seat| seat.administer(Some(range)).is_ok()).await?;
+                seat.administer(Some(range))
+                    .and_then(|()| if admin.is_write() { seat.count_change() } else { Ok(()) })
+            }
+        };
+        decided.map_err(|error| gate.refuse(requester, admin.namespace(), describe(admin).0, error))
+    }
+
+    /// Checks that the client administers all of a namespace.
+    ///
+    /// # Errors
+    /// [`Error::Denied`] or [`Error::Unauthorized`].
+    pub async fn administers(&self, name: &NamespaceName, action: &str, deadline: Instant) -> Result<(), Error> {
+        let decide = |seat: &Seat| seat.administer(Some(&needs::ALL));
+        let seat = self.latest(name, deadline, |seat| decide(seat).is_ok()).await?;
+        decide(&seat).map_err(|error| seat.refuse(action, error))
+    }
+
+    /// Returns whether the client may know of a namespace.
+    #[must_use]
+    pub fn sees(&self, name: &NamespaceName) -> bool {
+        let (policy, requester) = (self.client.gate.policy(), self.requester());
+        requester.rules_cluster()
+            || !policy.is_closed(name)
+            || !Permits::granted(&*policy, &requester.who, name).is_empty()
+    }
+
+    /// Checks that the client may know of a namespace.
+    ///
+    /// # Errors
+    /// [`Error::Denied`].
+    pub fn see(&self, name: &NamespaceName) -> Result<(), Error> {
+        if self.sees(name) { Ok(()) } else { Err(self.seat(name).denied(Missing::Any)) }
+    }
+
+    /// Waits for the changes of a watch that has passed, but only as long as the client may read its range.
+    ///
+    /// # Errors
+    /// [`Error::Denied`].
+    pub async fn while_readable<T>(
+        &self,
+        name: &NamespaceName,
+        range: &KeyRange,
+        changes: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        let gate = &self.client.gate;
+        if self.requester().rules_cluster() || gate.has_planted(Planted::WatchesOutliveRights) {
+            return Ok(changes.await);
+        }
+        let (mut policies, mut changes) = (gate.policy.subscribe(), std::pin::pin!(changes));
+        loop {
+            let seat = self.seat(name);
+            if !seat.is_open && !seat.granted.covers(Right::Read, range) {
+                return Err(seat.refuse("watch", seat.denied(Missing::Keys(Right::Read, range.clone()))));
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = policies.changed() => {}
+                changes = &mut changes => return Ok(changes),
+            }
+        }
+    }
+
+    fn seat(&self, name: &NamespaceName) -> Arc<Seat> {
+        let Client { gate, requester } = &*self.client;
+        let mut seats = self.seats.lock();
+        let known = seats.get(name);
+        let is_current = |seat: &&Arc<Seat>| {
+            seat.revision == gate.revision.load(Relaxed) || gate.has_planted(Planted::RightsOfFirstRequest)
+        };
+        if let Some(seat) = known.filter(is_current) {
+            return seat.clone();
+        }
+        let policy = gate.policy();
+        let id = policy.id(name);
+        let is_stranger = matches!(&requester.who, Who::Guest(guest) if guest.namespace != *name);
+        let seat = Arc::new(Seat {
+            client: self.client.clone(),
+            name: name.clone(),
+            revision: policy.revision(),
+            tenant: id.map(|id| gate.tenant(name, id)),
+            terms: id.map(|id| policy.terms(id)).unwrap_or_default(),
+            takes_turns: gate.config.fair && policy.has_rights(),
+            granted: Permits::granted(&*policy, &requester.who, name),
+            is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,
+            used: known.map(|seat| seat.used.clone()).unwrap_or_default(),
+        });
+        // A client can invent any number of names.
+        match id {
+            Some(_) => seats.insert(name.clone(), seat.clone()),
+            None => seats.remove(name),
+        };
+        seat
+    }
+
+    fn is_granted(&self) -> bool {
+        !whoami(&*self.client.gate.policy(), self.requester()).grants.is_empty()
+    }
+
+    /// Returns what the client would lose if a namespace, or the cluster, were closed.
+    pub(crate) fn ungranted(&self, only: Option<&NamespaceName>) -> Vec<Ungranted> {
+        let requester = self.requester();
+        if requester.rules_cluster() {
+            return Vec::new();
+        }
+        let lost =
+            |needed| Ungranted { user: requester.user().map(ToOwned::to_owned), address: requester.address, needed };
+        let names: Vec<NamespaceName> = self.seats.lock().keys().cloned().collect();
+        if names.is_empty() && only.is_none() && matches!(requester.who, Who::Client { .. }) && !self.is_granted() {
+            return vec![lost(None)];
+        }
+        let seats = names.iter().filter(|name| only.is_none_or(|only| only == *name)).map(|name| self.seat(name));
+        let needed = seats.filter(|seat| seat.is_open).flat_map(|seat| {
+            let used = seat.used.lock().clone();
+            let lacks = |missing: &Missing| match missing {
+                Missing::Keys(right, range) => !seat.granted.covers(*right, range),
+                _ => seat.granted.is_empty(),
+            };
+            Vec::from_iter(used.into_iter().flatten().filter(lacks).map(|missing| seat.denial(missing)))
+        });
+        needed.map(Some).map(lost).collect()
+    }
+}
+
+impl Seat {
+    /// Decides an operation. The caller must still check the keys of the leases that `leased` gets.
+    fn decide(&self, op: &Op, leased: impl FnMut(Right, LeaseId)) -> Result<(), Error> {
+        let requester = &self.client.requester;
+        if requester.rules_cluster() {
+            return Ok(());
+        }
+        if self.name.is_system() {
+            return Err(unauthorized());
+        }
+        if !self.is_open {
+            return self.granted.missing(op, leased).map_or(Ok(()), |missing| Err(self.denied(missing)));
+        }
+        if matches!(op, Op::Compact { .. }) && matches!(requester.who, Who::Client { .. }) {
+            return self.granted.missing(op, leased).map_or(Ok(()), |_| Err(unauthorized()));
+        }
+        let used = &mut self.used.lock()[usize::from(op.is_write())];
+        // Without any grant, the first request says enough.
+        if matches!(used, None | Some(Missing::Any)) || !self.granted.is_empty() {
+            *used = self.granted.missing(op, |_, _| ()).or(used.take());
+        }
+        Ok(())
+    }
+
+    /// Decides the administration of some keys, or with `None` a look at the settings.
+    fn administer(&self, range: Option<&KeyRange>) -> Result<(), Error> {
+        let is_granted =
+            range.is_none_or(|range| self.granted.covers(Right::Admin, range)) && !self.granted.is_empty();
+        match self.client.requester.who {
+            _ if is_granted => Ok(()),
+            // As in etcd, every client manages the users until one of them closes the namespace.
+            Who::Guest(_) if self.is_open => Ok(()),
+            _ if self.is_open && self.granted.is_empty() => Err(unauthorized()),
+            _ => Err(self.denied(range.map_or(Missing::Any, |range| Missing::Keys(Right::Admin, range.clone())))),
+        }
+    }
+
+    fn count_change(&self) -> Result<(), Error> {
+        match self.tenant.as_ref().is_none_or(|tenant| tenant.changes.lock().take(CHANGES, Instant::now())) {
+            true => Ok(()),
+            false => Err(self.exceeded(QuotaLimit::Changes(CHANGES.burst.into()))),
+        }
+    }
+
+    fn denial(&self, missing: Missing) -> Denial {
+        Denial { user: self.client.requester.user().map(ToOwned::to_owned), namespace: self.name.clone(), missing }
+    }
+
+    fn denied(&self, missing: Missing) -> Error {
+        Error::Denied(Box::new(self.denial(missing)))
+    }
+
+    pub(crate) fn exceeded(&self, quota: QuotaLimit) -> Error {
+        Error::QuotaExceeded { namespace: self.name.clone(), quota }
+    }
+
+    /// Notes a refusal for the audit log, and returns it.
+    pub(crate) fn refuse(&self, action: &str, error: Error) -> Error {
+        self.client.gate.refuse(&self.client.requester, Some(&self.name), action, error)
+    }
+}
+
+fn unauthorized() -> Error {
+    Error::Unauthorized { needed: Role::Admin, has: Role::Client }
+}

@@ -1,0 +1,121 @@
+//! The terms on which a team uses a namespace: its quotas, and the record of its requests.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Digest, NamespaceName,
+    readable::{count, counted, size},
+};
+
+/// The terms of a namespace. Only an administrator of the cluster changes them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The quotas.
+    pub quota: Quota,
+    /// The record of requests.
+    pub recording: Recording,
+}
+
+/// The quotas of a namespace. `None` means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quota {
+    /// The size of the present keys and values.
+    pub bytes: Option<u64>,
+    /// The number of keys.
+    pub keys: Option<u64>,
+    /// The requests per second, on each node.
+    pub requests: Option<u64>,
+    /// The open watches, on each node.
+    pub watches: Option<u64>,
+}
+
+/// A quota with its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum QuotaLimit {
+    /// [`Quota::bytes`].
+    Bytes(u64),
+    /// [`Quota::keys`].
+    Keys(u64),
+    /// [`Quota::requests`].
+    Requests(u64),
+    /// [`Quota::watches`].
+    Watches(u64),
+    /// The changes that the namespace's own administrators make in a row.
+    Changes(u64),
+}
+
+impl fmt::Display for QuotaLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            QuotaLimit::Bytes(limit) => write!(f, "bytes, {}: delete some data", size(limit)),
+            QuotaLimit::Keys(limit) => write!(f, "keys, {}: delete some keys", count(limit)),
+            QuotaLimit::Requests(limit) => write!(f, "requests, {} per second: try again later", count(limit)),
+            QuotaLimit::Watches(limit) => write!(f, "watches, {} on each node: end another watch", count(limit)),
+            QuotaLimit::Changes(limit) => {
+                write!(f, "administration, {} and then one per second: try again later", counted(limit, "change"))
+            }
+        }
+    }
+}
+
+/// Which requests for the data of a namespace the nodes record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recording {
+    /// The requests.
+    pub requests: Recorded,
+    /// What happens to them while they cannot be recorded.
+    pub when_full: WhenFull,
+}
+
+/// The requests that are recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Recorded {
+    /// None.
+    #[default]
+    Off,
+    /// Those that can change something.
+    Writes,
+    /// All.
+    All,
+}
+
+/// The reaction to a full or failing disk for the record of requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WhenFull {
+    /// Requests run, and the node counts the lost entries.
+    #[default]
+    Count,
+    /// The node refuses requests that it would have to record.
+    Refuse,
+}
+
+/// The amount of data in one replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    /// The digest of the data. Replicas with the same one must have the same numbers.
+    pub digest: Digest,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of keys and values. `None` while the replica measures it.
+    pub bytes: Option<u64>,
+}
+
+/// The use of a namespace on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The namespace.
+    pub namespace: NamespaceName,
+    /// Its terms.
+    pub terms: Terms,
+    /// The data, if the node is a member.
+    pub amount: Option<Amount>,
+    /// The open watches.
+    pub watches: u64,
+    /// Whether the node fails to record requests.
+    pub unrecorded: bool,
+}

@@ -1,0 +1,234 @@
+//! The quotas of bytes and keys. The member that receives a write checks them, in both modes.
+//!
+//! The engines count the records in the same step in which they change them. A write passes if these counts, the writes under
+//! way on this node, and its own growth fit the quota. Near the quota, the router reads what the write replaces, so a write
+//! that frees space or needs none always passes. Nothing is remembered, so there is no alarm to reset.
+
+use std::{
+    collections::BTreeMap,
+    ops::Add,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, ActionResult, Amount, Change, Consistency, DataRequest, Error, KeyRange, Mutation, NamespaceId,
+    NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts,
+};
+use tokio::time::Instant;
+
+use super::Inner;
+use crate::{catalog::NamespaceRecord, planted::planted_bug};
+
+/// The size of an element's row beside its key, its name and its value, in bytes.
+const ROW_BYTES: i64 = 32;
+
+/// A change of the counts of a namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Growth {
+    bytes: i64,
+    keys: i64,
+}
+
+impl Add for Growth {
+    type Output = Growth;
+
+    fn add(self, other: Growth) -> Growth {
+        Growth { bytes: self.bytes + other.bytes, keys: self.keys + other.keys }
+    }
+}
+
+impl Growth {
+    fn max(self, other: Growth) -> Growth {
+        Growth { bytes: self.bytes.max(other.bytes), keys: self.keys.max(other.keys) }
+    }
+
+    /// Returns the growth of a key or an element whose name has a size, from one size of its value to another.
+    fn of(name: i64, old: Option<usize>, new: Option<usize>) -> Growth {
+        let bytes = |value: Option<usize>| value.map_or(0, |value| name + value as i64);
+        Growth { bytes: bytes(new) - bytes(old), keys: i64::from(new.is_some()) - i64::from(old.is_some()) }
+    }
+}
+
+/// The growth of the writes under way, for each namespace.
+#[derive(Debug, Default)]
+pub(super) struct Space(Mutex<BTreeMap<NamespaceId, Growth>>);
+
+/// The space of a write under way.
+pub(super) struct Reserved<'a> {
+    space: &'a Space,
+    id: NamespaceId,
+    growth: Growth,
+}
+
+impl Space {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reserves space, or returns the quota that has none.
+    fn reserve(
+        &self,
+        id: NamespaceId,
+        quota: Quota,
+        growth: Growth,
+        stored: impl Fn() -> Amount,
+    ) -> Result<Reserved<'_>, QuotaLimit> {
+        let (mut all, growth) = (self.lock(), growth.max(Growth::default()));
+        // Read under the lock: a write ends its reservation after the counts have it.
+        let (stored, then) = (stored(), all.get(&id).copied().unwrap_or_default() + growth);
+        let exceeds = |own: i64, stored: u64, then: i64| {
+            move |limit: &u64| own > 0 && stored.saturating_add_signed(then) > *limit
+        };
+        if let Some(limit) = quota.bytes.filter(exceeds(growth.bytes, stored.bytes.unwrap_or_default(), then.bytes)) {
+            return Err(QuotaLimit::Bytes(limit));
+        }
+        if let Some(limit) = quota.keys.filter(exceeds(growth.keys, stored.keys, then.keys)) {
+            return Err(QuotaLimit::Keys(limit));
+        }
+        all.insert(id, then);
+        Ok(Reserved { space: self, id, growth })
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        let mut all = self.space.lock();
+        let rest =
+            all.remove(&self.id).unwrap_or_default() + Growth { bytes: -self.growth.bytes, keys: -self.growth.keys };
+        if rest != Growth::default() {
+            all.insert(self.id, rest);
+        }
+    }
+}
+
+impl Inner {
+    /// Returns how much data this node has of a namespace.
+    pub(super) fn amount(&self, id: NamespaceId) -> Amount {
+        self.strong.feed(id).amount()
+    }
+
+    /// Reserves the space of a write until its answer.
+    pub(super) async fn reserve(
+        &self,
+        record: &NamespaceRecord,
+        quota: Quota,
+        request: &DataRequest,
+        deadline: Instant,
+    ) -> Result<Reserved<'_>, Error> {
+        let stored = || {
+            let amount = self.amount(record.id);
+            // While the replica measures its size, the last known one must do.
+            Amount { bytes: amount.bytes.or_else(|| self.strong.stored_size(record.id)), ..amount }
+        };
+        let mut replaced = Vec::new();
+        let most = growth(&request.op, &mut |read| {
+            replaced.push(read);
+            None
+        });
+        if let Ok(reserved) = self.space.reserve(record.id, quota, most, stored) {
+            planted_bug!(
+                self,
+                SpaceNotReserved,
+                return Ok(Reserved { space: &self.space, id: record.id, growth: Growth::default() })
+            );
+            return Ok(reserved);
+        }
+        let mut sizes = Vec::with_capacity(replaced.len());
+        for (at, read) in replaced.iter().enumerate() {
+            // A second write of a key must not count the freed space again.
+            let is_first = !replaced[..at].contains(read);
+            sizes.push(if is_first {
+                self.size(record, &request.namespace, read.clone(), deadline).await?
+            } else {
+                None
+            });
+        }
+        let mut sizes = sizes.into_iter();
+        let exact = growth(&request.op, &mut |_| sizes.next().flatten());
+        let reserved = self.space.reserve(record.id, quota, exact, stored);
+        reserved.map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
+    }
+
+    /// Returns the size of the value that an action reads. The read also lets this replica catch up with earlier deletes.
+    async fn size(
+        &self,
+        record: &NamespaceRecord,
+        name: &NamespaceName,
+        read: Action,
+        deadline: Instant,
+    ) -> Result<Option<usize>, Error> {
+        let request = DataRequest {
+            consistency: Consistency::Linearizable,
+            ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
+        };
+        let Outcome::Batch(result) = self.call_engine(record, request, StampWindow::ANY, deadline).await?.outcome
+        else {
+            return Ok(None);
+        };
+        let Some(ActionResult::Read { entries, .. }) = result.results.first() else { return Ok(None) };
+        Ok(entries.first().map(|entry| entry.value.len()))
+    }
+}
+
+/// Returns the size of the value that an action reads, if there is one.
+type Old<'a> = &'a mut dyn FnMut(Action) -> Option<usize>;
+
+/// Returns the greatest growth that an operation can cause.
+fn growth(op: &Op, old: Old<'_>) -> Growth {
+    match op {
+        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => {
+            of_mutations(std::slice::from_ref(mutation), old)
+        }
+        Op::Transaction { then, otherwise, .. } => of_mutations(then, old).max(of_mutations(otherwise, old)),
+        op => of_actions(op.actions(), old),
+    }
+}
+
+fn of_key(key: &Bytes, new: Option<&Bytes>, old: Old<'_>) -> Growth {
+    Growth::of(key.len() as i64, old(Action::get(key.clone())), new.map(Bytes::len))
+}
+
+fn of_mutations(mutations: &[Mutation], old: Old<'_>) -> Growth {
+    mutations.iter().fold(Growth::default(), |sum, Mutation { key, change }| {
+        sum + of_key(key, if let Change::Put(value) = change { Some(value) } else { None }, old)
+    })
+}
+
+fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
+    let mut sum = Growth::default();
+    while let Some((action, rest)) = actions.split_first() {
+        actions = rest;
+        let growth = match action {
+            Action::If { then, otherwise, .. } => {
+                let Some(parts) = parts(rest, *then, *otherwise) else { break };
+                actions = parts.after;
+                of_actions(parts.then, old).max(of_actions(parts.otherwise, old))
+            }
+            Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
+                of_key(key, Some(value), old)
+            }
+            Action::Delete { range, .. } => {
+                KeyRange::only_key(range).map(|key| of_key(key, None, old)).unwrap_or_default()
+            }
+            Action::Typed(action) => of_typed(action, old),
+            Action::Read { .. } | Action::Update { .. } => Growth::default(),
+        };
+        sum = sum + growth;
+    }
+    sum
+}
+
+fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
+    match action {
+        TypedAction::Put(element, _) | TypedAction::Add(element, _) => {
+            let name = ROW_BYTES + (element.key.len() + element.name.len()) as i64;
+            let old = old(Action::Typed(TypedAction::Get(element.clone())));
+            let new = if let TypedAction::Put(_, value) = action { value.len() } else { old.unwrap_or_default() };
+            Growth::of(name, old, Some(new))
+        }
+        // A lifetime is a row, even if the value has no element yet.
+        TypedAction::Expire { key, after_ms: Some(_), .. } => Growth::of(ROW_BYTES + key.len() as i64, None, Some(0)),
+        _ => Growth::default(),
+    }
+}

@@ -1,0 +1,90 @@
+//! A team fills only its own quota.
+
+use duet_client::{ClientError, Error, KeyRange, QuotaLimit};
+use tokio::runtime::Runtime;
+
+use super::*;
+
+/// Waits until the members have counted these keys and bytes, and agree with their records.
+fn counted(site: &Site, keys: u64, bytes: u64) -> Result<()> {
+    until(&format!("a count of {keys} keys with {bytes} bytes"), || {
+        let used = &site.json("ops", "ns quota team-a.shop")?["used"];
+        Ok(used["keys"] == keys && used["bytes"] == bytes)
+    })?;
+    let verified = site.json("ops", "ns verify team-a.shop --deep")?;
+    ensure!(verified["verified"] == true && verified["bytes"] == json!({ "1": bytes, "2": bytes }), "{verified}");
+    Ok(())
+}
+
+#[test]
+fn bytes_and_keys_are_limited_and_counted_in_both_modes() -> Result<()> {
+    let mut site = Site::with_namespaces()?;
+    site.succeed("ops", "ns quota team-a.shop --bytes 20 --keys 3")?;
+    site.settle()?;
+    for mode in ["strong", "eventual"] {
+        site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+        site.all("app-a", &["put team-a.shop a 123456789", "put team-a.shop b 1", "put team-a.shop c 1"])?;
+        counted(&site, 3, 14)?;
+        site.refuse("app-a", "put team-a.shop d 1", 1, "quota of keys, 3")?;
+        site.refuse("app-a", "add team-a.shop d", 1, "quota of")?;
+        site.refuse("app-a", "put team-a.shop b 12345678", 1, "quota of bytes, 20 B")?;
+        let full = post(&[], &site.url(3, 0), "kv/put", &json!({ "key": base64("d") }))?;
+        ensure!(full["message"] == "etcdserver: mvcc: database space exceeded", "{full}");
+        ensure!(site.succeed("app-a", "status")?.contains("team-a.shop uses 3 of its quota of keys"));
+        site.all("app-b", &["put team-b.shop d 12345678901234567890"])?;
+
+        // Writes that need no space pass, even above the quota. Nothing needs a reset afterwards.
+        site.succeed("ops", "ns quota team-a.shop --bytes 5")?;
+        site.all("app-a", &["put team-a.shop a 987654321", "put team-a.shop a 1", "del team-a.shop c"])?;
+        counted(&site, 2, 4)?;
+        site.succeed("ops", "ns quota team-a.shop --bytes 20")?;
+        site.settle()?;
+        site.all("app-a", &["put team-a.shop brief 1 --ttl 1s"])?;
+        counted(&site, 2, 4)?;
+        if mode == "strong" {
+            site.succeed("ops", "ns compact team-a.shop 5")?;
+        }
+        site.cluster.kill(1)?;
+        site.cluster.revive(1)?;
+        counted(&site, 2, 4)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn requests_and_watches_are_limited() -> Result<()> {
+    let mut site = Site::with_namespaces()?;
+    site.succeed("ops", "ns quota team-a.shop --requests 0")?;
+    site.settle()?;
+    site.refuse("app-a", "get team-a.shop k", 1, "quota of requests, 0 per second")?;
+    let (url, key) = (site.url(3, 0), json!({ "key": base64("k"), "prev_kv": true }));
+    ensure!(post(&[], &url, "kv/range", &key)?["message"] == "etcdserver: too many requests");
+    ensure!(post(&[], &url, "kv/deleterange", &key)?["header"].is_object());
+    site.all("app-a", &["del team-a.shop k", "put team-b.shop k 1"])?;
+
+    // An import waits for its quota.
+    site.succeed("ops", "ns quota team-a.shop --requests 20 --watches 1")?;
+    site.settle()?;
+    let file = site.cluster.path("records.tsv");
+    fs::write(&file, (0..50).map(|number| format!("k{number}\tv\n")).collect::<String>())?;
+    site.succeed("app-a", &format!("import team-a.shop {}", file.display()))?;
+    site.succeed("ops", "ns quota team-a.shop --requests off")?;
+    site.settle()?;
+
+    Runtime::new()?.block_on(async {
+        let mut etcd = etcd_client::Client::connect([site.url(1, 0)], None).await?;
+        let mut first = etcd.watch("k", None).await?;
+        ensure!(first.message().await?.is_some_and(|answer| !answer.canceled()));
+        let second = etcd.watch("k", None).await?.message().await?.context("an answer")?;
+        ensure!(second.canceled() && second.cancel_reason().contains("too many requests"), "{second:?}");
+        let namespace = site.client("app-a").await?.namespace("team-a.shop")?.on(duet_client::NodeId(1));
+        let refused = namespace.watch(KeyRange::all()).start().await.err();
+        ensure!(
+            matches!(refused, Some(ClientError::Cluster(Error::QuotaExceeded { quota: QuotaLimit::Watches(1), .. }))),
+            "{refused:?}"
+        );
+        drop((first, etcd));
+        until("the watch ends", || Ok(site.json("ops", "ns quota team-a.shop")?["used"]["watches"] == 0))?;
+        Ok(namespace.watch(KeyRange::all()).start().await.map(drop)?)
+    })
+}
