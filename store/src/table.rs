@@ -12,17 +12,21 @@
 //!            └─► the summary: digest and counts, which the engine stores with its own state
 //! ```
 
+mod gaps;
 mod size;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+};
 
 use bytes::Bytes;
 use duet_proto::{Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 
-use self::size::Size;
 pub use self::size::{recount, stored_size};
+use self::{gaps::Gaps, size::Size};
 use crate::{Batch, Family, Overlay, StoreError, View, layout};
 
 /// An error while reading a record.
@@ -65,6 +69,8 @@ pub struct Table {
     /// The search for rows that call for a sweep begins here. `None` if it would find none.
     litter_from: Option<Bytes>,
     size: Size,
+    /// Reads add to it, so it needs a lock.
+    gaps: Mutex<Gaps>,
 }
 
 impl Table {
@@ -82,6 +88,7 @@ impl Table {
             typed: crate::records(view, namespace, &row::rows_of(&KeyRange::all()), Overlay::new())?.next().is_some(),
             litter_from: None,
             size: Size::open(view, namespace, summary)?,
+            gaps: Mutex::default(),
         };
         table.find_deadline(view, &layout::expiry_prefix(namespace))?;
         table.litter_from = table.typed.then(|| layout::litter_prefix(namespace));
@@ -130,6 +137,20 @@ impl Table {
         changes.map(|(key, record)| (key.clone(), record.clone())).collect()
     }
 
+    /// Returns whether a range has no record, not even a tombstone. For a range that was empty before, this needs no seek.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn is_gap(&self, view: &dyn View, range: &KeyRange) -> Result<bool, StoreError> {
+        let mut gaps = self.gaps.lock().unwrap_or_else(PoisonError::into_inner);
+        if range.end.as_ref().is_some_and(|end| gaps.covers(&range.start, end)) {
+            return Ok(true);
+        }
+        let is_gap = crate::records(view, self.namespace, range, self.changes(range))?.next().is_none();
+        range.end.iter().filter(|_| is_gap).for_each(|end| gaps.add(&range.start, end));
+        Ok(is_gap)
+    }
+
     /// Returns whether a key has an unwritten change.
     #[must_use]
     pub fn has_changed(&self, key: &[u8]) -> bool {
@@ -153,6 +174,7 @@ impl Table {
             if new.live().is_none() {
                 self.tombstones_from = self.tombstones_from.min(new.stamp);
             }
+            self.gaps.get_mut().unwrap_or_else(PoisonError::into_inner).fill(&key);
             self.typed |= row::is_reserved(&key);
             if let Some(time) = new.litter(&key).filter(|time| old.and_then(|old| old.litter(&key)) != Some(*time)) {
                 let row = layout::litter_key(self.namespace, time, &key);

@@ -249,7 +249,11 @@ impl<'a> Editor<'a> {
     fn check_kind(&self, Element { key, kind, .. }: &Element, cut: Hlc) -> Result<(), Fault> {
         let mut other = self.is_plain(key)?.then_some(None);
         for kinds in Kind::ALL.split(|other| other == kind) {
-            other = other.or(kind_among(self.rows, key, kinds, cut)?.map(Some));
+            if let Some((first, last)) = kinds.first().zip(kinds.last())
+                && !self.rows.is_gap(&row::rows_of_kinds(key, *first, *last))?
+            {
+                other = other.or(kind_among(self.rows, key, kinds, cut)?.map(Some));
+            }
         }
         match other {
             Some(found) if kind_among(self.rows, key, &[*kind], cut)?.is_none() => {

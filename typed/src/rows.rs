@@ -44,6 +44,14 @@ pub trait Rows {
     /// If the store cannot be read.
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault>;
 
+    /// Returns `true` if a range certainly has no record. It is cheap for a range that is asked for again.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn is_gap(&self, _range: &KeyRange) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
     /// Returns the keys in a range that the current transaction has written.
     fn written(&self, _range: &KeyRange) -> Vec<Bytes> {
         Vec::new()
@@ -104,6 +112,11 @@ impl Rows for Stored<'_> {
             (key, Ok(record)) => Ok((key, record)),
             (key, Err(error)) => Err(Fault::Damaged(key, error)),
         })))
+    }
+
+    fn is_gap(&self, range: &KeyRange) -> Result<bool, Fault> {
+        let table = self.table.filter(|_| self.own(range).next().is_none());
+        Ok(table.map_or(Ok(false), |table| table.is_gap(self.view, range))?)
     }
 
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {
