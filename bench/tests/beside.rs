@@ -96,6 +96,14 @@ fn eventual_namespaces_beside_redis() -> Result<()> {
 }
 
 #[test]
+fn a_quiet_tenant_beside_a_busy_one() -> Result<()> {
+    match measured_with(etcd(), env!("CARGO_BIN_EXE_bench-tenants"), "tenants")? {
+        Some(document) => complete(&document, 5, 10),
+        None => Ok(()),
+    }
+}
+
+#[test]
 fn many_records_and_namespaces_beside_few() -> Result<()> {
     complete(&measured(env!("CARGO_BIN_EXE_bench-scale"), "scale")?, 6, 12)
 }

@@ -1,7 +1,7 @@
 //! Three nodes of Duet.
 
 use anyhow::{Context, Result};
-use duet_client::{Client, NewNamespace, Retention};
+use duet_client::{Admin, Builder, Client, NewNamespace, Retention, Role};
 use duet_proto::ClusterName;
 use duet_tests::process::{Cluster, Host, Layout, PATIENCE, Port, binary};
 
@@ -39,6 +39,37 @@ impl Nodes {
         Nodes::start_as(1, layout, ports).await
     }
 
+    /// Starts nodes that serve etcd's API for several namespaces, each on a port of its own.
+    ///
+    /// # Errors
+    /// If they do not become ready.
+    pub async fn start_for_tenants(namespaces: &[&str]) -> Result<Nodes> {
+        let ports = (0..3 * namespaces.len()).map(|_| Port::claim()).collect::<Result<Vec<_>>>()?;
+        let host = |node: usize| {
+            let own = ports.iter().skip(node).step_by(3).zip(namespaces);
+            let listeners: Vec<_> =
+                own.map(|(port, name)| format!("\"127.0.0.1:{}\" = \"{name}\"", port.number())).collect();
+            Host { settings: format!("etcd.listeners = {{ {} }}", listeners.join(", ")), ..Host::local() }
+        };
+        Nodes::start_as(1, Layout { hosts: (0..3).map(host).collect() }, ports).await
+    }
+
+    /// Returns the settings for a further client, which connects in the runtime that needs it.
+    ///
+    /// # Errors
+    /// If it gets no certificate.
+    pub fn tenant(&mut self, user: &str) -> Result<Builder> {
+        Ok(Client::builder().endpoints(self.cluster.endpoints()).tls(self.cluster.client_tls(user, Role::Client)?))
+    }
+
+    /// Returns a handle for administration.
+    ///
+    /// # Errors
+    /// If there is no client.
+    pub fn admin(&self) -> Result<Admin> {
+        Ok(self.clients.first().context("there is no client")?.admin().timeout(PATIENCE))
+    }
+
     async fn start_as(connections: u32, layout: Layout, etcd: Vec<Port>) -> Result<Nodes> {
         tell(&format!("starting three nodes of {} …", binary("duetd")?.display()));
         let mut cluster = Cluster::prepare_as(&ClusterName::new("bench")?, layout)?;
@@ -60,8 +91,7 @@ impl Nodes {
     /// # Errors
     /// If it cannot be created.
     pub async fn namespace(&self, name: &str, new: NewNamespace) -> Result<Vec<Duet>> {
-        let first = self.clients.first().context("there is no client")?;
-        first.admin().timeout(PATIENCE).create_namespace(name, new).await?;
+        self.admin()?.create_namespace(name, new).await?;
         let open = |client: &Client| Ok(Duet(client.namespace(name)?));
         self.clients.iter().map(open).collect()
     }
@@ -71,13 +101,13 @@ impl Nodes {
     /// # Errors
     /// If it cannot be created.
     pub async fn namespace_for_etcd(&self, name: &str) -> Result<()> {
-        let admin = self.clients.first().context("there is no client")?.admin().timeout(PATIENCE);
+        let admin = self.admin()?;
         admin.create_namespace(name, NewNamespace::strong()).await?;
         admin.set_history(name, Some(Retention::Millis(600_000))).await?;
         Ok(())
     }
 
-    /// Returns the URL of each node for etcd clients.
+    /// Returns the URL of each node for etcd clients. With several namespaces, each has three in a row.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
         self.etcd.iter().map(|port| format!("http://127.0.0.1:{}", port.number())).collect()

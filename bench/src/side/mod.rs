@@ -21,6 +21,7 @@ mod redis;
 #[cfg(feature = "peers")]
 mod server;
 mod shares;
+mod tenants;
 mod typed;
 
 use std::{collections::BTreeMap, fs, future, path::PathBuf, pin::Pin, time::Duration};
@@ -70,7 +71,7 @@ pub struct Options {
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub connections: u32,
-    /// Only the loads of bench-etcd-api, bench-redis or bench-scale whose names contain this text
+    /// Only the loads of bench-etcd-api, bench-redis, bench-scale or bench-tenants whose names contain this text
     #[arg(long)]
     pub only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys
