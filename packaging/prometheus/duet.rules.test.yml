@@ -882,6 +882,9 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="DuetQuotaNearlyUsed", alertstate="firing", severity="warning", job="duet", namespace="orders", quota="bytes"}'
             value: 1
+      - expr: 'ALERTS{alertname="DuetQuotaNearlyUsed", alertstate="firing"}'
+        eval_time: 8m
+        exp_samples: []
 
   - name: DuetRequestsUnrecorded
     interval: 1m

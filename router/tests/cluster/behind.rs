@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_engine_eventual::{Base, EventualReplicaSpec, Start};
-use duet_proto::{Admin, Epoch, LateState, Mode, NodeId, Response, Stamp};
+use duet_proto::{Admin, Epoch, EpochId, LateState, Mode, NodeId, Response, Stamp};
 use duet_store::layout::namespace_key;
 use tokio::time::{Instant, sleep};
 
@@ -146,6 +146,7 @@ async fn a_replica_under_a_group_leaves_it_the_records() {
         base: Some(Base { last: Stamp::default(), summary: state.summary }),
     };
     third.eventual.create(spec).await.unwrap();
+    third.eventual.fence(EpochId { namespace: id, epoch: Epoch(1) }, 1).await.unwrap();
     cluster.isolate(3, false);
     switched(&cluster, &[1, 2, 3], Mode::Eventual).await;
     cluster.reads(3, "n", "a", "1").await;
