@@ -176,6 +176,8 @@ pub(crate) enum Command {
     Timestamp(Timestamp),
     /// Watch nodes, namespaces, request rates and problems on a live screen
     Top(Top),
+    /// Serve the web console on this machine, with the rights of this certificate
+    Web(Web),
     /// Measure throughput and latency with YCSB and simple workloads
     Bench(Bench),
     /// Create a certificate authority and issue certificates
@@ -554,6 +556,13 @@ pub(crate) struct Backup {
     /// Read from any member, also without a quorum; records may be out of date
     #[arg(long)]
     pub(crate) local: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Web {
+    /// The TCP port on 127.0.0.1; 0 chooses a free one [default: 7480, or a free one]
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
 }
 
 #[derive(Debug, Args)]

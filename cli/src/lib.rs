@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each command has a module in `commands`. The modules beside that folder help several commands:
-//! `entries` and `text` select and print keys and values, `prompt` reads standard input, `session`
-//! keeps sessions in a file.
+//! `entries` selects and prints keys and values, `prompt` reads standard input, `session`
+//! keeps sessions in a file. The crate `duet-report` makes the documents about the cluster's state.
 //!
 //! Scripts rely on the names of commands, the exit codes and the JSON documents, which
 //! `docs/command-line.md` describes. Retries, leaders and sessions are the task of the client
@@ -26,6 +26,7 @@ mod prompt;
 mod run;
 mod session;
 mod signals;
-mod text;
+
+use duet_report::text;
 
 pub use self::{args::command, run::main};

@@ -3,8 +3,8 @@
 
 use std::io::{self, Write};
 
-use comfy_table::{CellAlignment, Table, presets};
 pub(crate) use duet_proto::readable::{count, counted, left, moment, size, span};
+pub(crate) use duet_report::table;
 use serde::Serialize;
 
 use crate::{args::Output, failure::Failure};
@@ -65,33 +65,4 @@ impl Printer {
 pub(crate) fn say(text: impl AsRef<str>) {
     // There is no other place to report that standard error is closed.
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
-}
-
-/// Makes an aligned table. Columns whose headers begin with `>` are aligned to the right.
-#[must_use]
-pub(crate) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(headers.iter().map(|h| h.trim_start_matches('>')).collect::<Vec<_>>());
-    for row in rows {
-        table.add_row(row);
-    }
-    for (column, header) in table.column_iter_mut().zip(headers) {
-        column.set_padding((0, 2));
-        if header.starts_with('>') {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_are_aligned() {
-        let text = table(&["NAME", ">N"], [vec!["a".into(), "1".into()], vec!["longer".into(), "1000".into()]]);
-        assert_eq!(text, "NAME       N\na          1\nlonger  1000\n");
-    }
 }

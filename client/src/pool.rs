@@ -49,6 +49,7 @@ pub(crate) enum PoolConnection {
 #[derive(Debug)]
 pub(crate) struct Pool {
     connector: Connector,
+    local: Option<Arc<dyn LocalNode>>,
     targets: Mutex<Targets>,
 }
 
@@ -108,11 +109,12 @@ impl Pool {
         local: Option<(NodeId, Arc<dyn LocalNode>)>,
     ) -> Pool {
         let endpoint = |(at, address): (usize, &String)| (Target::Endpoint(at), TargetState::at(address));
-        let local = local.map(|(node, local)| {
+        let own = local.clone().map(|(node, local)| {
             let connection = ConnectionState::Ready(Arc::new(NodeConnection::local(local, node)));
             (Target::Node(node), TargetState { connection, ..TargetState::default() })
         });
-        Pool { connector, targets: Mutex::new(endpoints.iter().enumerate().map(endpoint).chain(local).collect()) }
+        let targets = Mutex::new(endpoints.iter().enumerate().map(endpoint).chain(own).collect());
+        Pool { connector, local: local.map(|(_, local)| local), targets }
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Targets) -> T) -> T {
@@ -169,6 +171,13 @@ impl Pool {
                 && !connection.is_closed()
             {
                 return Some(PoolConnection::Ready(connection.clone()));
+            }
+            if let Target::Node(node) = target
+                && let Some(way) = self.local.as_ref().and_then(|local| local.way_to(node))
+            {
+                let connection = Arc::new(NodeConnection::local(way, node));
+                state.connection = ConnectionState::Ready(connection.clone());
+                return Some(PoolConnection::Ready(connection));
             }
             let (waiter, result) = oneshot::channel();
             let is_running = state.connect_task.as_ref().is_some_and(|task| !task.is_finished());

@@ -2,13 +2,16 @@
 
 use std::{
     fmt,
+    future::poll_fn,
     sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll},
     time::Duration,
 };
 
-use duet_proto::{Mode, NamespaceId, NamespaceName, Request, Response};
+use duet_proto::{Error, Mode, NamespaceId, NamespaceName, NodeId, Request, Response, frame::RequestFrame};
 use duet_transport::BoxFuture;
+
+use crate::{Client, pool::PoolConnection, retry::Target};
 
 /// A node that runs in the same process. The daemon implements this, so that its own services need no
 /// connection; see [`Builder::within`](crate::Builder::within).
@@ -35,6 +38,46 @@ pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
     fn in_contact(&self, name: &NamespaceName) -> bool {
         let _ = name;
         true
+    }
+
+    /// Returns the way to another node if it leads through this one. With `None`, the client connects to the node itself.
+    fn way_to(&self, node: NodeId) -> Option<Arc<dyn LocalNode>> {
+        let _ = node;
+        None
+    }
+}
+
+impl Client {
+    /// Sends the request of another client to a node, once and unchanged. The caller must limit the wait.
+    ///
+    /// # Errors
+    /// `Unavailable` if the request was not sent, and `OutcomeUnknown` if the connection ended before the answer.
+    #[doc(hidden)]
+    pub async fn pass_on(&self, node: NodeId, request: Request, timeout: Duration) -> Result<Response, Error> {
+        let unavailable = |why: String| Error::Unavailable { node, why };
+        let connect = || self.shared.pool.connection(Target::Node(node));
+        let connection = match connect() {
+            // This client learns the addresses with the topology.
+            None => self.topology().await.ok().and_then(|_| connect()),
+            known => known,
+        };
+        let connection = match connection.ok_or(Error::NodeNotFound { node })? {
+            PoolConnection::Ready(connection) => connection,
+            PoolConnection::Connecting(result) => {
+                let connected = result.await.map_err(|error| unavailable(error.to_string()))?;
+                connected.map_err(|failure| unavailable(failure.why))?
+            }
+        };
+        let is_write = request.data().is_some_and(|data| data.op.is_write());
+        let mut frame =
+            RequestFrame { id: 0, timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX), request };
+        let mut sent =
+            connection.send(&mut frame, None).map_err(|_| unavailable("its connection is full or closed".into()))?;
+        poll_fn(|cx| sent.poll(cx)).await.map_err(|_| {
+            self.shared.pool.lost(&connection);
+            let why = "the connection ended before the answer came".to_owned();
+            if is_write { Error::OutcomeUnknown { why } } else { unavailable(why) }
+        })
     }
 }
 

@@ -7,8 +7,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use duet_front::{Caller, Denied};
 use duet_proto::{
-    Admin, Error, Grant, Grantee, Guest, KeyRange, NamedRealm, PasswordHash, Realm, Request, Requester, Response,
-    Right, RightsChange, RightsFault, Who, audit::AuditEvent,
+    Admin, Error, Grant, Grantee, KeyRange, NamedRealm, PasswordHash, Realm, Request, Response, Right, RightsChange,
+    RightsFault,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -56,18 +56,7 @@ pub(crate) async fn authenticate(
 
 /// Notes in the audit log that a client has proved no user, and returns the error.
 pub(crate) fn refuse(api: &Api, caller: &Caller, action: &str, claimed: Option<&str>, denied: Denied) -> Status {
-    let code = match denied {
-        Denied::WrongPassword => "wrong_password",
-        Denied::InvalidToken => "invalid_token",
-        Denied::NoUser => "no_user",
-        Denied::NoNamespace | Denied::NoUsers => return error::denied(denied),
-    };
-    let namespace = caller.namespace.clone().unwrap_or_else(duet_proto::NamespaceName::system);
-    let requester = Requester { who: Who::Guest(Guest { namespace, user: None }), address: Some(caller.address) };
-    api.gate().note_refusal(&requester, code, || AuditEvent {
-        detail: claimed.map(|user| format!("as {}", duet_proto::readable::quoted(user.as_bytes()))),
-        ..api.gate().event(&requester, caller.namespace.as_ref(), action)
-    });
+    caller.note_refusal(api.gate(), action, claimed, denied);
     error::denied(denied)
 }
 

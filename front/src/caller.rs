@@ -7,7 +7,9 @@ use std::{
 };
 
 use duet_gate::{Gate, Visitor};
-use duet_proto::{Guest, NamespaceName, Requester, Who};
+use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
+
+use crate::Denied;
 
 /// The number of users that a connection remembers. A proxy may send the requests of many.
 const VISITORS: usize = 16;
@@ -29,6 +31,22 @@ impl Caller {
     #[must_use]
     pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
         Caller { address, namespace, certified: None, visitors: Arc::default() }
+    }
+
+    /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.
+    pub fn note_refusal(&self, gate: &Gate, action: &str, claimed: Option<&str>, denied: Denied) {
+        let code = match denied {
+            Denied::WrongPassword => "wrong_password",
+            Denied::InvalidToken => "invalid_token",
+            Denied::NoUser => "no_user",
+            Denied::NoNamespace | Denied::NoUsers => return,
+        };
+        let namespace = self.namespace.clone().unwrap_or_else(NamespaceName::system);
+        let requester = Requester { who: Who::Guest(Guest { namespace, user: None }), address: Some(self.address) };
+        gate.note_refusal(&requester, code, || AuditEvent {
+            detail: claimed.map(|user| format!("as {}", quoted(user.as_bytes()))),
+            ..gate.event(&requester, self.namespace.as_ref(), action)
+        });
     }
 
     /// Returns the way through the gate for a request of this connection.

@@ -18,4 +18,4 @@ mod users;
 pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
 pub use listener::{Front, FrontError, Listener, Service, Settings, Stream};
-pub use users::{Access, AccessError, Denied, Users};
+pub use users::{Access, AccessError, Denied, Users, person};

@@ -12,7 +12,7 @@ use std::{
 };
 
 use duet_gate::Policy;
-use duet_proto::{Guest, NamespaceName, PasswordHash, Proof, limits};
+use duet_proto::{Guest, NamespaceName, PasswordHash, Proof, Role, Who, limits};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
@@ -173,6 +173,17 @@ impl Access {
     }
 }
 
+/// Returns the user of a service for the whole cluster: that of the token, or else that of the client's certificate.
+#[must_use]
+pub fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy) -> Option<Who> {
+    let of_cluster = |name: &str| Who::Client { name: name.into(), role: Role::Client };
+    let Some(token) = token else { return caller.certified.as_deref().map(of_cluster) };
+    match Access::default().holder(&Token::read(token)?, None, policy)? {
+        Guest { namespace, user: Some((name, _)) } if namespace.is_system() => Some(of_cluster(&name)),
+        guest => Some(Who::Guest(guest)),
+    }
+}
+
 /// Returns the namespace and the user that a name stands for on a connection.
 fn qualified<'a>(
     name: &'a str,
@@ -257,9 +268,31 @@ impl Users {
         {
             return Err(Denied::NoUsers);
         }
+        self.check(candidates, password, table.as_ref().map(|(namespace, _)| namespace)).await
+    }
+
+    /// Returns a token for [`person`]. The name is that of a user of the cluster, or `NAMESPACE/USER` in a closed namespace.
+    ///
+    /// # Errors
+    /// [`Denied::WrongPassword`].
+    pub async fn log_in(&self, name: &str, password: &str, policy: &dyn Policy) -> Result<String, Denied> {
+        let (namespace, user) = qualified(name, None, policy).unwrap_or((NamespaceName::system(), name));
+        let holder = Holder::Table(namespace.clone(), user.into());
+        let candidate =
+            self::password(policy, &namespace, user).map(|hash| (holder, Some(&namespace), hash.0.as_str()));
+        self.check(Vec::from_iter(candidate), password, Some(&namespace)).await
+    }
+
+    /// Returns the token of the first holder whose hash is that of the password.
+    async fn check(
+        &self,
+        candidates: Vec<(Holder<'_>, Option<&NamespaceName>, &str)>,
+        password: &str,
+        namespace: Option<&NamespaceName>,
+    ) -> Result<String, Denied> {
         if candidates.is_empty() {
             // An unknown user takes as long as a wrong password.
-            let (password, namespace) = (password.to_owned(), table.as_ref().map(|(namespace, _)| namespace));
+            let password = password.to_owned();
             self.in_turn(namespace, move || bcrypt::verify(password, NOBODY)).await;
         }
         for (holder, namespace, hash) in candidates {

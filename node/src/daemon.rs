@@ -32,7 +32,7 @@ use crate::{
     etcd, http,
     log::Level,
     rotate::{self, Rotation},
-    systemd,
+    systemd, web,
 };
 
 /// The version of this build.
@@ -68,6 +68,9 @@ pub enum Failure {
     /// The service for etcd clients did not start.
     #[error("[etcd] {0}")]
     Etcd(#[from] duet_front::FrontError),
+    /// The console did not start.
+    #[error("[web] {0}")]
+    Web(duet_front::FrontError),
     /// The node did not start.
     #[error("{0}")]
     Start(#[from] StartError),
@@ -89,7 +92,7 @@ impl Failure {
         let permanent = match self {
             Failure::Check(CheckError::Certificate(error)) => !error.may_pass(),
             Failure::Check(_) => true,
-            Failure::Etcd(error) => !matches!(error, duet_front::FrontError::Bind { .. }),
+            Failure::Etcd(error) | Failure::Web(error) => !matches!(error, duet_front::FrontError::Bind { .. }),
             Failure::Store(error) | Failure::Start(StartError::Store(error)) => {
                 matches!(
                     error,
@@ -164,6 +167,9 @@ pub enum CheckError {
     /// The certificates or passwords for etcd clients cannot be used.
     #[error("[etcd] {0}")]
     Etcd(#[from] duet_front::FrontError),
+    /// The certificates for browsers cannot be used.
+    #[error("[web] {0}")]
+    Web(duet_front::FrontError),
     /// Root can use the files, but the user of the daemon cannot.
     #[error("as the user of the daemon (uid {uid}), the check fails:\n{why}")]
     DaemonUser {
@@ -215,6 +221,9 @@ pub fn check(config: &Resolved) -> Result<String, CheckError> {
     directory(config)?;
     if let Some(etcd) = &config.etcd {
         etcd.check()?;
+    }
+    if let Some(web) = &config.web {
+        web.check().map_err(CheckError::Web)?;
     }
     let mut lines =
         vec![format!("ok: node {} of cluster {}, listening on {}", config.node, config.cluster, config.listen)];
@@ -345,6 +354,10 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         Some(settings) => Some(duet_etcd::Server::bind(settings, config.data_dir.clone()).await?),
         None => None,
     };
+    let web = match config.web.clone() {
+        Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Web)?),
+        None => None,
+    };
     let starting = systemd::Starting::begin();
     let store = open_store(&config)?;
     *opened = Some(store.clone());
@@ -374,14 +387,14 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
             let _ = http_stopped.await;
         }));
     }
-    let (stop_etcd, etcd_stopped) = watch::channel(false);
-    let etcd = match etcd {
-        Some(server) => {
-            let client = node.etcd_client(tls).map_err(|error| Failure::Failed(error.to_string()))?;
-            Some(tokio::spawn(etcd::serve(node.clone(), server, client, etcd_stopped)))
-        }
-        None => None,
-    };
+    let ((stop_fronts, fronts_stopped), mut fronts) = (watch::channel(false), Vec::new());
+    let client = || node.own_client(tls.clone()).map_err(|error| Failure::Failed(error.to_string()));
+    if let Some(server) = etcd {
+        fronts.push(tokio::spawn(etcd::serve(node.clone(), server, client()?, fronts_stopped.clone())));
+    }
+    if let Some(front) = web {
+        fronts.push(tokio::spawn(web::serve(node.clone(), front, client()?, tls.clone(), fronts_stopped)));
+    }
     drop(starting);
     systemd::ready();
     let ended = supervise(&node, &mut signals, again, &mut rotation).await;
@@ -394,11 +407,9 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         let refused = opened.as_ref().map_or(Ok(()), |store| check_refusal(&**store));
         return Err(refused.err().map_or(Failure::Failed(why), Failure::Store));
     }
-    // The requests of etcd clients need the engines, so their service stops first.
-    stop_etcd.send_replace(true);
-    if let Some(etcd) = etcd {
-        etcd.await.ok();
-    }
+    // The requests of etcd clients and browsers need the engines, so their services stop first.
+    stop_fronts.send_replace(true);
+    futures::future::join_all(fronts).await;
     tokio::select! {
         () = node.stop(Instant::now() + stop) => {
             tracing::info!("stopped");

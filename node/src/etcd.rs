@@ -56,7 +56,7 @@ impl LocalNode for Within {
     }
 }
 
-fn stopped(node: NodeId) -> Error {
+pub(crate) fn stopped(node: NodeId) -> Error {
     Error::Unavailable { node, why: "it has stopped".into() }
 }
 

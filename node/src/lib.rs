@@ -36,6 +36,7 @@ mod http;
 pub mod log;
 mod metrics;
 mod node;
+pub mod probe;
 mod rotate;
 mod scrub;
 mod serve;
@@ -43,6 +44,7 @@ mod settings;
 mod status_line;
 pub mod systemd;
 mod term;
+mod web;
 mod wiring;
 
 pub use node::{Node, Parts, StartError};

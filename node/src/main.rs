@@ -14,6 +14,7 @@ use std::{
 use duet_node::{
     config::{self, Resolved},
     daemon, log,
+    probe::probe,
 };
 
 /// RocksDB allocates from it, too. It gives a quarter more puts per second than glibc's allocator.
@@ -24,6 +25,15 @@ fn main() -> ExitCode {
     let matches = config::command(daemon::VERSION.into()).get_matches();
     if matches.get_flag("print-config") {
         return say(io::stdout(), config::example().trim_end(), ExitCode::SUCCESS);
+    }
+    if let Some(state) = matches.get_one::<String>("probe") {
+        return match config::http_address(&matches)
+            .map_err(|error| error.to_string())
+            .and_then(|address| probe(address, state))
+        {
+            Ok(()) => say(io::stdout(), state, ExitCode::SUCCESS),
+            Err(why) => say(io::stderr(), &format!("duetd: {why}"), ExitCode::FAILURE),
+        };
     }
     let config = match Resolved::load(&matches) {
         Ok(config) => config,

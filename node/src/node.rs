@@ -117,8 +117,8 @@ struct Inner {
     router: Router,
     metrics: Metrics,
     certificates: Certificates,
-    /// The client of the service for etcd clients, if the node has this service.
-    etcd_client: OnceLock<Client>,
+    /// The client of the services for etcd clients and browsers, if the node has one of them.
+    own_client: OnceLock<Client>,
     stopping: AtomicBool,
     /// Completes when the transport has received all messages of the engines.
     engines_drained: Shared<oneshot::Receiver<()>>,
@@ -246,7 +246,7 @@ impl Node {
                 router,
                 metrics,
                 certificates,
-                etcd_client: OnceLock::new(),
+                own_client: OnceLock::new(),
                 stopping: AtomicBool::new(false),
                 engines_drained: engines_drained.shared(),
                 failure: OnceLock::new(),
@@ -401,16 +401,16 @@ impl Node {
     pub fn renew(&self, tls: &Tls) -> Result<(), duet_transport::StartError> {
         self.inner.endpoint.renew(tls)?;
         self.inner.certificates.renewed(tls);
-        if let Some(Err(error)) = self.inner.etcd_client.get().map(|client| client.renew(tls.clone())) {
-            tracing::error!(%error, "the service for etcd clients keeps its old certificate for other members");
+        if let Some(Err(error)) = self.inner.own_client.get().map(|client| client.renew(tls.clone())) {
+            tracing::error!(%error, "the services for etcd clients and browsers keep the old certificate for other members");
         }
         Ok(())
     }
 
-    /// Returns a client for the service for etcd clients. Its certificate is renewed with the node's.
-    pub(crate) fn etcd_client(&self, tls: Tls) -> Result<Client, ClientError> {
+    /// Returns the client for the services in this process. Its certificate is renewed with the node's.
+    pub(crate) fn own_client(&self, tls: Tls) -> Result<Client, ClientError> {
         let client = etcd::client(self, tls)?;
-        Ok(self.inner.etcd_client.get_or_init(|| client).clone())
+        Ok(self.inner.own_client.get_or_init(|| client).clone())
     }
 
     /// Returns the state of the certificates.

@@ -5,10 +5,10 @@
 //! many requests waiting: the client feels QUIC's flow control instead of a growing queue.
 
 use bytes::Bytes;
-use duet_gate::{Charge, Visitor};
+use duet_gate::{Charge, Pass, Visitor};
 use duet_proto::{
-    Answer, DataRequest, Error, IdentifiedRequest, LeaseId, NamespaceInfo, Op, Outcome, RepeatedWrite, Request,
-    Requester, Resource, Response, StampWindow, TimedWrite,
+    Answer, DataRequest, Error, IdentifiedRequest, LeaseId, Op, Outcome, RepeatedWrite, Request, Requester, Resource,
+    Response, StampWindow, TimedWrite, Topology,
     frame::{self, RequestFrame, ResponseFrame},
     limits,
     readable::span,
@@ -174,7 +174,9 @@ async fn perform(
     let deadline = arrived + wait;
     let Some(data) = request.data() else {
         // Rare requests are boxed, because each request's future has room for the largest of them.
-        return Box::pin(tell(node, visitor, request, deadline, wait)).await;
+        return Box::pin(tell(node, visitor, request, deadline, wait))
+            .await
+            .map(|response| concealed(visitor, response));
     };
     let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(lease_keys(node, data, lease, deadline)) };
     let pass = visitor.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?;
@@ -236,7 +238,56 @@ async fn lease_keys(node: &Node, data: &DataRequest, lease: LeaseId, deadline: I
     }
 }
 
-/// Answers a request that is not for data. A client learns only of namespaces that it may use.
+/// Removes the namespaces that a client may not know of.
+fn concealed(visitor: &Visitor, mut response: Response) -> Response {
+    match &mut response {
+        Response::Topology(Topology { namespaces, .. }) | Response::Namespaces(namespaces) => {
+            namespaces.retain(|info| visitor.sees(&info.name));
+        }
+        Response::Status(status) => {
+            status.namespaces.retain(|replica| visitor.sees(&replica.name));
+            status.expected.retain(|(name, _)| visitor.sees(name));
+            status.answered.retain(|answered| visitor.sees(&answered.namespace));
+        }
+        Response::Usage(usage) => usage.retain(|usage| visitor.sees(&usage.namespace)),
+        _ => {}
+    }
+    response
+}
+
+/// Answers a request of a service's client that is meant for another node. It passes the gate here, and travels on with the
+/// rights of this node.
+pub(crate) async fn pass_on<F: Future<Output = Result<Response, Error>>>(
+    node: &Node,
+    visitor: &Visitor,
+    request: Request,
+    timeout: Duration,
+    send: impl FnOnce(Request) -> F,
+) -> Result<Response, Error> {
+    let deadline = Instant::now() + timeout;
+    let is_state = matches!(
+        request,
+        Request::Topology | Request::Status | Request::Usage { .. } | Request::Certificates | Request::Peers
+    );
+    let (pass, writes) = match request.data() {
+        Some(data) if held(&request).is_none() => {
+            let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(lease_keys(node, data, lease, deadline)) };
+            (
+                visitor.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?,
+                data.op.is_write(),
+            )
+        }
+        None if is_state => (Pass::default(), false),
+        // Each node knows the catalog, and only this one knows the client.
+        _ => return Ok(answer_within(node, visitor, &request, timeout).await),
+    };
+    let sent = timeout_at(deadline + GRACE, send(request)).await.unwrap_or_else(|_| Err(late(writes, timeout)));
+    let response = sent.unwrap_or_else(Response::Error);
+    pass.end(if let Response::Error(error) = &response { Some(error) } else { None });
+    Ok(concealed(visitor, response))
+}
+
+/// Answers a request that is not for data.
 async fn tell(
     node: &Node,
     visitor: &Visitor,
@@ -245,24 +296,10 @@ async fn tell(
     wait: Duration,
 ) -> Result<Response, Error> {
     let router = node.router();
-    let sees = |info: &NamespaceInfo| visitor.sees(&info.name);
     match request {
-        Request::Topology => {
-            let mut topology = router.topology();
-            topology.namespaces.retain(sees);
-            Ok(Response::Topology(topology))
-        }
-        Request::Status => {
-            let mut status = node.status().await;
-            status.namespaces.retain(|replica| visitor.sees(&replica.name));
-            status.expected.retain(|(name, _)| visitor.sees(name));
-            status.answered.retain(|answered| visitor.sees(&answered.namespace));
-            Ok(Response::Status(Box::new(status)))
-        }
-        Request::Usage { namespace } => {
-            let usage = router.usage(namespace.as_ref()).into_iter();
-            Ok(Response::Usage(usage.filter(|usage| visitor.sees(&usage.namespace)).collect()))
-        }
+        Request::Topology => Ok(Response::Topology(router.topology())),
+        Request::Status => Ok(Response::Status(Box::new(node.status().await))),
+        Request::Usage { namespace } => Ok(Response::Usage(router.usage(namespace.as_ref()))),
         Request::Whoami => {
             router.gate().catch_up().await;
             Ok(Response::Whoami(Box::new(duet_gate::whoami(&*router.gate().policy(), visitor.requester()))))
@@ -281,12 +318,7 @@ async fn tell(
         Request::Admin(admin) => {
             visitor.permit(admin, deadline).await?;
             let done = router.admin(visitor.requester(), admin.clone(), deadline);
-            let mut response =
-                timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write(), wait))??;
-            if let Response::Namespaces(namespaces) = &mut response {
-                namespaces.retain(sees);
-            }
-            Ok(response)
+            timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write(), wait))?
         }
         Request::Data(_) | Request::Identified(_) | Request::TimedWrite(_) | Request::RepeatedWrite(_) => {
             Err(Error::Internal { node: node.config().node, why: "a request for data has taken another way".into() })

@@ -30,6 +30,7 @@ mod typed;
 mod upgrade;
 mod verify;
 mod watch;
+mod web;
 
 use std::time::Duration;
 
@@ -113,6 +114,7 @@ async fn with_cluster(
         Command::Status => return status::run(client, printer).await,
         Command::Upgrade(verb) => return upgrade::run(client, &verb, globals.timeout, printer).await,
         Command::Top(verb) => return top::run(client, &verb, printer).await,
+        Command::Web(verb) => web::run(client, &verb, printer).await,
         Command::Bench(verb) => return bench::run(client, &verb, globals, printer).await,
         // `run` has handled them.
         Command::Pki(_)

@@ -4,19 +4,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
 use duet_proto::{Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention};
+use duet_report::{
+    collect::report,
+    past::{self, Late},
+    status::{MemberRow, Report, word},
+};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::{
     args::{History, Ns},
-    commands::{
-        status::{MemberRow, Report, collect::report, word},
-        switch::{
-            self,
-            past::{self, Late},
-        },
-        terms, verify,
-    },
+    commands::{switch, terms, verify},
     failure::{Exit, Failure},
     output::{Printer, counted, span, table},
     prompt::confirm,

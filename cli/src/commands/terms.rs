@@ -1,38 +1,15 @@
 //! `duet ns quota` and `duet ns record`.
 
-use std::collections::BTreeMap;
-
-use duet_client::{Client, EachNode};
-use duet_proto::{NamespaceName, Quota, Recorded, Recording, Usage, WhenFull};
-use serde::Serialize;
+use duet_client::Client;
+use duet_proto::{Quota, Recorded, Recording, WhenFull};
+use duet_report::status::{used, word};
 use serde_json::json;
 
 use crate::{
     args::{self, Limit},
-    commands::status::word,
     failure::Failure,
     output::{Printer, count, size, table},
 };
-
-/// The highest use of a namespace on any node. `None` if no node has told it.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Used {
-    pub(crate) bytes: Option<u64>,
-    pub(crate) keys: Option<u64>,
-    pub(crate) watches: Option<u64>,
-}
-
-/// Returns the quotas and the use of each namespace of which the nodes have told.
-pub(crate) fn used(answers: &EachNode<Vec<Usage>>) -> BTreeMap<&NamespaceName, (Quota, Used)> {
-    let mut all = BTreeMap::new();
-    for Usage { namespace, terms, amount, watches, .. } in answers.values().flatten().flatten() {
-        let (_, used) = all.entry(namespace).or_insert((terms.quota, Used::default()));
-        used.bytes = used.bytes.max(amount.and_then(|amount| amount.bytes));
-        used.keys = used.keys.max(amount.map(|amount| amount.keys));
-        used.watches = used.watches.max(Some(*watches));
-    }
-    all
-}
 
 /// Runs `duet ns quota`.
 pub(super) async fn quota(client: &Client, verb: &args::Quota, printer: Printer) -> Result<(), Failure> {

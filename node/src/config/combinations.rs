@@ -14,7 +14,7 @@ use super::{
 /// are not set, are ignored.
 pub(super) fn impossible(layers: &Layers) -> Vec<Fault> {
     let set = Set(layers);
-    let mut faults: Vec<Fault> = [heartbeat, no_quorum_time, token_wait, same_file, etcd_pair, etcd_users]
+    let mut faults: Vec<Fault> = [heartbeat, no_quorum_time, token_wait, same_file, etcd_pair, etcd_users, web_pair]
         .iter()
         .filter_map(|check| check(&set))
         .collect();
@@ -133,18 +133,29 @@ fn same_file(set: &Set<'_>) -> Option<Fault> {
     set.conflict("tls.revoked", same, format!("{revoked:?} is also the file of `{same}`; use a separate file"))
 }
 
-/// Refuses a certificate without its key, and both without an address that uses them.
 fn etcd_pair(set: &Set<'_>) -> Option<Fault> {
     let keys = ["etcd.cert", "etcd.key", "etcd.clients", "etcd.passwords", "etcd.hosts", "etcd.users"];
-    let (found, (_, origin)) = keys.into_iter().find_map(|key| Some((key, set.value(key)?)))?;
+    pair(set, "etcd clients", "etcd.listeners", &keys)
+}
+
+fn web_pair(set: &Set<'_>) -> Option<Fault> {
+    pair(set, "browsers", "web.listen", &["web.cert", "web.key", "web.clients"])
+}
+
+/// Refuses a certificate without its key, and both without an address that uses them. `keys` begins with those of the
+/// certificate, of its key and of the clients' authorities.
+fn pair(set: &Set<'_>, clients: &str, address: &'static str, keys: &[&'static str]) -> Option<Fault> {
+    let (found, (_, origin)) = keys.iter().find_map(|key| Some((*key, set.value(key)?)))?;
     let needs = |key: &'static str, why: &str| {
         let why = format!("{why}: set `{key}`, too");
         set.0.get(key).is_none().then(|| Fault::Value { key: found, origin: origin.clone(), why })
     };
-    needs("etcd.listeners", "no address serves etcd clients").or_else(|| match found {
-        "etcd.cert" => needs("etcd.key", "the certificate has no private key"),
-        "etcd.key" | "etcd.clients" => needs("etcd.cert", "there is no certificate for etcd clients"),
-        _ => None,
+    needs(address, &format!("no address serves {clients}")).or_else(|| {
+        match keys.iter().position(|key| *key == found) {
+            Some(0) => needs(keys[1], "the certificate has no private key"),
+            Some(1 | 2) => needs(keys[0], &format!("there is no certificate for {clients}")),
+            _ => None,
+        }
     })
 }
 

@@ -145,6 +145,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
         "The API of etcd, for programs that were written for it. Each namespace answers as an etcd of its own; see \
          docs/etcd.md",
     ),
+    ("web", "The console, for the users in the table of rights; see docs/console.md"),
     ("limits", "Limits for clients"),
     ("audit", "The files of namespaces that record their requests (duet ns record); see docs/teams.md"),
     ("disk", "Disk space and memory of the store"),
@@ -271,6 +272,27 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Namespaces("USER"),
         Absent("shop=orders"),
         "Namespaces of users, at any of the addresses. Such a namespace is closed to clients without a password",
+    ),
+    key(
+        "web.listen",
+        Kind::Socket,
+        Absent("[::]:7443"),
+        "TCP address for browsers; if not set, the node serves no console",
+    ),
+    key(
+        "web.cert",
+        Kind::Path,
+        Absent("web.pem"),
+        "PEM file with the certificate for browsers, followed by intermediate certificates. Without it, only browsers on \
+         this machine are served",
+    ),
+    key("web.key", Kind::Path, Absent("web.key"), "PEM file with the private key of `web.cert`, not encrypted"),
+    key(
+        "web.clients",
+        Kind::Path,
+        Absent("web-clients.pem"),
+        "PEM file with the authorities of the browsers' certificates, whose common names are then the users; if not set, \
+         users log in with passwords",
     ),
     key(
         "limits.value_bytes",

@@ -56,6 +56,8 @@ pub struct Resolved {
     pub founders: BTreeMap<NodeId, String>,
     /// The settings of etcd's API, if the node serves it.
     pub etcd: Option<duet_front::Settings>,
+    /// The settings of the console, if the node serves it.
+    pub web: Option<duet_front::Settings>,
     /// The modes that namespaces should have. Differences are only reported.
     pub expect: BTreeMap<NamespaceName, Mode>,
     /// Limits for requests of clients.
@@ -167,6 +169,7 @@ impl Resolved {
             tls: TlsFiles::default(),
             founders,
             etcd: None,
+            web: None,
             audit: None,
             expect: read.expect(),
             limits: read.limits(),
@@ -184,14 +187,7 @@ impl Resolved {
     /// # Errors
     /// All faults of the configuration.
     pub fn load(matches: &ArgMatches) -> Result<Resolved, ConfigError> {
-        match matches.get_one::<PathBuf>("config") {
-            Some(path) => {
-                let text =
-                    std::fs::read_to_string(path).map_err(|source| Fault::Read { path: path.clone(), source })?;
-                Resolved::from_layers(Layers::gather(Some((path, &text)), Some(matches)), path.parent())
-            }
-            None => Resolved::from_layers(Layers::gather(None, Some(matches)), None),
-        }
+        Resolved::from_layers(gather(matches)?, matches.get_one::<PathBuf>("config").and_then(|path| path.parent()))
     }
 
     /// Relative paths are relative to `base`, the folder of the file. The folder can therefore be
@@ -217,6 +213,20 @@ fn missing(layers: &Layers) -> impl Iterator<Item = Fault> {
         .map(|key| Fault::Missing { key: key.path, flag: key.flag(), variable: key.variable() })
 }
 
+/// Returns the `http` address alone, or `None` if it is off. A probe may lack the flags of the running node.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn http_address(matches: &ArgMatches) -> Result<Option<SocketAddr>, ConfigError> {
+    Ok(Reader(&gather(matches)?).socket("http")?)
+}
+
+fn gather(matches: &ArgMatches) -> Result<Layers, Fault> {
+    let Some(path) = matches.get_one::<PathBuf>("config") else { return Ok(Layers::gather(None, Some(matches))) };
+    let text = std::fs::read_to_string(path).map_err(|source| Fault::Read { path: path.clone(), source })?;
+    Ok(Layers::gather(Some((path, &text)), Some(matches)))
+}
+
 /// Returns the command line of `duetd`, with a flag and a variable for each key.
 #[must_use]
 pub fn command(version: String) -> Command {
@@ -240,7 +250,10 @@ pub fn command(version: String) -> Command {
             "check-config",
             "Check the configuration and the certificates, and exit without starting the node",
         ))
-        .arg(switch("print-config", "Print a configuration file that describes every key, and exit"));
+        .arg(switch("print-config", "Print a configuration file that describes every key, and exit"))
+        .arg(Arg::new("probe").long("probe").value_name("STATE").value_parser(["healthy", "ready"]).help(
+            "Ask the running node at its `http` address, and exit with 0 if it has this state, otherwise with 1",
+        ));
     layers::flags(command)
 }
 
@@ -263,6 +276,7 @@ impl Reader<'_> {
             cluster: self.cluster()?,
             listen,
             etcd,
+            web: self.web(base)?,
             advertise,
             audit: Some(duet_gate::Files {
                 folder: if self.0.get("audit.dir").is_some() {
@@ -342,10 +356,35 @@ impl Reader<'_> {
         }
     }
 
+    /// Returns the path of a key that may be absent.
+    fn file(&self, base: &Path, key: &'static str) -> Result<Option<PathBuf>, Fault> {
+        self.0.get(key).map(|_| self.text(key).map(|text| base.join(text))).transpose()
+    }
+
+    /// Returns the files of a certificate, of its key, and of the clients' authorities.
+    fn front_tls(&self, base: &Path, keys: [&'static str; 3]) -> Result<Option<duet_front::TlsFiles>, Fault> {
+        let [cert, key, clients] = keys.map(|key| self.file(base, key));
+        let clients = clients?;
+        Ok(cert?.zip(key?).map(|(cert, key)| duet_front::TlsFiles { cert, key, clients }))
+    }
+
+    /// Returns the settings of the console, if it has an address.
+    fn web(&self, base: &Path) -> Result<Option<duet_front::Settings>, Fault> {
+        let Some((Value::Socket(Some(address)), _)) = self.0.get("web.listen") else { return Ok(None) };
+        Ok(Some(duet_front::Settings {
+            section: "web",
+            protocols: duet_console::PROTOCOLS,
+            listeners: vec![duet_front::Listener { address: *address, namespace: None }],
+            tls: self.front_tls(base, ["web.cert", "web.key", "web.clients"])?,
+            access: duet_front::Access::default(),
+            passwords: None,
+            host: String::new(),
+        }))
+    }
+
     /// Returns the settings of etcd's API, if it has an address.
     fn etcd(&self, base: &Path, advertise: &str) -> Result<Option<duet_front::Settings>, Fault> {
         let Some((Value::Listeners(listeners), _)) = self.0.get("etcd.listeners") else { return Ok(None) };
-        let path = |key| self.0.get(key).map(|_| self.text(key).map(|text| base.join(text))).transpose();
         let names = |key| match self.0.get(key) {
             Some((Value::Namespaces(names), _)) => names.clone(),
             _ => BTreeMap::new(),
@@ -354,21 +393,17 @@ impl Reader<'_> {
             address: *address,
             namespace: namespace.clone(),
         };
-        let tls = match (path("etcd.cert")?, path("etcd.key")?) {
-            (Some(cert), Some(key)) => Some(duet_front::TlsFiles { cert, key, clients: path("etcd.clients")? }),
-            _ => None,
-        };
         Ok(Some(duet_front::Settings {
             section: "etcd",
             protocols: duet_etcd::PROTOCOLS,
             listeners: listeners.iter().map(listener).collect(),
-            tls,
+            tls: self.front_tls(base, ["etcd.cert", "etcd.key", "etcd.clients"])?,
             access: duet_front::Access {
                 hosts: names("etcd.hosts"),
                 users: names("etcd.users"),
                 passwords: BTreeMap::new(),
             },
-            passwords: path("etcd.passwords")?,
+            passwords: self.file(base, "etcd.passwords")?,
             host: advertise.rsplit_once(':').map_or(advertise, |(host, _)| host).to_owned(),
         }))
     }

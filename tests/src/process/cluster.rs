@@ -545,6 +545,6 @@ pub fn binary(name: &str) -> Result<PathBuf> {
         }
     };
     let path = folder.join(name);
-    ensure!(path.exists(), "{} does not exist: run make build", path.display());
+    ensure!(path.exists(), "{} does not exist: run make test-programs", path.display());
     Ok(path)
 }

@@ -10,24 +10,19 @@ mod switches;
 
 use std::{
     io::{BufRead, BufReader},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, ChildStdout, Command, Stdio},
     thread::sleep,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_tests::process::{EtcdApi, PATIENCE, go_program};
+use duet_tests::process::{EtcdApi, PATIENCE, go_program, installed};
 
 #[allow(clippy::print_stdout, reason = "a test that is skipped says so in its output")]
 fn skipped(why: &str) -> Result<()> {
     println!("SKIPPED: {why}");
     Ok(())
-}
-
-/// Finds a program in the folders of `PATH`.
-fn installed(name: &str) -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
 /// Waits until `done` has a result.

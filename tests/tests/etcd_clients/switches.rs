@@ -15,12 +15,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use duet_tests::process::{EtcdApi, PATIENCE, etcd_tools, go_program};
+use duet_tests::process::{EtcdApi, PATIENCE, go_program, libraries, node_script};
 use etcd_client::{Client as EtcdClient, Error, Event, WatchOptions};
 use tokio::runtime::Runtime;
 use tonic::Code;
 
-use super::{rust, skipped, text};
+use super::{rust, skipped};
 
 /// Starts a client's program. The inner error says why it cannot run here.
 type Start = fn(&[String], &Sender<String>) -> Result<Result<Process, String>>;
@@ -204,7 +204,7 @@ fn go(endpoints: &[String], lines: &Sender<String>) -> Result<Result<Process, St
 }
 
 fn java(endpoints: &[String], lines: &Sender<String>) -> Result<Result<Process, String>> {
-    let folder = match library("java", "pom.xml", |source, target| {
+    let folder = match libraries(&source("java"), "pom.xml", |source, target| {
         let mut command = Command::new("mvn");
         command.args(["--quiet", "--batch-mode", "dependency:build-classpath", "--file"]).arg(source.join("pom.xml"));
         command.arg(format!("-Dmdep.outputFile={}", target.join("classpath").display()));
@@ -220,23 +220,16 @@ fn java(endpoints: &[String], lines: &Sender<String>) -> Result<Result<Process, 
 }
 
 fn node(endpoints: &[String], lines: &Sender<String>) -> Result<Result<Process, String>> {
-    let folder = match library("node", "package-lock.json", |source, target| {
-        let mut command = Command::new("sh");
-        command.args(["-c", "cp package.json package-lock.json \"$0\" && cd \"$0\" && npm ci --ignore-scripts"]);
-        command.arg(target).current_dir(source);
-        command
-    })? {
-        Ok(folder) => folder,
+    let mut command = match node_script(&source("node").join("switches.js"))? {
+        Ok(command) => command,
         Err(why) => return Ok(Err(why)),
     };
-    let mut command = Command::new("node");
-    command.env("NODE_PATH", folder.join("node_modules"));
-    command.arg(source("node").join("switches.js")).arg(endpoints.join(","));
+    command.arg(endpoints.join(","));
     Process::spawn(command, lines).map(Ok)
 }
 
 fn python(endpoints: &[String], lines: &Sender<String>) -> Result<Result<Process, String>> {
-    let folder = match library("python", "requirements.txt", |source, target| {
+    let folder = match libraries(&source("python"), "requirements.txt", |source, target| {
         let mut command = Command::new("python3");
         command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", "--target"]);
         command.arg(target).arg("--requirement").arg(source.join("requirements.txt"));
@@ -257,24 +250,4 @@ fn crate_etcd_client(endpoints: &[String], lines: &Sender<String>) -> Result<Res
 /// The folder with the programs in a language.
 fn source(language: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd").join(language)
-}
-
-/// Installs the libraries that a file lists into a folder of the cache, unless they are there. The inner error says
-/// what this machine lacks.
-fn library(language: &str, list: &str, install: fn(&Path, &Path) -> Command) -> Result<Result<PathBuf, String>> {
-    let source = source(language);
-    let target = etcd_tools()?.join(language);
-    let (wanted, installed) = (fs::read(source.join(list))?, target.join(".installed"));
-    if fs::read(&installed).is_ok_and(|found| found == wanted) {
-        return Ok(Ok(target));
-    }
-    fs::create_dir_all(&target)?;
-    match install(&source, &target).output() {
-        Ok(output) if output.status.success() => {
-            fs::write(installed, wanted)?;
-            Ok(Ok(target))
-        }
-        Ok(output) => Ok(Err(format!("{}{}", text(&output.stdout), text(&output.stderr)))),
-        Err(error) => Ok(Err(error.to_string())),
-    }
 }

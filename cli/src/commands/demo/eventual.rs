@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_client::{Client, Namespace, NewNamespace};
 use duet_proto::{KeyRange, NodeId, Stamp};
+use duet_report::{collect, status::NamespaceRow};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::{PATIENCE, cart, create, detail, load::PREFIX, step, strong};
 use crate::{
     args::Globals,
-    commands::{playground::Links, playground::Playground, status::NamespaceRow, status::collect},
+    commands::{playground::Links, playground::Playground},
     connection::builder,
     failure::Failure,
     output::count,

@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{Client, Namespace, NewNamespace};
 use duet_proto::{GroupRole, NamespaceName, NodeId};
+use duet_report::collect;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +24,6 @@ use crate::{
     commands::{
         import::{self, Trust},
         playground::Playground,
-        status::collect,
     },
     failure::Failure,
     output::count,

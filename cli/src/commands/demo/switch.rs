@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_client::{Client, Namespace};
 use duet_proto::{Mode, NodeId};
+use duet_report::collect;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
@@ -15,12 +16,7 @@ use super::{
     verdict::Verdict,
     watch::{self, Watched, command},
 };
-use crate::{
-    args::Globals,
-    commands::{playground::Playground, status::collect},
-    failure::Failure,
-    output::count,
-};
+use crate::{args::Globals, commands::playground::Playground, failure::Failure, output::count};
 
 /// The number of writing and reading tasks of each client in each namespace.
 const WRITERS: u32 = 4;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duet_client::Client;
+use duet_report::{collect, status::Report};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     watch::{Stall, Watched},
 };
 use crate::{
-    commands::{status::Report, status::collect},
     failure::Failure,
     output::{count, table},
 };

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use duet_client::Client;
 use duet_proto::{Grant, Grantee, KeyRange, NamedRealm, NamespaceName, Pattern, Realm, Right, Role};
+use duet_report::status::word;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    commands::status::word,
     failure::Failure,
     output::{Printer, table},
     text::Text,

@@ -2,11 +2,9 @@
 //! members.
 //!
 //! The cluster carries out a switch by itself. This command requests it, follows it (`watch`) and
-//! reports the result ([`verdict`]). With `--plan` it predicts the result instead ([`mod@plan`]).
+//! reports the result ([`verdict`]). With `--plan` it predicts the result instead.
 //! The display can end at any time, and a repeated command continues it.
 
-pub(crate) mod past;
-pub(crate) mod plan;
 pub(crate) mod verdict;
 mod watch;
 
@@ -14,14 +12,12 @@ use std::time::{Duration, Instant};
 
 use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, Phase};
+use duet_report::{collect, past};
 use serde_json::json;
 
 use crate::{
     args::Switch,
-    commands::{
-        status::collect::answers,
-        switch::{plan::Plan, verdict::Verdict},
-    },
+    commands::switch::verdict::Verdict,
     failure::{Exit, Failure},
     output::{Printer, count, say},
     prompt::confirm,
@@ -43,7 +39,7 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
     let Some(to) = verb.to else { return Err(Failure::usage("add --to strong or --to eventual")) };
     let before = admin.switch(name.as_str()).await?;
     if verb.plan {
-        return plan(client, &before, verb, printer).await;
+        return plan(client, verb, to, printer).await;
     }
     if before.namespace.mode == to && before.progress.is_none() {
         say(format!("{name} is already {to} (epoch {}); there is nothing to do", before.namespace.epoch));
@@ -164,14 +160,8 @@ fn state(info: &SwitchInfo) -> String {
     format!("{} in epoch {}", info.namespace.mode, info.namespace.epoch)
 }
 
-async fn plan(client: &Client, info: &SwitchInfo, verb: &Switch, printer: Printer) -> Result<Exit, Failure> {
-    let Some(to) = verb.to else { return Err(Failure::usage("add --to strong or --to eventual")) };
-    // The round trip to the catalog determines how long a transaction on it takes.
-    let asked = Instant::now();
-    client.admin().switch(verb.name.as_str()).await?;
-    let round_trip = asked.elapsed().max(Duration::from_millis(1));
-    let (_, answers) = answers(client).await?;
-    let plan = Plan::new(info, &answers, to, &verb.without, round_trip);
+async fn plan(client: &Client, verb: &Switch, to: Mode, printer: Printer) -> Result<Exit, Failure> {
+    let plan = collect::plan(client, &verb.name, to, &verb.without).await?;
     printer.answer(&plan, || plan.render())?;
     Ok(if plan.blocks.is_empty() { Exit::Done } else { Exit::Unhealthy })
 }

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use duet_client::{Client, SwitchInfo};
 use duet_proto::{Mode, NodeId, SwitchStep};
+use duet_report::past::{Base, Owed, Past, explain, nodes};
 use serde::Serialize;
 
 use crate::{
-    commands::{
-        switch::past::{Base, Owed, Past, nodes},
-        verify::{self, Compared, MemberRow},
-    },
+    commands::verify::{self, Compared, MemberRow},
     failure::{Exit, Failure},
     output::{Printer, count, span, table},
 };
@@ -172,7 +170,7 @@ fn phases(past: &Past, from: Mode) -> Vec<PhaseRow> {
     let all = row("in all", past.took_ms, "");
     match from {
         Mode::Eventual => vec![
-            row("gathering", gathered, super::past::explain(SwitchStep::Gathering)),
+            row("gathering", gathered, explain(SwitchStep::Gathering)),
             row("stopped", past.stopped_ms, "writes waited: members sealed, converged and began the next epoch"),
             all,
         ],

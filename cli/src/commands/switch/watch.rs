@@ -10,13 +10,13 @@ use std::{
 
 use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, SwitchProgress, SwitchStep};
+use duet_report::{
+    past::{explain, nodes},
+    status::word,
+};
 use indicatif::ProgressBar;
 
 use crate::{
-    commands::{
-        status::word,
-        switch::past::{explain, nodes},
-    },
     failure::{Exit, Failure},
     output::say,
 };

@@ -1,13 +1,11 @@
 //! The columns of both tables: the text and the colour of each cell.
 
 use duet_proto::{Phase, QuorumHealth};
+use duet_report::status::word;
 use ratatui::style::{Color, Modifier, Style};
 
 use super::model::{Lag, NamespaceLine, NodeLine};
-use crate::{
-    commands::status::word,
-    output::{count, size, span},
-};
+use crate::output::{count, size, span};
 
 pub(super) const BAD: Style = Style::new().fg(Color::Red);
 pub(super) const WARN: Style = Style::new().fg(Color::Yellow);
@@ -117,12 +115,10 @@ fn latency(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{
-            model::{Sample, Screen, tests::strong},
-            traffic::Traffic,
-        },
+        super::model::{Sample, Screen, tests::strong},
         *,
     };
+    use duet_report::traffic::Traffic;
 
     #[test]
     fn refusals_are_seen_and_none_are_quiet() {

@@ -262,6 +262,7 @@ fn fold(texts: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use duet_report::traffic::Traffic;
     use std::time::Duration;
 
     use ratatui::termion::event::Key;
@@ -270,7 +271,6 @@ mod tests {
         super::{
             model::{NamespaceLine, Sample, tests::strong},
             text,
-            traffic::Traffic,
         },
         *,
     };

@@ -13,7 +13,6 @@
 mod columns;
 mod draw;
 mod model;
-mod traffic;
 mod view;
 
 use std::{
@@ -24,6 +23,7 @@ use std::{
 };
 
 use duet_client::Client;
+use duet_report::collect;
 use ratatui::{
     Terminal,
     backend::{TermionBackend, TestBackend},
@@ -42,7 +42,6 @@ use self::{
 };
 use crate::{
     args::Top,
-    commands::status::collect,
     failure::{Exit, Failure},
     output::Printer,
 };
@@ -197,7 +196,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::{model::tests::strong, traffic::Traffic, *};
+    use duet_report::traffic::Traffic;
+
+    use super::{model::tests::strong, *};
 
     #[test]
     fn a_failed_look_leaves_what_was_seen() {

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use duet_proto::{Mode, NodeId, Phase, QuorumHealth};
+use duet_report::{
+    status::{NamespaceRow, NodeRow, Report},
+    traffic::{self, Traffic},
+};
 use serde::Serialize;
-
-use super::traffic::{self, Traffic};
-use crate::commands::status::{NamespaceRow, NodeRow, Report};
 
 /// A report and its time.
 #[derive(Clone, Debug)]
@@ -159,8 +160,9 @@ fn namespace(row: &NamespaceRow) -> NamespaceLine {
 pub(super) mod tests {
     use duet_proto::{EventualStatus, GroupRole, NamespaceStatus};
 
+    use duet_report::samples::{cluster, replica};
+
     use super::*;
-    use crate::commands::status::tests::{cluster, replica};
 
     pub(crate) fn strong(applied: [Option<u64>; 3]) -> Report {
         let [one, two, three] = applied;

@@ -142,7 +142,9 @@ impl View {
 mod tests {
     use duet_proto::{Mode, Phase, QuorumHealth};
 
-    use super::{super::traffic::Traffic, *};
+    use duet_report::traffic::Traffic;
+
+    use super::*;
 
     fn line(name: &str, keys: u64, lag: u64, requests: Option<(f64, f64, u64)>) -> NamespaceLine {
         let traffic = |(written_per_second, per_second, p99)| Traffic {

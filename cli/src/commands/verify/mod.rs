@@ -14,12 +14,12 @@ use std::{
 
 use duet_client::Client;
 use duet_proto::{Digest, Epoch, Hlc, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
+use duet_report::{collect::answers, past::nodes, status::word};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Verify,
-    commands::{status::collect::answers, status::word, switch::past::nodes},
     failure::{Exit, Failure},
     output::{Printer, count, table},
 };
@@ -309,8 +309,9 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
 mod tests {
     use duet_proto::EventualStatus;
 
+    use duet_report::samples::replica;
+
     use super::*;
-    use crate::commands::status::tests::replica;
 
     fn judged(samples: &Samples, seen: &[(u32, Option<&NamespaceStatus>)]) -> Compared {
         let replicas: Vec<_> = seen.iter().map(|(node, status)| (NodeId(*node), *status, status.is_some())).collect();

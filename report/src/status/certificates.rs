@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{Certificate, CertificateEnd, CertificateStatus, NodeId, NodeStatus};
+use duet_proto::{Certificate, CertificateEnd, CertificateStatus, NodeId, NodeStatus, readable};
 
 use super::Report;
-use crate::output;
 
 impl Report {
     /// Adds what nodes say of their certificates, at a time in seconds since 1970. `ends` lacks the
     /// nodes of earlier versions.
-    pub(crate) fn tell_of_certificates(
+    pub fn tell_of_certificates(
         &mut self,
         answers: &BTreeMap<NodeId, Result<NodeStatus, String>>,
         ends: &BTreeMap<NodeId, Vec<CertificateEnd>>,
@@ -25,7 +24,7 @@ impl Report {
             for (what, left, near) in ends {
                 match left {
                     ..=0 => self.problems.push(format!("node {node}: {what} has expired")),
-                    _ if near => self.notes.push(format!("node {node}: {what} expires in {}", output::left(left))),
+                    _ if near => self.notes.push(format!("node {node}: {what} expires in {}", readable::left(left))),
                     _ => {}
                 }
             }
@@ -63,7 +62,8 @@ fn without_lifetimes(status: &CertificateStatus, now_s: i64) -> Vec<(String, i64
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::answers, *};
+    use super::*;
+    use crate::samples::answers;
 
     const DAY_S: i64 = 24 * 3600;
     const NOW_S: i64 = 1_000 * DAY_S;

@@ -16,11 +16,11 @@ use serde::{
 /// A backslash that does not begin an escape.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid escape; use \\\\, \\t, \\n, \\r or \\xNN")]
-pub(crate) struct InvalidEscape(String);
+pub struct InvalidEscape(String);
 
 /// Escapes bytes into a line of text without tabs. [`unescape`] reverses it.
 #[must_use]
-pub(crate) fn escape(bytes: &[u8]) -> String {
+pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -46,7 +46,7 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 ///
 /// # Errors
 /// If a backslash does not begin an escape.
-pub(crate) fn unescape(text: &[u8]) -> Result<Vec<u8>, InvalidEscape> {
+pub fn unescape(text: &[u8]) -> Result<Vec<u8>, InvalidEscape> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.iter().position(|b| *b == b'\\') {
@@ -76,7 +76,7 @@ pub(crate) fn unescape(text: &[u8]) -> Result<Vec<u8>, InvalidEscape> {
 
 /// Escapes bytes into at most `width` characters. The end of a longer text is replaced by `…`.
 #[must_use]
-pub(crate) fn shorten(bytes: &[u8], width: usize) -> String {
+pub fn shorten(bytes: &[u8], width: usize) -> String {
     // A character has at most four bytes, so these fill the width.
     let text = escape(&bytes[..bytes.len().min(width * 4)]);
     if text.chars().count() <= width && bytes.len() <= width * 4 {
@@ -86,7 +86,7 @@ pub(crate) fn shorten(bytes: &[u8], width: usize) -> String {
 }
 
 /// A key in a message. It is shortened only if the message is written.
-pub(crate) struct Named(pub(crate) Bytes);
+pub struct Named(pub Bytes);
 
 impl fmt::Display for Named {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,7 +96,7 @@ impl fmt::Display for Named {
 
 /// Bytes in JSON: a string if they are UTF-8, otherwise `{"base64": "…"}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Text(pub(crate) Bytes);
+pub struct Text(pub Bytes);
 
 impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -125,7 +125,7 @@ struct Base64 {
 
 /// A JSON value where [`Text`] may stand.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Cell {
+pub enum Cell {
     /// A string, or `{"base64": "…"}`.
     Text(Bytes),
     /// A number.
@@ -144,7 +144,7 @@ pub(crate) enum Cell {
 
 impl Cell {
     /// The kind of value, for messages.
-    pub(crate) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         match self {
             Cell::Text(_) => "a string",
             Cell::Number(_) => "a number",
@@ -157,7 +157,7 @@ impl Cell {
     }
 
     /// The bytes, if it is text.
-    pub(crate) fn text(&self) -> Option<&Bytes> {
+    pub fn text(&self) -> Option<&Bytes> {
         if let Cell::Text(bytes) = self { Some(bytes) } else { None }
     }
 }

@@ -1,18 +1,19 @@
-//! `duet ns switch --plan`: predicts the obstacles and the duration of a switch from the present
+//! Predicts the obstacles and the duration of a switch from the present
 //! state of the members.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::SwitchInfo;
-use duet_proto::{EventualStatus, GroupRole, Hlc, Mode, NamespaceStatus, NodeId, NodeStatus, Phase, QuorumHealth};
+use duet_proto::{
+    EventualStatus, GroupRole, Hlc, Mode, NamespaceStatus, NodeId, NodeStatus, Phase, QuorumHealth,
+    readable::{count, span},
+};
 use serde::Serialize;
 
 use crate::{
-    commands::{
-        status::word,
-        switch::past::{Past, line, nodes},
-    },
-    output::{count, span, table},
+    past::{Past, line, nodes},
+    status::word,
+    table,
 };
 
 /// An estimate for the two disk syncs of a transaction, one after the other.
@@ -20,51 +21,51 @@ const SYNC_MS: u64 = 6;
 
 /// The prediction.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Plan {
-    pub(crate) namespace: String,
-    pub(crate) from: Mode,
-    pub(crate) to: Mode,
-    pub(crate) epoch: u32,
-    pub(crate) copies: u32,
-    pub(crate) without: Vec<NodeId>,
+pub struct Plan {
+    pub namespace: String,
+    pub from: Mode,
+    pub to: Mode,
+    pub epoch: u32,
+    pub copies: u32,
+    pub without: Vec<NodeId>,
     /// The number of members that must take part. In strong mode, any quorum will do.
-    pub(crate) needed: usize,
-    pub(crate) members: Vec<MemberRow>,
+    pub needed: usize,
+    pub members: Vec<MemberRow>,
     /// Writes that are not on all members yet. Members without an answer are not counted.
-    pub(crate) in_flight: u64,
+    pub in_flight: u64,
     /// Obstacles that keep the switch from completing. Until they are removed, clients can write.
-    pub(crate) blocks: Vec<String>,
+    pub blocks: Vec<String>,
     /// Consequences that an operator should know.
-    pub(crate) notes: Vec<String>,
-    pub(crate) estimate: Option<Estimate>,
+    pub notes: Vec<String>,
+    pub estimate: Option<Estimate>,
 }
 
 /// The state that a member reports.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct MemberRow {
-    pub(crate) node: NodeId,
-    pub(crate) reachable: bool,
-    pub(crate) state: String,
-    pub(crate) keys: Option<u64>,
-    pub(crate) digest: Option<String>,
+pub struct MemberRow {
+    pub node: NodeId,
+    pub reachable: bool,
+    pub state: String,
+    pub keys: Option<u64>,
+    pub digest: Option<String>,
     /// Nodes whose writes another member has and this one lacks; `None` in strong mode.
-    pub(crate) lacks_of: Option<Vec<NodeId>>,
+    pub lacks_of: Option<Vec<NodeId>>,
     /// The distance to the most advanced member, in milliseconds; `None` in strong mode.
-    pub(crate) behind_ms: Option<u64>,
+    pub behind_ms: Option<u64>,
     /// In strong mode, entries that it has not applied. In eventual mode, its own writes that are
     /// not on all members.
-    pub(crate) writes: Option<u64>,
+    pub writes: Option<u64>,
 }
 
 /// The expected duration.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Estimate {
+pub struct Estimate {
     /// The time before writes stop.
-    pub(crate) gathering_ms: u64,
+    pub gathering_ms: u64,
     /// The time for which writes wait.
-    pub(crate) stopped_ms: u64,
+    pub stopped_ms: u64,
     /// The source of these figures.
-    pub(crate) how: String,
+    pub how: String,
 }
 
 /// The state of the namespace when a plan is made.
@@ -78,7 +79,7 @@ impl Plan {
     /// Plans a switch from the catalog entry and the answers of the members. `round_trip` is the
     /// time that the catalog took to answer.
     #[must_use]
-    pub(crate) fn new(
+    pub fn new(
         info: &SwitchInfo,
         answers: &BTreeMap<NodeId, Result<NodeStatus, String>>,
         to: Mode,
@@ -225,7 +226,7 @@ impl Plan {
 
     /// The plan as tables and lines.
     #[must_use]
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let dash = || "–".to_owned();
         let strong = self.from == Mode::Strong;
         let rows = self.members.iter().map(|m| {
@@ -381,7 +382,7 @@ mod tests {
     use duet_proto::{Epoch, NamespaceInfo, SwitchPast, SwitchProgress, SwitchStep};
 
     use super::*;
-    use crate::commands::status::tests::replica;
+    use crate::samples::replica;
 
     fn info(mode: Mode, copies: u32) -> SwitchInfo {
         SwitchInfo {

@@ -2,18 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use duet_client::{Client, ClientError, SwitchInfo, Topology};
-use duet_proto::{NamespaceId, NodeId, NodeStatus, Phase, Request, Response};
+use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId, NodeStatus, Phase, Request, Response};
 use futures::{StreamExt, future::join_all, stream};
 
-use super::Report;
-use crate::{
-    failure::{Exit, Failure},
-    output::Printer,
-};
+use crate::{plan::Plan, status::Report};
 
 /// The number of namespaces whose switches are requested at the same time.
 const SIDE_BY_SIDE: usize = 16;
@@ -21,8 +17,8 @@ const SIDE_BY_SIDE: usize = 16;
 const LOOKS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Runs the command.
-pub(crate) async fn run(client: &Client, printer: Printer) -> Result<Exit, Failure> {
+/// Returns the whole report. If a problem may be passing, it looks again first.
+pub async fn settled(client: &Client) -> Result<Report, ClientError> {
     let mut report = report(client).await?;
     let differences = report.differences();
     // Members follow a switch one by one. Until the last one has, they seem to contradict each
@@ -37,12 +33,11 @@ pub(crate) async fn run(client: &Client, printer: Printer) -> Result<Exit, Failu
     report.tell_of_differences(&differences);
     report.tell_of(&switches(client, &report).await);
     report.tell_of_level(client.upgrade().await.ok());
-    printer.answer(&report, || report.render())?;
-    Ok(if report.healthy { Exit::Done } else { Exit::Unhealthy })
+    Ok(report)
 }
 
 /// The switches of namespaces, present and past. Empty for a client that may not read them.
-pub(crate) async fn switches(client: &Client, report: &Report) -> BTreeMap<NamespaceId, SwitchInfo> {
+pub async fn switches(client: &Client, report: &Report) -> BTreeMap<NamespaceId, SwitchInfo> {
     let admin = client.admin();
     let told = report.namespaces.iter().filter(|row| row.phase == Phase::Switching || row.epoch > 1);
     let ask = told.map(|row| {
@@ -53,7 +48,7 @@ pub(crate) async fn switches(client: &Client, report: &Report) -> BTreeMap<Names
 }
 
 /// Asks all nodes and compares their answers.
-pub(crate) async fn report(client: &Client) -> Result<Report, Failure> {
+pub async fn report(client: &Client) -> Result<Report, ClientError> {
     let (answers, ends, usage) = tokio::join!(answers(client), client.certificates(), client.usage(None));
     let ((topology, answers), ends) = (answers?, ends?);
     let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
@@ -73,9 +68,9 @@ pub(crate) async fn report(client: &Client) -> Result<Report, Failure> {
 /// Asks all nodes for their status, and returns the newest catalog that any of them has. A member that is
 /// cut off may not know that the others have switched a namespace. A node without an answer has the reason
 /// instead.
-pub(crate) async fn answers(
+pub async fn answers(
     client: &Client,
-) -> Result<(Topology, BTreeMap<NodeId, Result<NodeStatus, String>>), Failure> {
+) -> Result<(Topology, BTreeMap<NodeId, Result<NodeStatus, String>>), ClientError> {
     let status = client.status().await?;
     let answers = status.nodes.into_iter().map(|node| (node.info.id, node.status.map_err(|e| silence(&e))));
     let mut answers: BTreeMap<_, _> = answers.collect();
@@ -85,13 +80,22 @@ pub(crate) async fn answers(
         Ok(Response::Topology(topology)) => Some(topology),
         _ => None,
     });
-    let topology = catalogs.chain([status.topology]).max_by_key(|catalog| catalog.version);
-    let topology = topology.ok_or_else(|| Failure::failed("no node has returned the catalog"))?;
+    let topology =
+        catalogs.fold(status.topology, |newest, other| if other.version > newest.version { other } else { newest });
     for node in &topology.nodes {
         let why = || Err("the node that was asked first does not know it yet; try again".to_owned());
         answers.entry(node.id).or_insert_with(why);
     }
     Ok((topology, answers))
+}
+
+/// Predicts a switch from the present state of the members.
+pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[NodeId]) -> Result<Plan, ClientError> {
+    let (_, answers) = answers(client).await?;
+    // The round trip to the catalog determines how long a transaction on it takes.
+    let asked = Instant::now();
+    let info = client.admin().switch(name.as_str()).await?;
+    Ok(Plan::new(&info, &answers, to, without, asked.elapsed().max(Duration::from_millis(1))))
 }
 
 /// The reason why one node did not answer. The client's own message would say that no node can be

@@ -1,4 +1,4 @@
-//! `duet status`: compares the reports of all nodes.
+//! Compares the reports of all nodes.
 //!
 //! The nodes answer at different moments, so a report compares only facts that must agree
 //! nevertheless: the epoch and mode of a namespace, the only leader of a term, the digests of
@@ -6,7 +6,6 @@
 //! with equal frontiers.
 
 mod certificates;
-pub(crate) mod collect;
 mod eventual;
 mod links;
 mod quotas;
@@ -16,33 +15,37 @@ use std::collections::BTreeMap;
 use duet_client::{SwitchInfo, UpgradeInfo};
 use duet_proto::{
     Answered, EventualStatus, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceStatus, NodeId, NodeInfo,
-    NodeStatus, Phase, QuorumHealth, Topology,
+    NodeStatus, Phase, QuorumHealth, Quota, Topology,
+    readable::{count, size, span},
 };
 use serde::Serialize;
 
-pub(crate) use collect::run;
-pub(crate) use eventual::Eventual;
+pub use self::{
+    eventual::{Convergence, Eventual},
+    quotas::{Used, used},
+};
 
 use crate::{
-    commands::{
-        switch::past::{self, Owed},
-        upgrade::Plan,
-    },
-    output::{count, size, span, table},
+    past::{self, Owed},
+    table,
+    upgrade::Plan,
 };
 
 /// The state of a cluster. `healthy` says whether `problems` is empty.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
-    pub(crate) cluster: String,
-    pub(crate) healthy: bool,
-    pub(crate) problems: Vec<String>,
+pub struct Report {
+    pub cluster: String,
+    pub healthy: bool,
+    pub problems: Vec<String>,
     /// Facts that an operator may want to know, but need not act on.
-    pub(crate) notes: Vec<String>,
-    pub(crate) nodes: Vec<NodeRow>,
-    pub(crate) namespaces: Vec<NamespaceRow>,
+    pub notes: Vec<String>,
+    pub nodes: Vec<NodeRow>,
+    pub namespaces: Vec<NamespaceRow>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
-    pub(crate) upgrade: Option<Plan>,
+    pub upgrade: Option<Plan>,
+    /// The quotas and the use of the namespaces that have any.
+    #[serde(skip)]
+    pub quotas: BTreeMap<String, (Quota, Used)>,
     /// Whether the catalog exists. A client without rights sees no namespace even then.
     #[serde(skip)]
     exists: bool,
@@ -50,85 +53,88 @@ pub(crate) struct Report {
 
 /// A node of the catalog. Optional fields are `None` if the node did not answer.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct NodeRow {
-    pub(crate) id: NodeId,
-    pub(crate) address: String,
-    pub(crate) reachable: bool,
-    pub(crate) error: Option<String>,
-    pub(crate) version: Option<String>,
+pub struct NodeRow {
+    pub id: NodeId,
+    pub address: String,
+    pub reachable: bool,
+    pub error: Option<String>,
+    pub version: Option<String>,
     /// The version and commit of its build, as the catalog knows it; `None` for the first release.
-    pub(crate) build: Option<String>,
-    pub(crate) boot: Option<u64>,
-    pub(crate) uptime_ms: Option<u64>,
-    pub(crate) disk_free: Option<u64>,
-    pub(crate) disk_full: Option<bool>,
-    pub(crate) connected: Vec<NodeId>,
+    pub build: Option<String>,
+    pub boot: Option<u64>,
+    pub uptime_ms: Option<u64>,
+    pub disk_free: Option<u64>,
+    pub disk_full: Option<bool>,
+    pub connected: Vec<NodeId>,
     /// The requests that it has answered since its start. `duet top` shows their rates.
     #[serde(skip)]
-    pub(crate) answered: Vec<Answered>,
+    pub answered: Vec<Answered>,
+    /// When the first of its certificates and authorities expires, in seconds since 1970.
+    #[serde(skip)]
+    pub certificate_ends: Option<i64>,
 }
 
 /// A namespace of the catalog and its replicas.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct NamespaceRow {
-    pub(crate) name: String,
-    pub(crate) id: u64,
-    pub(crate) mode: Mode,
-    pub(crate) epoch: u32,
-    pub(crate) phase: Phase,
-    pub(crate) copies: u32,
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) quorum: QuorumHealth,
-    pub(crate) agreed: bool,
+pub struct NamespaceRow {
+    pub name: String,
+    pub id: u64,
+    pub mode: Mode,
+    pub epoch: u32,
+    pub phase: Phase,
+    pub copies: u32,
+    pub leader: Option<NodeId>,
+    pub quorum: QuorumHealth,
+    pub agreed: bool,
     /// Whether all members report the same data; `None` in strong mode.
-    pub(crate) converged: Option<bool>,
+    pub converged: Option<bool>,
     /// The progress of a switch under way.
-    pub(crate) switching: Option<String>,
+    pub switching: Option<String>,
     /// Members that may still bring late writes.
-    pub(crate) owed: Vec<Owed>,
+    pub owed: Vec<Owed>,
     /// Nodes whose configuration expects another mode than the catalog has.
-    pub(crate) unexpected: Vec<NodeId>,
-    pub(crate) members: Vec<MemberRow>,
+    pub unexpected: Vec<NodeId>,
+    pub members: Vec<MemberRow>,
 }
 
 /// One replica. `replica` is `None` if its node did not answer or holds none.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct MemberRow {
-    pub(crate) node: NodeId,
-    pub(crate) reachable: bool,
-    pub(crate) replica: Option<Replica>,
+pub struct MemberRow {
+    pub node: NodeId,
+    pub reachable: bool,
+    pub replica: Option<Replica>,
     /// The contradiction between this member and the catalog or another member.
-    pub(crate) disagrees: Option<String>,
+    pub disagrees: Option<String>,
 }
 
 /// The state that a replica reports.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Replica {
-    pub(crate) mode: Mode,
-    pub(crate) epoch: u32,
-    pub(crate) role: GroupRole,
-    pub(crate) quorum: QuorumHealth,
-    pub(crate) term: u64,
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) first: u64,
-    pub(crate) last: u64,
-    pub(crate) committed: u64,
-    pub(crate) applied: u64,
+pub struct Replica {
+    pub mode: Mode,
+    pub epoch: u32,
+    pub role: GroupRole,
+    pub quorum: QuorumHealth,
+    pub term: u64,
+    pub leader: Option<NodeId>,
+    pub first: u64,
+    pub last: u64,
+    pub committed: u64,
+    pub applied: u64,
     /// The number of committed entries that it has not applied. Any member may know of them.
-    pub(crate) lag: u64,
-    pub(crate) keys: u64,
-    pub(crate) tombstones: u64,
+    pub lag: u64,
+    pub keys: u64,
+    pub tombstones: u64,
     /// 32 hexadecimal digits.
-    pub(crate) digest: String,
+    pub digest: String,
     /// The state that only eventual replicas have.
-    pub(crate) eventual: Option<Eventual>,
+    pub eventual: Option<Eventual>,
 }
 
 impl NamespaceRow {
     /// Whether replicas contradict each other or a clock is wrong. Such problems do not go away by
     /// themselves.
     #[must_use]
-    pub(crate) fn alarmed(&self) -> bool {
+    pub fn alarmed(&self) -> bool {
         let clock =
             |m: &MemberRow| m.replica.as_ref().and_then(|r| r.eventual.as_ref()).is_some_and(|e| e.clock.is_some());
         !self.agreed || self.members.iter().any(clock)
@@ -150,7 +156,7 @@ impl NamespaceRow {
 
     /// A table of its replicas.
     #[must_use]
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         if self.mode == Mode::Eventual { eventual::render(std::iter::once(self)) } else { strong([self].into_iter()) }
     }
 
@@ -165,7 +171,7 @@ impl NamespaceRow {
 impl Report {
     /// Compares the answers of the nodes. An answer is a status, or the reason why there is none.
     #[must_use]
-    pub(crate) fn new(topology: &Topology, answers: &BTreeMap<NodeId, Result<NodeStatus, String>>) -> Report {
+    pub fn new(topology: &Topology, answers: &BTreeMap<NodeId, Result<NodeStatus, String>>) -> Report {
         let mut problems = Vec::new();
         let nodes = topology.nodes.iter().map(|node| node_row(node, answers.get(&node.id), &mut problems)).collect();
         let namespaces: Vec<NamespaceRow> = topology
@@ -176,11 +182,21 @@ impl Report {
         let notes = namespaces.iter().filter_map(NamespaceRow::unfinished_change).collect();
         let (cluster, healthy) = (topology.cluster.to_string(), problems.is_empty());
         let exists = !namespaces.is_empty() || topology.nodes.iter().any(|node| node.boot.0 > 0);
-        Report { cluster, healthy, problems, notes, nodes, namespaces, upgrade: None, exists }
+        Report {
+            cluster,
+            healthy,
+            problems,
+            notes,
+            nodes,
+            namespaces,
+            upgrade: None,
+            quotas: BTreeMap::new(),
+            exists,
+        }
     }
 
     /// Adds the switches in the catalog.
-    pub(crate) fn tell_of(&mut self, switches: &BTreeMap<NamespaceId, SwitchInfo>) {
+    pub fn tell_of(&mut self, switches: &BTreeMap<NamespaceId, SwitchInfo>) {
         for row in &mut self.namespaces {
             let Some(info) = switches.get(&NamespaceId(row.id)) else { continue };
             row.switching = info.progress.as_ref().map(past::line);
@@ -195,7 +211,7 @@ impl Report {
     }
 
     /// Adds the cluster's feature level.
-    pub(crate) fn tell_of_level(&mut self, info: Option<UpgradeInfo>) {
+    pub fn tell_of_level(&mut self, info: Option<UpgradeInfo>) {
         self.upgrade = info.map(Plan::new);
         for node in self.upgrade.iter().flat_map(|plan| &plan.nodes) {
             if let Some(row) = self.nodes.iter_mut().find(|row| row.id == node.node) {
@@ -207,13 +223,13 @@ impl Report {
 
     /// Returns the eventual namespaces whose members have different data although no write is on its way,
     /// each with the digests of its members.
-    pub(crate) fn differences(&self) -> BTreeMap<u64, Vec<String>> {
+    pub fn differences(&self) -> BTreeMap<u64, Vec<String>> {
         let rows = self.namespaces.iter().filter(|row| row.mode == Mode::Eventual);
         rows.filter_map(|row| Some((row.id, eventual::difference(row)?))).collect()
     }
 
     /// Adds the namespaces that had the same differences in an earlier report.
-    pub(crate) fn tell_of_differences(&mut self, before: &BTreeMap<u64, Vec<String>>) {
+    pub fn tell_of_differences(&mut self, before: &BTreeMap<u64, Vec<String>>) {
         for (id, _) in self.differences().iter().filter(|(id, digests)| before.get(id) == Some(digests)) {
             let Some(row) = self.namespaces.iter().find(|row| row.id == *id) else { continue };
             self.problems.push(format!(
@@ -227,7 +243,7 @@ impl Report {
 
     /// Whether a switch may have just ended, which some members still have to follow.
     #[must_use]
-    pub(crate) fn following(&self) -> bool {
+    pub fn following(&self) -> bool {
         let behind = |m: &MemberRow| m.reachable && m.replica.as_ref().is_none_or(|_| m.disagrees.is_some());
         self.namespaces
             .iter()
@@ -236,7 +252,7 @@ impl Report {
 
     /// The report as tables and lines.
     #[must_use]
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let mut text = table(
             &["NODE", "ADDRESS", "STATE", "VERSION", ">STARTS", ">UPTIME", ">DISK FREE", "CONNECTED"],
             self.nodes.iter().map(|n| {
@@ -334,6 +350,7 @@ fn node_row(node: &NodeInfo, answer: Option<&Result<NodeStatus, String>>, proble
         disk_full: None,
         connected: Vec::new(),
         answered: Vec::new(),
+        certificate_ends: None,
     };
     match answer {
         Some(Ok(status)) => {
@@ -345,6 +362,7 @@ fn node_row(node: &NodeInfo, answer: Option<&Result<NodeStatus, String>>, proble
             row.disk_full = Some(status.disk_full);
             row.connected.clone_from(&status.connected);
             row.answered.clone_from(&status.answered);
+            row.certificate_ends = Some(status.certificates.expires.min(status.certificates.authority_expires));
             if status.disk_full {
                 problems.push(format!(
                     "node {}: the disk is full ({} free); the node refuses writes",
@@ -551,7 +569,7 @@ fn list(nodes: &[NodeId]) -> String {
 }
 
 /// The name of a value in JSON documents.
-pub(crate) fn word(value: impl Serialize) -> String {
+pub fn word(value: impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         Ok(other) => other.to_string(),
@@ -560,4 +578,4 @@ pub(crate) fn word(value: impl Serialize) -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

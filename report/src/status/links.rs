@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use duet_proto::{NodeId, PeerStatus};
 
 use super::{NodeRow, Report};
-use crate::commands::switch::past::nodes;
+use crate::past::nodes;
 
 /// Loss from which on a link is a problem, in percent. Requests then wait for retransmissions.
 const LOSS_PERCENT: u64 = 10;
@@ -16,7 +16,7 @@ const ENOUGH_PACKETS: u64 = 50;
 impl Report {
     /// Adds what the nodes say of their connections to each other. `links` lacks the nodes of earlier
     /// versions.
-    pub(crate) fn tell_of_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
+    pub fn tell_of_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
         if !self.exists {
             self.problems.push(
                 "the cluster does not exist yet: it begins when all founders run and reach each other over UDP"
@@ -67,14 +67,15 @@ impl Report {
     }
 
     /// Whether nodes may have just started, and are about to connect.
-    pub(super) fn connecting(&self) -> bool {
+    pub(crate) fn connecting(&self) -> bool {
         !self.cut_links().is_empty()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::answers, *};
+    use super::*;
+    use crate::samples::answers;
 
     fn told(connected: [&[u32]; 3], links: &[(u32, PeerStatus)]) -> Vec<String> {
         let (topology, mut answers) = answers();
@@ -119,6 +120,7 @@ mod tests {
     fn a_cluster_that_never_formed_is_a_problem() {
         let (mut topology, answers) = answers();
         topology.namespaces.clear();
+        topology.nodes.iter_mut().for_each(|node| node.boot = duet_proto::Boot(0));
         let mut report = Report::new(&topology, &answers);
         report.tell_of_links(&BTreeMap::new());
         assert!(!report.healthy && report.problems[0].starts_with("the cluster does not exist yet"));

@@ -5,22 +5,22 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_proto::Answered;
 use serde::Serialize;
 
-use crate::commands::status::NodeRow;
+use crate::status::NodeRow;
 
 /// The requests to one namespace on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Traffic {
-    pub(super) per_second: f64,
-    pub(super) written_per_second: f64,
-    pub(super) refused_per_second: f64,
+pub struct Traffic {
+    pub per_second: f64,
+    pub written_per_second: f64,
+    pub refused_per_second: f64,
     /// The median latency at the node; `None` without requests.
-    pub(super) p50_us: Option<u64>,
-    pub(super) p99_us: Option<u64>,
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
 }
 
 /// The traffic of all namespaces that had requests, by name. `None` if no node answered both times
 /// without a restart in between.
-pub(super) fn between(before: &[NodeRow], now: &[NodeRow], elapsed: Duration) -> Option<BTreeMap<String, Traffic>> {
+pub fn between(before: &[NodeRow], now: &[NodeRow], elapsed: Duration) -> Option<BTreeMap<String, Traffic>> {
     let earlier: BTreeMap<_, &NodeRow> = before.iter().map(|node| (node.id, node)).collect();
     let same =
         |node: &&NodeRow| earlier.get(&node.id).is_some_and(|before| node.boot.is_some() && before.boot == node.boot);
@@ -88,7 +88,10 @@ fn quantile(took: &[u64], quantile: f64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::{status::Report, top::model::tests::strong};
+    use crate::{
+        samples::{cluster, replica},
+        status::Report,
+    };
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -100,7 +103,7 @@ mod tests {
     }
 
     fn told(by_node: [Vec<Answered>; 3]) -> Report {
-        let mut report = strong([Some(1); 3]);
+        let mut report = cluster(duet_proto::Mode::Strong, [1, 2, 3].map(|node| Some(replica(node, 1, 1))));
         report.nodes.iter_mut().zip(by_node).for_each(|(node, answered)| node.answered = answered);
         report
     }

@@ -1,22 +1,45 @@
 //! Namespaces that have reached a quota, and nodes that cannot record requests.
 
+use std::collections::BTreeMap;
+
 use duet_client::EachNode;
-use duet_proto::Usage;
+use duet_proto::{
+    NamespaceName, Quota, Usage,
+    readable::{count, size},
+};
+use serde::Serialize;
 
 use super::Report;
-use crate::{
-    commands::terms::used,
-    output::{count, size},
-};
 
 /// From this part of a quota on, in percent, the report mentions it.
 const NEAR_PERCENT: u128 = 90;
 
+/// The highest use of a namespace on any node. `None` if no node has told it.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Used {
+    pub bytes: Option<u64>,
+    pub keys: Option<u64>,
+    pub watches: Option<u64>,
+}
+
+/// Returns the quotas and the use of each namespace of which the nodes have told.
+pub fn used(answers: &EachNode<Vec<Usage>>) -> BTreeMap<&NamespaceName, (Quota, Used)> {
+    let mut all = BTreeMap::new();
+    for Usage { namespace, terms, amount, watches, .. } in answers.values().flatten().flatten() {
+        let (_, used) = all.entry(namespace).or_insert((terms.quota, Used::default()));
+        used.bytes = used.bytes.max(amount.and_then(|amount| amount.bytes));
+        used.keys = used.keys.max(amount.map(|amount| amount.keys));
+        used.watches = used.watches.max(Some(*watches));
+    }
+    all
+}
+
 impl Report {
     /// Adds what the nodes say of quotas and recorded requests. A full namespace is a matter of its team, and no problem of the
     /// cluster.
-    pub(crate) fn tell_of_usage(&mut self, answers: &EachNode<Vec<Usage>>) {
+    pub fn tell_of_usage(&mut self, answers: &EachNode<Vec<Usage>>) {
         for (name, (quota, used)) in used(answers) {
+            self.quotas.insert(name.to_string(), (quota, used));
             let quotas = [
                 ("bytes", used.bytes.zip(quota.bytes), size as fn(u64) -> String),
                 ("keys", used.keys.zip(quota.keys), count),

@@ -2,73 +2,76 @@
 //! for.
 
 use duet_client::SwitchInfo;
-use duet_proto::{BaseInfo, LateWrite, Mode, NodeId, SwitchPast, SwitchProgress, SwitchStep};
+use duet_proto::{
+    BaseInfo, LateWrite, Mode, NodeId, SwitchPast, SwitchProgress, SwitchStep,
+    readable::{count, moment, span},
+};
 use serde::Serialize;
 
 use crate::{
-    commands::status::word,
-    output::{count, moment, span, table},
+    status::word,
+    table,
     text::{Text, escape},
 };
 
 /// The switches of a namespace, as a JSON document.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Document {
-    pub(crate) namespace: String,
-    pub(crate) mode: Mode,
-    pub(crate) epoch: u32,
-    pub(crate) progress: Option<SwitchProgress>,
-    pub(crate) base: Option<Base>,
-    pub(crate) owed: Vec<Owed>,
-    pub(crate) history: Vec<Past>,
+pub struct Document {
+    pub namespace: String,
+    pub mode: Mode,
+    pub epoch: u32,
+    pub progress: Option<SwitchProgress>,
+    pub base: Option<Base>,
+    pub owed: Vec<Owed>,
+    pub history: Vec<Past>,
 }
 
 /// The data with which an epoch began.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Base {
-    pub(crate) keys: u64,
-    pub(crate) digest: String,
-    pub(crate) last: String,
+pub struct Base {
+    pub keys: u64,
+    pub digest: String,
+    pub last: String,
 }
 
 /// A member that may still bring late writes.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Owed {
-    pub(crate) node: NodeId,
-    pub(crate) epoch: u32,
+pub struct Owed {
+    pub node: NodeId,
+    pub epoch: u32,
 }
 
 /// A switch that is over, or a member that was given up. Times are in milliseconds, `asked_ms`
 /// since 1970.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Past {
+pub struct Past {
     /// The epoch that it ended, or would have ended.
-    pub(crate) epoch: u32,
-    pub(crate) to: Mode,
-    pub(crate) asked_ms: u64,
-    pub(crate) took_ms: u64,
+    pub epoch: u32,
+    pub to: Mode,
+    pub asked_ms: u64,
+    pub took_ms: u64,
     /// The time for which the last attempt stopped writes.
-    pub(crate) stopped_ms: u64,
-    pub(crate) attempts: u64,
-    pub(crate) left_out: Vec<NodeId>,
-    pub(crate) aborted: bool,
-    pub(crate) forgotten: Vec<NodeId>,
+    pub stopped_ms: u64,
+    pub attempts: u64,
+    pub left_out: Vec<NodeId>,
+    pub aborted: bool,
+    pub forgotten: Vec<NodeId>,
 }
 
 /// A late write and the node that has it.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Late {
-    pub(crate) node: NodeId,
-    pub(crate) key: Text,
-    pub(crate) version: String,
-    pub(crate) deletes: bool,
-    pub(crate) state: duet_proto::LateState,
+pub struct Late {
+    pub node: NodeId,
+    pub key: Text,
+    pub version: String,
+    pub deletes: bool,
+    pub state: duet_proto::LateState,
 }
 
 impl Document {
     /// Converts the answer of the catalog.
     #[must_use]
-    pub(crate) fn of(info: &SwitchInfo) -> Document {
+    pub fn of(info: &SwitchInfo) -> Document {
         Document {
             namespace: info.namespace.name.to_string(),
             mode: info.namespace.mode,
@@ -82,18 +85,18 @@ impl Document {
 }
 
 impl Base {
-    pub(super) fn of(base: &BaseInfo) -> Base {
+    pub fn of(base: &BaseInfo) -> Base {
         Base { keys: base.keys, digest: base.digest.to_string(), last: base.last.to_string() }
     }
 }
 
 impl Owed {
-    pub(crate) fn of((node, epoch): &(NodeId, duet_proto::Epoch)) -> Owed {
+    pub fn of((node, epoch): &(NodeId, duet_proto::Epoch)) -> Owed {
         Owed { node: *node, epoch: epoch.0 }
     }
 
     /// Says in one line which member it is, and until when a namespace of this mode waits for it.
-    pub(crate) fn line(&self, mode: Mode) -> String {
+    pub fn line(&self, mode: Mode) -> String {
         let Owed { node, epoch } = self;
         let until = match mode {
             Mode::Strong => "until then, tombstones are kept",
@@ -106,7 +109,7 @@ impl Owed {
 impl Past {
     /// Converts the answer of the catalog.
     #[must_use]
-    pub(crate) fn of(past: &SwitchPast) -> Past {
+    pub fn of(past: &SwitchPast) -> Past {
         let stopped = if past.sealed_ms == 0 { 0 } else { past.ended_ms.saturating_sub(past.sealed_ms) };
         Past {
             epoch: past.epoch.0,
@@ -123,14 +126,14 @@ impl Past {
 }
 
 impl Late {
-    pub(crate) fn of(node: NodeId, write: LateWrite) -> Late {
+    pub fn of(node: NodeId, write: LateWrite) -> Late {
         let LateWrite { key, stamp, tombstone, state } = write;
         Late { node, key: Text(key), version: stamp.to_string(), deletes: tombstone, state }
     }
 }
 
 /// Explains a step in a few words.
-pub(super) fn explain(step: SwitchStep) -> &'static str {
+pub fn explain(step: SwitchStep) -> &'static str {
     match step {
         SwitchStep::Gathering => "members exchange missing writes; clients can write",
         SwitchStep::Sealing => "members stop accepting writes; new writes wait",
@@ -140,7 +143,7 @@ pub(super) fn explain(step: SwitchStep) -> &'static str {
 }
 
 /// Describes the switch under way in one line.
-pub(crate) fn line(progress: &SwitchProgress) -> String {
+pub fn line(progress: &SwitchProgress) -> String {
     let mut text = format!("{}: {}", word(progress.step), explain(progress.step));
     if progress.attempts > 1 {
         text += &format!(", attempt {}", progress.attempts);
@@ -152,7 +155,7 @@ pub(crate) fn line(progress: &SwitchProgress) -> String {
 }
 
 /// `node 1`, `nodes 1 and 3`.
-pub(crate) fn nodes(list: &[NodeId]) -> String {
+pub fn nodes(list: &[NodeId]) -> String {
     let mut names: Vec<String> = list.iter().map(ToString::to_string).collect();
     match names.pop() {
         None => "no node".into(),
@@ -162,7 +165,7 @@ pub(crate) fn nodes(list: &[NodeId]) -> String {
 }
 
 /// The switches of a namespace as lines and a table; empty if there were none.
-pub(crate) fn render(info: &SwitchInfo) -> String {
+pub fn render(info: &SwitchInfo) -> String {
     let mut text = String::new();
     if let Some(progress) = &info.progress {
         text += &format!("\nswitching to {}: {}\n", progress.to, line(progress));
@@ -208,7 +211,7 @@ pub(crate) fn render(info: &SwitchInfo) -> String {
 }
 
 /// A table of late writes.
-pub(crate) fn render_late(late: &[Late]) -> String {
+pub fn render_late(late: &[Late]) -> String {
     let rows = late.iter().map(|write| {
         let what = if write.deletes { "deletes" } else { "puts" };
         vec![write.node.to_string(), word(write.state), what.into(), escape(&write.key.0), write.version.clone()]

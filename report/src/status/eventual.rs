@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use duet_proto::readable::{count, counted, span};
 use duet_proto::{ClockFault, EventualCounters, EventualStatus, GroupRole, Mode, NamespaceStatus, NodeId, Phase};
 use serde::Serialize;
 
 use super::{MemberRow, NamespaceRow, Replica, dash, mark, word};
-use crate::output::{count, counted, span, table};
+use crate::table;
 
 /// The age from which on a write that a running member lacks is a problem, in milliseconds. Members
 /// exchange missing writes every 20 s at the latest.
@@ -15,40 +16,40 @@ const LASTING_MS: u64 = 60_000;
 
 /// The state that only eventual replicas have. Counts begin with the start of the node.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Eventual {
+pub struct Eventual {
     /// Whether it has received its first copy. Before that, it serves no requests.
-    pub(crate) whole: bool,
+    pub whole: bool,
     /// Whether it has no writes beyond its frontier.
-    pub(crate) clean: bool,
+    pub clean: bool,
     /// The version of the member list that it uses.
-    pub(crate) version: u64,
-    pub(crate) copies: u32,
+    pub version: u64,
+    pub copies: u32,
     /// For each node, the time up to which this replica has all of that node's writes.
-    pub(crate) frontier: BTreeMap<NodeId, String>,
+    pub frontier: BTreeMap<NodeId, String>,
     /// The age of its oldest own write that may be missing on another member.
-    pub(crate) lag_ms: u64,
+    pub lag_ms: u64,
     /// The number of its own writes that may be missing on another member.
-    pub(crate) lag_writes: u64,
+    pub lag_writes: u64,
     /// The time until its own writes were known to be on all members.
-    pub(crate) convergence: Convergence,
+    pub convergence: Convergence,
     /// The clock fault for which it refuses writes.
-    pub(crate) clock: Option<ClockFault>,
+    pub clock: Option<ClockFault>,
     /// The switch attempt for which it accepts no writes.
-    pub(crate) fence: Option<u64>,
+    pub fence: Option<u64>,
     #[serde(flatten)]
-    pub(crate) counters: EventualCounters,
+    pub counters: EventualCounters,
 }
 
 /// A histogram. Percentiles are the upper bounds of their buckets. They are `None` without a
 /// measurement, or beyond the last bound.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Convergence {
-    pub(crate) writes: u64,
-    pub(crate) mean_ms: Option<f64>,
+pub struct Convergence {
+    pub writes: u64,
+    pub mean_ms: Option<f64>,
     pub p50_ms: Option<u64>,
     pub p99_ms: Option<u64>,
     /// Upper bound in milliseconds (none for the last) and number of writes.
-    pub(crate) buckets: Vec<(Option<u64>, u64)>,
+    pub buckets: Vec<(Option<u64>, u64)>,
 }
 
 impl From<&EventualStatus> for Eventual {
@@ -230,12 +231,10 @@ fn notes(member: &MemberRow) -> String {
 mod tests {
     use duet_proto::{Hlc, MemberProgress};
 
-    use super::{
-        super::{
-            Report,
-            tests::{cluster, replica},
-        },
-        *,
+    use super::*;
+    use crate::{
+        samples::{cluster, replica},
+        status::Report,
     };
 
     fn member(node: u32, frontier: u64, digest: u128) -> NamespaceStatus {

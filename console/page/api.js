@@ -1,0 +1,64 @@
+// Calls to the server, and their repetition.
+
+import { redraw } from "./dom.js";
+
+/** `needs` is the code of the server's refusal while the page has no valid token. */
+export const entrance = { needs: null };
+
+export function keepToken(token) {
+  if (token) sessionStorage.setItem("token", token);
+  else sessionStorage.removeItem("token");
+  entrance.needs = null;
+}
+
+export const hasToken = () => sessionStorage.getItem("token") !== null;
+
+/** Returns the answer, or throws an error with a `code` and a `message`. */
+export async function call(name, argument) {
+  const token = sessionStorage.getItem("token");
+  const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
+  let answer;
+  try {
+    const signal = AbortSignal.timeout(30_000);
+    answer = await (await fetch(`api/${name}`, { method: "POST", headers, body: JSON.stringify(argument), signal })).json();
+  } catch {
+    answer = { error: { code: "no_server", message: "the server of the console does not answer" } };
+  }
+  if (!answer.error) return answer;
+  if (answer.error.code.startsWith("needs_l") && token === sessionStorage.getItem("token")) entrance.needs = answer.error.code;
+  throw answer.error;
+}
+
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** An answer that is fetched again and again while the page is visible. After an error, the last `value` stays. */
+export class Live {
+  value = null;
+  error = null;
+  #round = 0;
+
+  constructor(ms, fetch) {
+    Object.assign(this, { ms, fetch });
+    this.refresh();
+  }
+
+  /** Fetches it now. Answers to earlier requests are ignored. */
+  async refresh() {
+    const round = ++this.#round;
+    while (round === this.#round) {
+      const began = performance.now();
+      if (!document.hidden && !entrance.needs) {
+        const result = await this.fetch(this.value).then((value) => ({ value, error: null, at: Date.now() }), (error) => ({ error }));
+        if (round !== this.#round) return;
+        Object.assign(this, result);
+        redraw();
+      }
+      // A large cluster is asked less often.
+      await pause(Math.max(this.ms, Math.min(performance.now() - began, 3 * this.ms)));
+    }
+  }
+
+  stop() {
+    this.#round++;
+  }
+}

@@ -1,0 +1,130 @@
+// The frame of all pages: the entrance, the first line, and the choice of the page.
+
+import { Live, call, entrance, hasToken, keepToken } from "./api.js";
+import { nodesPage, overviewPage } from "./cluster.js";
+import { h, redraw, show } from "./dom.js";
+import { keysPage } from "./keys.js";
+import { namespacePage, withNamespace } from "./namespace.js";
+import { address, failure, waiting } from "./parts.js";
+import { switchPage } from "./switch.js";
+import { counted, list, sentence, title } from "./words.js";
+
+// A page is a function that returns `view(state)`, and maybe `follow(parameters)` and `leave()`.
+const PAGES = {
+  "": overviewPage,
+  nodes: nodesPage,
+  namespace: withNamespace(namespacePage),
+  keys: withNamespace(keysPage),
+  switch: withNamespace(switchPage),
+};
+
+let open = {};
+let cluster = null;
+
+function route() {
+  const token = location.hash.match(/^#token=(\w+)$/)?.[1];
+  if (token) {
+    keepToken(token);
+    history.replaceState(null, "", "#/");
+  }
+  const [path, query] = location.hash.slice(2).split("?");
+  const parameters = Object.fromEntries(new URLSearchParams(query));
+  const [kind, name] = [Object.hasOwn(PAGES, path) ? path : "", parameters.name];
+  if (open.kind === kind && open.name === name && !token) return open.page.follow?.(parameters);
+  const isFirst = !open.page;
+  open.page?.leave?.();
+  open = { kind, name, page: PAGES[kind](parameters, () => cluster.value, kind) };
+  cluster ??= new Live(1000, () => call("state", { namespace: open.name }));
+  if (isFirst) return;
+  cluster.refresh();
+  scrollTo(0, 0);
+  redraw("h1");
+}
+
+/** Says who is affected now. */
+function firstLine({ value, error, at }) {
+  const line = (level, text, link) => {
+    document.title = `${level === "good" ? "" : "⚠ "}${[open.name, value?.cluster, "Duet"].filter(Boolean).join(" · ")}`;
+    return h("div", { key: "first", class: `first ${level}` }, h("p", { role: "status" }, h(`span.state.${level}`, text), link));
+  };
+  if (error) return line("bad", `${at ? `No news since ${new Date(at).toLocaleTimeString()}. ` : ""}${sentence(error.message)}`);
+  if (!value) return null;
+  const link = open.kind && [" ", h("a", { href: address("") }, "See why, and what helps")];
+  const troubles = [...Map.groupBy(value.affected, (group) => group.trouble)].map(
+    ([trouble, groups]) => `${trouble}: ${list(groups.flatMap((group) => group.namespaces).map(title))}.`,
+  );
+  if (troubles.length) return line(value.affected[0].failing ? "bad" : "warning", troubles.join(" "), link);
+  if (value.problems.length) return line("warning", `No namespace is affected, but the cluster has ${counted(value.problems.length, "problem")}.`, link);
+  const served = value.namespaces.filter(({ name }) => name !== "_system").length;
+  return line("good", `Nobody is affected. ${counted(served, "namespace")} on ${counted(value.nodes.length, "node")}.`);
+}
+
+function toggleTheme() {
+  const isDark = getComputedStyle(document.documentElement).colorScheme === "dark";
+  localStorage.theme = document.documentElement.dataset.theme = isDark ? "light" : "dark";
+}
+
+function logOut() {
+  keepToken(null);
+  location.reload();
+}
+
+function header(state) {
+  const link = (kind, text, isOpen) => h("a", { href: address(kind), "aria-current": isOpen && "page" }, text);
+  return h(
+    "header",
+    h("button.skip", { onclick: () => redraw("h1") }, "Skip to the content"),
+    h("span.brand", h("img", { src: "icon.svg", alt: "", width: 26, height: 26 }), "Duet", state && h("span.cluster", state.cluster)),
+    state && h("nav", { "aria-label": "Cluster" }, link("", "Namespaces", open.kind !== "nodes"), link("nodes", "Nodes", open.kind === "nodes")),
+    h(
+      "span.tools",
+      state?.me && h("span.quiet.wide", state.me.user),
+      h("button.small.theme", { onclick: toggleTheme, "aria-label": "Change between light and dark", title: "Light or dark" }),
+      state && hasToken() && h("button.small", { onclick: logOut }, "Log out"),
+    ),
+  );
+}
+
+let refusal = null;
+
+async function logIn(event) {
+  event.preventDefault();
+  try {
+    keepToken((await call("login", Object.fromEntries(new FormData(event.target)))).token);
+    [refusal, cluster.value, cluster.error] = [null, null, null];
+    cluster.refresh();
+    redraw("h1");
+  } catch (error) {
+    refusal = error;
+    redraw("[name=password]");
+  }
+}
+
+function door() {
+  if (entrance.needs === "needs_link") {
+    const why = ["Open the whole link that ", h("code", "duet web"), " has printed. Each start prints another one."];
+    return h("section.card.door", h("h1", "This page needs its link"), h("p", why));
+  }
+  const field = (label, attributes) => h("label", label, h("input", { required: true, ...attributes }));
+  return h(
+    "form.card.door",
+    { onsubmit: logIn },
+    h("h1", "Log in"),
+    field("User", { name: "user", autocomplete: "username", autocapitalize: "none", autofocus: true }),
+    field("Password", { name: "password", type: "password", autocomplete: "current-password" }),
+    failure(refusal),
+    h("button.primary", "Log in"),
+    h("p.quiet", "A user of one namespace logs in as NAMESPACE/USER."),
+  );
+}
+
+function frame() {
+  if (entrance.needs) return [header(null), h("main", door())];
+  const state = cluster.value;
+  return [header(state), firstLine(cluster), h("main", { key: `${open.kind} ${open.name}` }, state ? open.page.view(state) : waiting({}))];
+}
+
+if (localStorage.theme) document.documentElement.dataset.theme = localStorage.theme;
+addEventListener("hashchange", route);
+route();
+show(frame);

@@ -1,0 +1,146 @@
+// One key: its value, its past, and its editor.
+
+import { Live, call } from "./api.js";
+import { h, redraw, say } from "./dom.js";
+import { command, facts, failure, table, waiting } from "./parts.js";
+import { count, indented, isJson, moment, size, span } from "./words.js";
+
+/** Longer JSON is shown as it is stored. */
+const INDENTED_BYTES = 200_000;
+
+const isReadable = ({ text, escaped, bytes }) => !escaped && bytes < INDENTED_BYTES && isJson(text);
+
+function value(version, label, asStored) {
+  const content = isReadable(version) && !asStored ? indented(version.text).map(([kind, text]) => (kind ? h(`span.${kind}`, text) : text)) : version.text;
+  return [
+    version.bytes === 0 ? h("p.quiet", "The value is empty.") : h("pre.value", { tabindex: 0, role: "region", "aria-label": label }, content),
+    version.escaped && h("p.quiet", "The value is not plain text, so it is shown with escapes such as \\x00."),
+    version.cut && h("p.quiet", "This is only its beginning."),
+  ];
+}
+
+/** Without a `key`, the pane creates one. It calls `changed` with the key that exists after a change, if any. */
+export function entryPane(namespace, key, prefix, changed) {
+  // The draft keeps the version that it began with. If the key has another one by now, saving fails.
+  let draft = key ? null : { key: prefix, text: "", escaped: false };
+  let [error, isBusy, asStored, past] = [null, false, false, null];
+  const live = key && new Live(1000, () => call("entry", { namespace, key }));
+  const set = (next, focus) => () => {
+    [draft, error] = [next, null];
+    redraw(focus);
+  };
+
+  async function save(event) {
+    event.preventDefault();
+    if (isBusy) return;
+    const edit = { namespace, key, ...draft };
+    isBusy = true;
+    error = await call("save", edit).then(() => null, (error) => error);
+    isBusy = false;
+    if (key) live.refresh();
+    if (error?.code === "compare_failed" && !key) error = { message: "this key exists already; nothing was saved" };
+    if (error) return redraw();
+    say(edit.text === null ? "Deleted." : "Saved.");
+    changed(edit.text === null ? undefined : edit.key);
+    if (key && edit.text !== null) set(null, "#entry")();
+  }
+
+  async function showPast(revision, earlier = []) {
+    try {
+      const found = await call("past", { namespace, key, revision });
+      past = { ...found, of: live.value.version, versions: [...earlier, ...found.versions] };
+    } catch (failed) {
+      error = failed;
+    }
+    redraw(error ? null : "#past");
+  }
+
+  function editor(now, mode) {
+    const isOvertaken = now && now.version !== draft.version;
+    const typed = (field) => (event) => {
+      draft[field] = event.target.value;
+      redraw();
+    };
+    const cancel = key ? set(null, "#entry") : () => changed(undefined);
+    const onkeydown = (event) => {
+      if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) save(event);
+      if (event.key === "Escape" && draft.text === (now?.text ?? "")) cancel();
+    };
+    const deletes = draft.text === null;
+    const text = { id: "text", value: draft.text, oninput: typed("text"), rows: 12, spellcheck: "false" };
+    return h(
+      "form.editor",
+      { onsubmit: save, onkeydown },
+      !key && h("label", "Key", h("input.mono", { id: "new-key", value: draft.key, oninput: typed("key"), required: true, autocomplete: "off" })),
+      deletes ? h("p", "Delete this key?") : h("label", draft.escaped ? "Value, with escapes such as \\x00" : "Value", h("textarea.mono", text)),
+      !deletes && now?.text && isJson(now.text) && !isJson(draft.text) && h("p.notice.warning", "The value was JSON, and this text is not."),
+      isOvertaken &&
+        h(
+          "div.notice.warning",
+          { role: "alert" },
+          h("p", now.version ? "Somebody has changed this key since you began. It now has this value:" : "Somebody has deleted this key since you began."),
+          now.version && value(now, "The other value"),
+          h("button", { type: "button", onclick: set({ ...draft, version: now.version }, "#confirm") }, "I have seen it; continue"),
+        ),
+      failure(error),
+      h(
+        "div.row",
+        h("button", { id: "confirm", class: deletes ? "danger" : "primary" }, deletes ? "Delete the key" : "Save"),
+        h("button", { id: "cancel", type: "button", onclick: cancel }, "Cancel"),
+      ),
+      mode === "eventual" && h("p.quiet", "In an eventual namespace, the comparison misses changes that have not reached this member yet."),
+    );
+  }
+
+  function history(now, { row, details }) {
+    if (row.mode === "eventual") return h("p.quiet", "An eventual namespace keeps no earlier values.");
+    if (details.history && !details.history.kept) return [h("p.quiet", "The namespace keeps no earlier values. To keep them for a day"), command(`duet ns set-history ${namespace} 24h`)];
+    if (!past) return now.revision && h("button", { onclick: () => showPast(now.revision) }, "Show its past");
+    const version = (one) => h("li", { key: one.version }, h("p.quiet", `${moment(one.written_ms)} · revision\u00a0${one.revision}`), value(one, `Revision ${one.revision}`, asStored));
+    return [
+      h("h3", { id: "past", tabindex: -1 }, "Its past"),
+      past.of !== now.version && h("button.small", { onclick: () => showPast(now.revision) }, "Show the newer values, too"),
+      h("ol.past", past.versions.map(version)),
+      past.end === "more" && h("button.small", { onclick: () => showPast(past.next, past.versions) }, "Show earlier values"),
+      past.end !== "more" && h("p.quiet", past.end === "created" ? "With this value, the key was created." : "The history does not reach further back."),
+    ];
+  }
+
+  function shown(now, about) {
+    const ends = ["Ends", now.ends_ms && `in ${span(Math.max(0, now.ends_ms - Date.now()))}`];
+    if (now.kind === "absent") return h("p.quiet", "The key has no value.");
+    if (now.kind === "counter") return [h("p.large", now.elements[0][1]), facts(["Type", now.kind], ends)];
+    if (now.kind !== "value") {
+      const columns = now.kind === "map" ? [["Field"], ["Value"]] : [["Member"]];
+      const rows = now.elements.map((cells, at) => [at, ...cells.slice(0, columns.length).map((text) => h("bdi.mono", text))]);
+      return [table(`The ${now.kind}`, columns, rows), now.more && h("p.quiet", `These are the first ${rows.length}.`), facts(["Type", now.kind], ends)];
+    }
+    const { text, escaped, version } = now;
+    const toggle = () => ((asStored = !asStored), redraw());
+    return [
+      h(
+        "div.row",
+        !now.cut && h("button", { key: "edit", onclick: set({ text, escaped, version }, "#text") }, "Edit"),
+        h("button", { key: "delete", onclick: set({ text: null, escaped, version }, "#cancel") }, "Delete"),
+        isReadable(now) && h("label.check", h("input", { type: "checkbox", checked: asStored, onchange: toggle }), "As stored"),
+      ),
+      value(now, "The value", asStored),
+      facts(["Size", size(now.bytes)], ["Written", moment(now.written_ms)], ["Revision", now.revision], ["Writes", now.writes && count(now.writes)], ends, ["Lease", now.lease]),
+      failure(error),
+      history(now, about),
+    ];
+  }
+
+  function view(about) {
+    const now = key && live.value;
+    return h(
+      "section.card.entry",
+      { key: `entry ${key}`, "aria-labelledby": "entry" },
+      h("h2", { id: "entry", tabindex: -1 }, key ? h("bdi.mono", key) : "New key"),
+      key && (live.error || !now) && waiting(live),
+      draft ? editor(now, about.row.mode) : now && shown(now, about),
+    );
+  }
+
+  return { view, leave: () => key && live.stop() };
+}

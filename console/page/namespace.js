@@ -1,0 +1,102 @@
+// The frame of the pages of one namespace, and its overview.
+
+import { trouble } from "./cluster.js";
+import { h } from "./dom.js";
+import { address, card, facts, mode, state, table } from "./parts.js";
+import { NONE, count, counted, moment, nodes, size, span } from "./words.js";
+
+const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["switch", "Switch mode"]];
+
+/** Puts the name and the tabs of a namespace above a page. Its `view` gets the namespace, and then the whole state. */
+export const withNamespace = (make) => (parameters, latest, open) => {
+  const { name } = parameters;
+  const page = make(parameters, latest);
+  const tab = ([kind, text]) => h("a", { href: address(kind, { name }), "aria-current": kind === open && "page" }, text);
+  const view = (cluster) => {
+    const line = cluster.namespaces.find((line) => line.name === name);
+    const heading = h("div.heading.start", h("h1", { tabindex: -1 }, name), line && mode(line.mode));
+    if (!line) return [heading, h("p", "There is no such namespace, or you have no right to it.")];
+    return [
+      heading,
+      name !== "_system" && h("nav.tabs", { "aria-label": "Namespace" }, TABS.map(tab)),
+      cluster.namespace?.row.name === name ? page.view(cluster.namespace, cluster) : h("p.quiet", "Loading…"),
+    ];
+  };
+  return { ...page, view };
+};
+
+export function namespacePage() {
+  const view = ({ row, traffic, details }, { affected }) => {
+    const keys = Math.max(0, ...row.members.map(({ replica }) => replica?.keys ?? 0));
+    const figure = (label, value) => h("div", h("dt", label), h("dd", value));
+    return [
+      affected.filter((group) => group.namespaces.includes(row.name)).map(trouble),
+      row.switching && h("p.notice.warning", `A switch is under way. It is ${row.switching}.`),
+      h(
+        "dl.card.figures",
+        figure("Keys", count(keys)),
+        figure("Size", size(details.used?.bytes)),
+        figure("Requests/s", count(traffic?.per_second)),
+        figure("Writes/s", count(traffic?.written_per_second)),
+        figure("p99", traffic?.p99_us ? span(traffic.p99_us / 1000) : NONE),
+        figure("Watches", count(details.watches)),
+      ),
+      card("Members", members(row)),
+      h("div.grid", settings(row, details), quotas(details)),
+      details.switches && switches(details.switches),
+    ];
+  };
+  return { view };
+}
+
+function members({ mode, members }) {
+  const lag = ({ lag, eventual }) => (eventual ? eventual.lag_ms && span(eventual.lag_ms) : lag && `${count(lag)} in the log`) || "none";
+  const cells = ({ node, reachable, replica, disagrees }) => {
+    const wrong = disagrees ?? (!reachable ? "does not answer" : replica ? null : "has no replica");
+    const role = wrong ? state("bad", wrong) : state(replica.role === "failed" ? "bad" : "good", replica.role);
+    const position = replica && (mode === "strong" ? replica.applied : replica.tombstones);
+    return [node, `Node ${node}`, role, replica ? lag(replica) : NONE, count(replica?.keys), count(position), h("code", replica?.digest.slice(0, 8) ?? NONE)];
+  };
+  const last = mode === "strong" ? "Applied" : "Tombstones";
+  return table("Members", [["Node"], ["Role"], ["Lag", "number"], ["Keys", "number wide"], [last, "number wide"], ["Digest", "number wide"]], members.map(cells));
+}
+
+function settings(row, { history, terms }) {
+  const kept = history?.kept;
+  return card(
+    "Settings",
+    facts(
+      ["Guarantee", row.mode === "strong" ? "linearizable; needs a majority" : "takes writes in a partition"],
+      ["Epoch", row.epoch],
+      ["Copies of a write", row.mode === "eventual" ? row.copies : "a majority"],
+      ["History", history && (kept ? (kept.Millis ? span(kept.Millis) : counted(kept.Revisions, "revision")) : "none")],
+      ["Recorded requests", terms?.recording.requests],
+    ),
+  );
+}
+
+function quotas({ terms, used }) {
+  const quota = (label, kind, text) => {
+    const [limit, now] = [terms?.quota[kind], used?.[kind]];
+    if (limit == null || now == null) return [label, limit == null ? "no limit" : text(limit)];
+    const meter = h("meter", { max: limit, high: 0.9 * limit, optimum: 0, value: now, "aria-label": `Used part of the quota of ${kind}` });
+    return [label, [meter, `${text(now)} of ${text(limit)}`]];
+  };
+  const all = [quota("Size", "bytes", size), quota("Keys", "keys", count), quota("Requests/s on a node", "requests", count), quota("Watches on a node", "watches", count)];
+  return card("Quotas", facts(...all));
+}
+
+/** Lists the earlier switches, the latest first. */
+export function switches({ history, owed }) {
+  if (history.length === 0) return null;
+  const cells = ({ asked_ms, to, took_ms, stopped_ms, aborted, left_out, forgotten }, at) => {
+    const notes = [aborted && "aborted", left_out.length && `without ${nodes(left_out)}`, forgotten.length && `${nodes(forgotten)} given up`];
+    return [at, moment(asked_ms), mode(to), span(took_ms), span(stopped_ms), notes.filter(Boolean).join(", ") || "complete"];
+  };
+  const columns = [["Asked for"], ["To"], ["Took", "number wide"], ["Writes waited", "number wide"], ["Result"]];
+  return card(
+    "Earlier switches",
+    owed.length > 0 && h("p.notice.warning", `Late writes may still come from ${nodes(owed.map(({ node }) => node))}.`),
+    table("Earlier switches", columns, history.map(cells).reverse()),
+  );
+}

@@ -1,0 +1,144 @@
+// A mode switch: its plan, its course with an abort, and its result.
+
+import { Live, call, pause } from "./api.js";
+import { h, redraw, say } from "./dom.js";
+import { switches } from "./namespace.js";
+import { card, failure, mode, state, table, waiting } from "./parts.js";
+import { Course } from "./timeline.js";
+import { count, nodes, sentence, span } from "./words.js";
+
+const STEPS = {
+  strong: [
+    ["gathering", "The members exchange missing writes. Clients can write."],
+    ["sealing", "The members stop taking writes. New writes wait."],
+    ["converging", "The members exchange the last writes. New writes wait."],
+  ],
+  eventual: [["ending", "The log gets its last entry. New writes wait."]],
+};
+
+const AFTERWARDS = {
+  strong: "Afterwards, reads see every acknowledged write, and transactions and locks work. Without a majority, requests are refused.",
+  eventual: "Afterwards, every member takes writes, also in a partition. Reads can be old. Transactions, locks and the history end.",
+};
+
+/** The time that the timeline shows before and after the switch, and between two samples, in milliseconds. */
+const MARGIN = 600;
+const PULSE = 20;
+
+const other = (word) => (word === "strong" ? "eventual" : "strong");
+
+export function switchPage({ name: namespace }, latest) {
+  let [without, error, run, hasLeft] = [[], null, null, false];
+  // When the last switch that has ended was asked for. The state of the cluster can still show it for a second.
+  let ended = null;
+  const present = () => latest()?.namespaces.find(({ name }) => name === namespace)?.mode;
+  const plan = new Live(1000, async (last) => {
+    if (run || !present()) return last;
+    const to = other(present());
+    return call("plan", { namespace, to, without: to === "strong" ? without : [] });
+  });
+
+  /** Samples the requests until the switch has ended. With `request`, it begins the switch after the first samples. */
+  async function watch(to, request) {
+    const own = (run = { to, course: new Course(), hasBegun: !request, progress: null, result: null, until: Infinity });
+    error = null;
+    redraw(request && "#course");
+    const begin = async () => {
+      own.course.asked();
+      error = await call("switch", request).then(() => null, (error) => error);
+      own.hasBegun = true;
+      if (error) run = null;
+      redraw(error && "#begin");
+    };
+    if (request) pause(MARGIN).then(() => hasLeft || begin());
+    while (run === own && !hasLeft && performance.now() < own.until) {
+      const [hadBegun, up] = [own.hasBegun, latest().nodes.filter(({ row }) => row.reachable).map(({ row }) => row.id)];
+      const { counts = {}, switches } = await call("pulse", { namespace, nodes: up }).catch(() => ({}));
+      own.course.add(counts);
+      if (switches && hadBegun && !own.result) {
+        own.progress = switches.progress;
+        if (own.progress) own.course.step(own.progress);
+        else end(own, switches);
+      }
+      redraw();
+      await pause(own.result ? PULSE : Math.min(1000, Math.max(PULSE, own.course.length() / 100)));
+    }
+  }
+
+  function end(own, { mode: now, epoch, history }) {
+    const last = history.at(-1);
+    const isDone = now === own.to;
+    ended = last?.asked_ms;
+    own.course.end(last, now);
+    own.until = performance.now() + MARGIN;
+    own.result = isDone
+      ? `${namespace} is ${now}, in epoch ${epoch}. The switch took ${span(last?.took_ms)}, and writes waited for ${span(last?.stopped_ms)}.`
+      : `The switch was aborted. ${namespace} is ${now}, and clients can write.`;
+    own.isDone = isDone;
+    say(own.result);
+    if (document.activeElement.matches("#abort, body")) redraw("#course");
+  }
+
+  async function abort() {
+    error = await call("abort", { namespace }).then(() => null, (error) => error);
+    redraw();
+  }
+
+  function again() {
+    [run, error, without, plan.value] = [null, null, [], null];
+    plan.refresh();
+    redraw("h1");
+  }
+
+  function course({ to, course, progress, result, isDone, hasBegun }) {
+    const steps = STEPS[progress?.to ?? to];
+    const at = result ? steps.length : steps.findIndex(([step]) => step === progress?.step);
+    const step = ([step, text], place) =>
+      h("li", { class: place < at && "done", "aria-current": place === at && "step" }, h("strong", sentence(step).slice(0, -1)), h("span", text));
+    return h(
+      "section.card",
+      { key: "course", "aria-labelledby": "course" },
+      h("h2", { id: "course", tabindex: -1 }, "From ", mode(other(to)), " to ", mode(to)),
+      result && h("p", { class: `notice ${isDone ? "good" : "warning"}` }, result),
+      (!result || isDone) && h("ol.steps", steps.map(step)),
+      progress?.waits_for.length > 0 && h("p.notice.warning", { role: "status" }, `The switch waits for ${nodes(progress.waits_for)}.`),
+      course.view(other(to)),
+      failure(error),
+      result ? h("button", { key: "again", onclick: again }, "Plan another switch") : hasBegun && h("button.danger", { id: "abort", onclick: abort }, "Abort the switch"),
+    );
+  }
+
+  function planned({ from, to, members, blocks, notes, estimate }) {
+    const toggle = (node) => () => {
+      without = without.includes(node) ? without.filter((other) => other !== node) : [...without, node];
+      plan.refresh();
+    };
+    const leaveOut = (node) => h("input", { type: "checkbox", checked: without.includes(node), onchange: toggle(node), "aria-label": `Switch without node ${node}` });
+    const columns = [["Node"], ["State"], ["Keys", "number wide"], ["Writes under way", "number wide"], ["Leave out", "number"]].slice(0, to === "strong" ? 5 : 4);
+    const cells = ({ node, reachable, state: text, keys, writes }) =>
+      [node, `Node ${node}`, state(reachable ? "good" : "bad", text), count(keys), count(writes), leaveOut(node)].slice(0, columns.length + 1);
+    const begin = () => watch(to, { namespace, to, without: to === "strong" ? without : [] });
+    return h(
+      "section.card",
+      { key: "plan", "aria-labelledby": "plan" },
+      h("h2", { id: "plan" }, "Plan: from ", mode(from), " to ", mode(to)),
+      h("p", AFTERWARDS[to], " No acknowledged write is lost."),
+      table("Members", columns, members.map(cells)),
+      blocks.map((text) => h("p.notice.bad", sentence(text))),
+      notes.map((text) => h("p.notice.warning", sentence(text))),
+      estimate && blocks.length === 0 && h("p", `Writes will wait for about ${span(estimate.stopped_ms)}. Reads continue.`),
+      failure(error ?? plan.error),
+      h("button.primary", { id: "begin", onclick: begin }, blocks.length ? `Switch to ${to} as soon as possible` : `Switch to ${to}`),
+    );
+  }
+
+  function view({ row, details }) {
+    // Another operator may have begun a switch.
+    const progress = details.switches?.progress;
+    if (progress && progress.asked_ms !== ended && !run) queueMicrotask(() => run || watch(progress.to));
+    const isCurrent = plan.value?.from === row.mode;
+    return [run ? course(run) : isCurrent ? planned(plan.value) : card("Plan", waiting(plan)), details.switches && switches(details.switches)];
+  }
+
+  return { view, leave: () => ((hasLeft = true), plan.stop()) };
+}

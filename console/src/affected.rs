@@ -1,0 +1,191 @@
+//! Whose requests fail now, or will after one more fault: the first line of the console.
+
+use std::collections::BTreeMap;
+
+use duet_proto::{
+    Mode, NodeId, QuorumHealth,
+    readable::{count, size},
+};
+use duet_report::{
+    past::nodes,
+    status::{NamespaceRow, Report},
+    traffic::Traffic,
+};
+use serde::Serialize;
+
+/// From this part of its quota of bytes on, in percent, a namespace counts as full. It seldom reaches the exact number.
+const FULL_PERCENT: u128 = 99;
+
+/// Namespaces with the same trouble for the same reason.
+#[derive(Debug, Serialize)]
+pub(crate) struct Affected {
+    /// Whether requests fail.
+    failing: bool,
+    trouble: &'static str,
+    effect: &'static str,
+    cause: String,
+    /// The nodes of the cause.
+    nodes: Vec<NodeId>,
+    namespaces: Vec<String>,
+    /// Commands with their purposes. They name the first namespace.
+    help: Vec<(String, String)>,
+}
+
+/// Returns the affected namespaces. Those whose requests fail come first.
+pub(crate) fn affected(report: &Report, traffic: Option<&BTreeMap<String, Traffic>>) -> Vec<Affected> {
+    let mut groups: BTreeMap<_, Affected> = BTreeMap::new();
+    for row in &report.namespaces {
+        let traffic = traffic.and_then(|all| all.get(&row.name));
+        for found in
+            [of_members(report, row), of_disks(report, row), of_quotas(report, row, traffic)].into_iter().flatten()
+        {
+            let group = groups.entry((!found.failing, found.trouble, found.cause.clone())).or_insert(found);
+            group.namespaces.push(row.name.clone());
+        }
+    }
+    groups.into_values().collect()
+}
+
+impl Affected {
+    fn new(failing: bool, trouble: &'static str, effect: &'static str, cause: String) -> Affected {
+        Affected { failing, trouble, effect, cause, nodes: Vec::new(), namespaces: Vec::new(), help: Vec::new() }
+    }
+
+    fn help(mut self, purpose: impl Into<String>, command: impl Into<String>) -> Affected {
+        self.help.push((purpose.into(), command.into()));
+        self
+    }
+}
+
+fn of_members(report: &Report, row: &NamespaceRow) -> Option<Affected> {
+    let name = &row.name;
+    let away: Vec<_> = row.members.iter().filter(|member| !member.reachable).map(|member| member.node).collect();
+    let left = row.members.len() - away.len();
+    let cause = match &away[..] {
+        [] => "All members answer, but they do not reach each other or have not elected a leader yet.".to_owned(),
+        [_] => format!("No answer from {}.", nodes(&away)),
+        _ => format!("No answers from {}.", nodes(&away)),
+    };
+    let found = |failing, trouble, effect| {
+        let found = Affected { nodes: away.clone(), ..Affected::new(failing, trouble, effect, cause.clone()) };
+        match away.is_empty() {
+            true => found.help("See which links are missing", "duet status"),
+            false => found.help(format!("See why duetd does not run on {}", nodes(&away)), "systemctl status duetd"),
+        }
+    };
+    Some(match row.mode {
+        _ if left == 0 => found(true, "No member answers", "Reads and writes fail."),
+        Mode::Strong if row.quorum == QuorumHealth::Lost => found(true, "No quorum", "Reads and writes are refused."),
+        Mode::Eventual if left < row.copies as usize => {
+            found(true, "Too few copies for writes", "Writes cannot be acknowledged. Reads continue.")
+                .help("Or acknowledge writes with fewer copies", format!("duet ns set-copies {name} {left}"))
+        }
+        _ if !away.is_empty() || row.quorum == QuorumHealth::Degraded => {
+            let found =
+                found(false, "Too few copies", "Requests succeed, but there is less room for another failure.");
+            let is_member = |node| row.members.iter().any(|member| member.node == node);
+            let spare = report.nodes.iter().filter(|node| node.reachable && !is_member(node.id)).map(|node| node.id);
+            let kept = row.members.iter().filter(|member| member.reachable).map(|member| member.node);
+            let members: Vec<_> = kept.chain(spare).take(row.members.len()).map(|node| node.to_string()).collect();
+            match members.len() == row.members.len() {
+                _ if away.is_empty() => found,
+                true => found
+                    .help("If a node is lost, replace it", format!("duet ns members {name} {}", members.join(","))),
+                false => found.help("If a node is lost, add one in its place", "duet node add HOST:PORT"),
+            }
+        }
+        _ => {
+            let cause = row
+                .members
+                .iter()
+                .find_map(|member| Some(format!("Node {} {}.", member.node, member.disagrees.as_ref()?)))?;
+            Affected::new(false, "Members differ", "Answers may depend on the member.", cause)
+                .help("Compare their records", format!("duet ns verify {name} --deep"))
+        }
+    })
+}
+
+fn of_disks(report: &Report, row: &NamespaceRow) -> Option<Affected> {
+    let is_full = |node: &NodeId| report.nodes.iter().any(|row| row.id == *node && row.disk_full == Some(true));
+    let full: Vec<_> = row.members.iter().map(|member| member.node).filter(is_full).collect();
+    let needed = if row.mode == Mode::Strong { row.members.len() / 2 + 1 } else { row.copies as usize };
+    let failing = row.members.len() - full.len() < needed;
+    let effect =
+        if failing { "Writes are refused. Reads and deletes continue." } else { "Other members take the writes." };
+    let cause = format!("The free space of {} is below the reserve.", nodes(&full));
+    let found =
+        Affected::new(failing, "Disk full", effect, cause).help("Free some space there", "df -h /var/lib/duet");
+    (!full.is_empty()).then_some(Affected { nodes: full, ..found })
+}
+
+fn of_quotas(report: &Report, row: &NamespaceRow, traffic: Option<&Traffic>) -> Option<Affected> {
+    let (quota, used) = report.quotas.get(&row.name)?;
+    let reached = |(used, limit): &(u64, u64)| used >= limit;
+    let is_full = |(used, limit): &(u64, u64)| u128::from(*used) * 100 >= u128::from(*limit) * FULL_PERCENT;
+    let refused = traffic.filter(|traffic| traffic.refused_per_second > 0.0).map(|traffic| traffic.per_second as u64);
+    let grows = "Writes that need more space are refused. Deletes continue.";
+    let (flag, effect, text, (used, limit)): (_, _, fn(u64) -> String, _) =
+        if let Some(both) = used.bytes.zip(quota.bytes).filter(is_full) {
+            ("bytes", grows, size, both)
+        } else if let Some(both) = used.keys.zip(quota.keys).filter(reached) {
+            ("keys", grows, count, both)
+        } else if let Some(both) = used.watches.zip(quota.watches).filter(reached) {
+            ("watches", "New watches are refused.", count, both)
+        } else {
+            ("requests", "Some requests are refused.", count, refused.zip(quota.requests).filter(reached)?)
+        };
+    let cause = format!("{} uses {} of its quota of {flag}, {}.", row.name, text(used), text(limit));
+    let command = format!("duet ns quota {} --{flag} {}", row.name, limit.saturating_mul(2).max(1));
+    Some(Affected::new(true, "Over quota", effect, cause).help("Double the quota", command))
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{GroupRole, NamespaceStatus, Quota};
+    use duet_report::{
+        samples::{cluster, replica},
+        status::Used,
+    };
+
+    use super::*;
+
+    fn troubles(report: &Report) -> Vec<(bool, &'static str, String)> {
+        let last = |found: &Affected| found.help.last().unwrap().1.clone();
+        affected(report, None).iter().map(|found| (found.failing, found.trouble, last(found))).collect()
+    }
+
+    #[test]
+    fn each_trouble_has_a_command() {
+        let up = |node| Some(replica(node, 9, 5));
+        assert_eq!(troubles(&cluster(Mode::Strong, [up(1), up(2), up(3)])), []);
+        let mut report = cluster(Mode::Strong, [up(1), up(2), None]);
+        assert_eq!(troubles(&report), [(false, "Too few copies", "duet node add HOST:PORT".into())]);
+        report.nodes.push(duet_report::status::NodeRow { id: NodeId(4), ..report.nodes[0].clone() });
+        let (quota, used) = (Quota { keys: Some(2), ..Quota::default() }, Used { keys: Some(2), ..Used::default() });
+        report.quotas.insert("orders".into(), (quota, used));
+        assert_eq!(
+            troubles(&report),
+            [
+                (true, "Over quota", "duet ns quota orders --keys 4".into()),
+                (false, "Too few copies", "duet ns members orders 1,2,4".into())
+            ]
+        );
+        let alone = NamespaceStatus { leader: None, quorum: QuorumHealth::Lost, ..replica(2, 9, 5) };
+        assert_eq!(troubles(&cluster(Mode::Strong, [None, Some(alone), None]))[0].1, "No quorum");
+
+        let member = NamespaceStatus { mode: Mode::Eventual, role: GroupRole::Member, ..replica(2, 0, 5) };
+        let mut report = cluster(Mode::Eventual, [None, Some(member), None]);
+        assert!(!troubles(&report)[0].0);
+        report.namespaces[0].copies = 2;
+        assert_eq!(troubles(&report), [(true, "Too few copies for writes", "duet ns set-copies orders 1".into())]);
+    }
+
+    #[test]
+    fn namespaces_with_the_same_cause_are_one_entry() {
+        let mut report = cluster(Mode::Strong, [1, 2, 3].map(|node| Some(replica(node, 9, 5))));
+        report.namespaces.push(NamespaceRow { name: "carts".into(), ..report.namespaces[0].clone() });
+        report.nodes[1..].iter_mut().for_each(|node| node.disk_full = Some(true));
+        let [found] = &affected(&report, None)[..] else { panic!("not one entry") };
+        assert!(found.failing && found.namespaces == ["orders", "carts"] && found.nodes.len() == 2, "{found:?}");
+    }
+}

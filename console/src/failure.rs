@@ -1,0 +1,42 @@
+//! The errors of calls.
+
+use duet_client::ClientError;
+use duet_proto::{Class, Error};
+use hyper::StatusCode;
+
+/// An error, as the page gets it.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) status: StatusCode,
+    pub(crate) code: &'static str,
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(status: StatusCode, code: &'static str, message: impl ToString) -> Failure {
+        Failure { status, code, message: message.to_string() }
+    }
+
+    pub(crate) fn invalid(message: impl ToString) -> Failure {
+        Failure::new(StatusCode::BAD_REQUEST, "invalid_request", message)
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        let status = match (error.cluster(), error.class()) {
+            (Some(Error::Denied(_) | Error::Unauthorized { .. }), _) => StatusCode::FORBIDDEN,
+            (_, Class::Caller) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Failure::new(status, error.code(), error)
+    }
+}
+
+/// Treats a feature that the cluster lacks as one without any data.
+pub(crate) fn if_supported<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
+    match result {
+        Err(error) if matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => Ok(T::default()),
+        result => result,
+    }
+}

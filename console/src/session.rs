@@ -1,0 +1,63 @@
+//! The calls of one user.
+
+use bytes::Bytes;
+use duet_client::Client;
+use duet_report::text::{escape, unescape};
+use hyper::StatusCode;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _};
+use serde_json::Value;
+
+use crate::{entry, failure::Failure, listing, state::Observer, switch};
+
+/// A user's client, and the last state that the user has seen.
+#[derive(Debug)]
+pub struct Session {
+    client: Client,
+    observer: Observer,
+}
+
+impl Session {
+    /// Begins a session with the rights of a client.
+    #[must_use]
+    pub fn new(client: Client) -> Session {
+        Session { client, observer: Observer::default() }
+    }
+
+    pub(crate) async fn call(&self, name: &str, body: &[u8]) -> Result<Value, Failure> {
+        let client = &self.client;
+        match name {
+            "state" => self.observer.state(client, read(body)?).await,
+            "keys" => listing::list(client, read(body)?).await,
+            "entry" => entry::show(client, read(body)?).await,
+            "past" => entry::past(client, read(body)?).await,
+            "save" => entry::save(client, read(body)?).await,
+            "plan" => switch::plan(client, read(body)?).await,
+            "switch" => switch::begin(client, read(body)?).await,
+            "abort" => switch::abort(client, read(body)?).await,
+            "pulse" => switch::pulse(client, read(body)?).await,
+            _ => Err(Failure::new(StatusCode::NOT_FOUND, "not_found", "there is no such call; load the page again")),
+        }
+    }
+}
+
+/// Reads the arguments of a call.
+pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(body).map_err(Failure::invalid)
+}
+
+/// Bytes that travel as escaped text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Escaped(pub(crate) Bytes);
+
+impl Serialize for Escaped {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&escape(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Escaped {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Escaped, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        unescape(text.as_bytes()).map(|bytes| Escaped(bytes.into())).map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,144 @@
+//! The state of the cluster, and of the namespace that the page shows.
+
+use std::{collections::BTreeMap, slice, sync::Arc, time::Duration};
+
+use duet_client::{Client, ClientError};
+use duet_proto::{NamespaceName, NodeId, Whoami};
+use duet_report::{
+    collect, past,
+    status::{NamespaceRow, NodeRow, Report, used},
+    traffic::{self, Traffic},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    affected::affected,
+    failure::{Failure, if_supported},
+};
+
+/// The tabs of a user share a sample of this age.
+const FRESH: Duration = Duration::from_millis(500);
+/// Rates over a longer time say nothing of the present.
+const STALE: Duration = Duration::from_secs(30);
+/// The time for answers of the catalog. Without its quorum, the state must still arrive.
+const ASIDE: Duration = Duration::from_millis(700);
+/// The time for members to follow a switch, before their differences count as problems.
+const FOLLOW: Duration = Duration::from_millis(300);
+
+#[derive(Deserialize)]
+pub(crate) struct Asked {
+    namespace: Option<NamespaceName>,
+}
+
+/// Takes samples of the cluster. Rates are the differences between two of them.
+#[derive(Debug, Default)]
+pub(crate) struct Observer(Mutex<Option<Arc<Sample>>>);
+
+#[derive(Debug)]
+struct Sample {
+    at: Instant,
+    report: Report,
+    me: Option<Whoami>,
+    by_namespace: Option<BTreeMap<String, Traffic>>,
+    /// The requests per second.
+    by_node: BTreeMap<NodeId, f64>,
+}
+
+impl Observer {
+    pub(crate) async fn state(&self, client: &Client, Asked { namespace }: Asked) -> Result<Value, Failure> {
+        let (sample, details) = tokio::join!(self.sample(client), details(client, namespace.as_ref()));
+        let sample = sample?;
+        let Sample { report, me, by_namespace, by_node, .. } = &*sample;
+        let traffic =
+            |row: &NamespaceRow| by_namespace.as_ref().map(|all| all.get(&row.name).copied().unwrap_or_default());
+        let node = |node: &NodeRow| {
+            let members =
+                report.namespaces.iter().flat_map(|row| &row.members).filter(|member| member.node == node.id);
+            let replicas: Vec<_> = members.map(|member| member.replica.as_ref()).collect();
+            json!({
+                "row": node,
+                "requests": by_node.get(&node.id),
+                "replicas": replicas.len(),
+                "leads": report.namespaces.iter().filter(|row| row.leader == Some(node.id)).count(),
+                "lag_entries": replicas.iter().flatten().map(|replica| replica.lag).max(),
+                "lag_ms": replicas.iter().flatten().filter_map(|replica| Some(replica.eventual.as_ref()?.lag_ms)).max(),
+                "certificate_s": node.certificate_ends,
+            })
+        };
+        let line = |row: &NamespaceRow| {
+            let replicas = || row.members.iter().filter_map(|member| member.replica.as_ref());
+            json!({
+                "name": row.name, "mode": row.mode, "phase": row.phase,
+                "members": row.members.len(), "copies": replicas().count(),
+                "keys": replicas().map(|replica| replica.keys).max(),
+                "traffic": traffic(row),
+            })
+        };
+        let shown =
+            report.namespaces.iter().find(|row| namespace.as_ref().is_some_and(|name| name.as_str() == row.name));
+        Ok(json!({
+            "cluster": report.cluster,
+            "me": me,
+            "affected": affected(report, by_namespace.as_ref()),
+            "problems": report.problems,
+            "notes": report.notes,
+            "nodes": Vec::from_iter(report.nodes.iter().map(node)),
+            "namespaces": Vec::from_iter(report.namespaces.iter().map(line)),
+            "namespace": shown.map(|row| json!({ "row": row, "traffic": traffic(row), "details": details })),
+        }))
+    }
+
+    async fn sample(&self, client: &Client) -> Result<Arc<Sample>, ClientError> {
+        let mut last = self.0.lock().await;
+        if let Some(sample) = last.as_ref().filter(|sample| sample.at.elapsed() < FRESH) {
+            return Ok(sample.clone());
+        }
+        let mut at = Instant::now();
+        let (report, me) = tokio::join!(collect::report(client), client.whoami());
+        let mut report = report?;
+        if report.following() {
+            sleep(FOLLOW).await;
+            at = Instant::now();
+            report = collect::report(client).await?;
+        }
+        let (mut by_namespace, mut by_node) = (None, BTreeMap::new());
+        if let Some(before) = last.as_ref().filter(|before| at - before.at < STALE) {
+            let between = |now| traffic::between(&before.report.nodes, now, at - before.at);
+            by_namespace = between(&report.nodes);
+            by_node.extend(report.nodes.iter().filter_map(|node| {
+                Some((
+                    node.id,
+                    between(slice::from_ref(node))?.values().map(|traffic| traffic.per_second).sum::<f64>(),
+                ))
+            }));
+            report.tell_of_differences(&before.report.differences());
+        }
+        let me = if_supported(me.map(Some))?;
+        Ok(last.insert(Arc::new(Sample { at, report, me, by_namespace, by_node })).clone())
+    }
+}
+
+/// Returns the settings of a namespace. Each part is null if the user may not see it, or if it does not arrive in time.
+async fn details(client: &Client, name: Option<&NamespaceName>) -> Value {
+    let Some(name) = name else { return Value::Null };
+    let admin = client.admin().timeout(ASIDE);
+    let (switches, history, usage) = tokio::join!(
+        admin.switch(name.as_str()),
+        admin.history(name.as_str()),
+        timeout(2 * ASIDE, client.usage(Some(name.as_str())))
+    );
+    let usage = usage.ok().and_then(Result::ok).unwrap_or_default();
+    let told = || usage.values().flatten().flatten();
+    json!({
+        "switches": switches.ok().as_ref().map(past::Document::of),
+        "history": history.ok().map(|kept| json!({ "kept": kept })),
+        "terms": told().next().map(|usage| usage.terms),
+        "used": used(&usage).get(name).map(|(_, used)| used),
+        "watches": told().map(|usage| usage.watches).reduce(u64::saturating_add),
+    })
+}

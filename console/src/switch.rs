@@ -1,0 +1,64 @@
+//! A mode switch: its plan, its beginning, its course and its abort.
+
+use std::time::Duration;
+
+use duet_client::Client;
+use duet_proto::{Mode, NamespaceName, NodeId, Request, Response, limits};
+use duet_report::{collect, past};
+use futures::future::join_all;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+
+/// The time for the answers of one pulse. A node that has died must not blur the timeline.
+const PULSE: Duration = Duration::from_millis(250);
+
+#[derive(Deserialize)]
+pub(crate) struct Switch {
+    namespace: NamespaceName,
+    to: Mode,
+    without: Vec<NodeId>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Asked {
+    namespace: NamespaceName,
+    /// For a pulse: the nodes to ask.
+    #[serde(default)]
+    nodes: Vec<NodeId>,
+}
+
+pub(crate) async fn plan(client: &Client, Switch { namespace, to, without }: Switch) -> Result<Value, Failure> {
+    Ok(json!(collect::plan(client, &namespace, to, &without).await?))
+}
+
+pub(crate) async fn begin(client: &Client, Switch { namespace, to, without }: Switch) -> Result<Value, Failure> {
+    Ok(json!(client.admin().switch_mode(namespace.as_str(), to, without).await?))
+}
+
+pub(crate) async fn abort(client: &Client, asked: Asked) -> Result<Value, Failure> {
+    Ok(json!(client.admin().abort_switch(asked.namespace.as_str()).await?))
+}
+
+/// Returns the writes and the reads that each node has answered since its start, and the state of the switch. The page draws
+/// the differences. It sends no requests of its own to the namespace.
+pub(crate) async fn pulse(client: &Client, Asked { namespace, nodes }: Asked) -> Result<Value, Failure> {
+    let count = async |node: &NodeId| {
+        let Response::Status(status) = timeout(PULSE, client.ask(*node, Request::Status)).await.ok()?.ok()? else {
+            return None;
+        };
+        let answered = status.answered.iter().find(|answered| answered.namespace == namespace);
+        let (written, done) =
+            answered.map_or((0, 0), |it| (it.written, it.took.iter().sum::<u64>().saturating_sub(it.refused)));
+        Some((node.to_string(), json!([written, done.saturating_sub(written)])))
+    };
+    let admin = client.admin().timeout(PULSE);
+    let (counts, info) =
+        tokio::join!(join_all(nodes.iter().take(limits::NODES).map(count)), admin.switch(namespace.as_str()));
+    Ok(json!({
+        "counts": Map::from_iter(counts.into_iter().flatten()),
+        "switches": info.ok().as_ref().map(past::Document::of),
+    }))
+}

@@ -1,0 +1,23 @@
+//! The state of a cluster, as documents and in words. The command line and the console show the same ones.
+//!
+//! ```text
+//!   nodes ──► collect ──► status: compares their answers ──► Report ──► JSON, tables
+//!                    └──► plan: predicts a switch               └─────► traffic: the requests between two reports
+//! ```
+//!
+//! Only `collect` sends requests. All other modules are pure. The JSON documents are a contract with scripts.
+
+#![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
+
+pub mod collect;
+pub mod past;
+pub mod plan;
+#[cfg(any(test, feature = "samples"))]
+pub mod samples;
+pub mod status;
+mod table;
+pub mod text;
+pub mod traffic;
+pub mod upgrade;
+
+pub use table::table;
