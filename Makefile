@@ -3,6 +3,8 @@
 # All clones on a machine share one target folder, so RocksDB is compiled only once. CARGO_TARGET_DIR chooses another.
 CARGO_TARGET_DIR ?= $(HOME)/.cache/duet/target
 export CARGO_TARGET_DIR
+# Builds in folders below it share the objects of RocksDB.
+export DUET_ROCKSDB_OBJECTS ?= $(CARGO_TARGET_DIR)/rocksdb-objects
 # Use ccache if it is installed. RocksDB takes most of the first build.
 ifneq ($(wildcard /usr/lib/ccache/cc),)
 export PATH := /usr/lib/ccache:$(PATH)
@@ -39,7 +41,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 LAY := BOLT=$(BOLT) packaging/profile/layout
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor soak clean-playground
+.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man static dist image manifests deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor soak clean-playground
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -48,9 +50,9 @@ deps: ## installs the tools that the build needs, or names them
 	@sh packaging/deps
 
 build: deps ## builds duetd and duet
-	cargo build --workspace --bins
+	cargo build -p duet-node -p duet-cli --bins
 
-release: linked ## builds optimized duetd and duet (compiles RocksDB again unless ccache is installed)
+release: linked ## builds optimized duetd and duet
 	@$(if $(LAYOUT),$(LAY) apply $(DUETD) $(LAYOUT),echo "the code of duetd was not arranged: BOLT is not installed (apt-get install bolt-19), or LAYOUT= is set")
 
 linked: deps $(PROFDATA)
@@ -122,8 +124,8 @@ run-tests: deps
 test-programs: deps
 	cargo build --workspace --all-features --bins --test kubernetes
 
-kubernetes-test: test-programs ## runs Kubernetes' tests of its storage and kubeadm's check of the version against etcd and Duet; needs Go
-	RUST_BACKTRACE=0 DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --test kubernetes -- --ignored --nocapture
+kubernetes-test: test-programs ## runs Kubernetes' tests of its storage and kubeadm's check of the version against etcd and Duet, and checks the manifests; needs Go
+	RUST_BACKTRACE=0 DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --test kubernetes --test shipped -- --ignored --nocapture
 
 # Builds the last release from the repository's history, with the RocksDB objects of this build.
 RELEASED ?= f683ca4
@@ -135,8 +137,8 @@ upgrade-test: test-programs $(RELEASED_BUILD)/target/debug/duet ## upgrades a ru
 $(RELEASED_BUILD)/target/debug/duet:
 	rm -rf $(RELEASED_BUILD)/source && mkdir -p $(RELEASED_BUILD)/source
 	git archive $(RELEASED) | tar x -C $(RELEASED_BUILD)/source
-	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/packaging/rocksdb-c++ DUET_ROCKSDB_OBJECTS=$(CARGO_TARGET_DIR)/rocksdb-objects \
-	 DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target cargo build --locked -p duet-node -p duet-cli --bins
+	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/packaging/rocksdb-c++ DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target \
+	 cargo build --locked -p duet-node -p duet-cli --bins --config profile.dev.package.librocksdb-sys.opt-level=1
 
 sim: deps ## simulates whole clusters with any number of seeds: SEEDS=1000 FROM=0 SIMS=lifetime_simulation
 	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test --workspace --all-features --no-fail-fast $(addprefix --test ,$(SIMS)) -- --nocapture
@@ -154,6 +156,21 @@ soak: deps ## runs the simulations and the model of anti-entropy with many seeds
 
 man: deps ## writes the manual pages and completions to pages/ in the target folder
 	cargo run -q -p duet-package -- $(CARGO_TARGET_DIR)/pages
+
+# Static programs run on every Linux. They are compiled with the profile, but BOLT does not arrange them.
+DIST := $(CARGO_TARGET_DIR)/dist
+static: deps $(PROFDATA)
+	packaging/dist/libraries $(DIST)/libraries
+	DUET_STATIC=$(DIST)/libraries $(RELEASE) -p duet-node -p duet-cli
+
+dist: static man ## writes an archive with both programs and install.sh, for any Linux, to dist/ in the target folder
+	packaging/dist/archive $(CARGO_TARGET_DIR)/release $(CARGO_TARGET_DIR)/pages $(DIST)
+
+image: static ## writes an OCI image to dist/ in the target folder; needs no container engine
+	packaging/image $(CARGO_TARGET_DIR)/release $(DIST)/duet-image.tar
+
+manifests: ## renews packaging/kubernetes/duet.yaml from the chart; needs helm
+	packaging/kubernetes/plain >packaging/kubernetes/duet.yaml.new && mv packaging/kubernetes/duet.yaml.new packaging/kubernetes/duet.yaml
 
 # Binutils' strip breaks a program that BOLT has arranged. Such a program has no debug information anyway.
 PACKED := $(CARGO_TARGET_DIR)/release/packed

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | `DUET_COMMIT` | the commit, for packagers who build without a repository; otherwise git names it |
 //! | `DUET_RELOCS` | the package whose programs keep their relocations, which `packaging/profile/layout` needs |
+//! | `DUET_STATIC` | a folder that `packaging/dist/libraries` has written; the programs then need no shared library |
 //!
 //! Development builds have the commit `unknown`. Otherwise each commit would compile both programs and all
 //! their tests again.
@@ -27,6 +28,13 @@ fn main() {
     println!("cargo::rerun-if-env-changed=DUET_RELOCS");
     if env::var("DUET_RELOCS").is_ok_and(|package| package == env!("CARGO_PKG_NAME")) {
         println!("cargo::rustc-link-arg-bins=-Wl,--emit-relocs");
+    }
+    println!("cargo::rerun-if-env-changed=DUET_STATIC");
+    if let Some(libraries) = env::var("DUET_STATIC").ok().filter(|folder| !folder.is_empty()) {
+        let names = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/dist/names.c");
+        for argument in ["-static-pie", "-L", &libraries, names] {
+            println!("cargo::rustc-link-arg-bins={argument}");
+        }
     }
 }
 

@@ -191,7 +191,7 @@ fn the_user_reads_the_key_and_nobody_else_does() {
 
 #[test]
 fn the_scripts_are_sound() {
-    for script in ["deps", "install-test", "profile/train", "debian/postinst", "debian/postrm"] {
+    for script in ["deps", "install-test", "profile/train", "debian/postinst", "debian/postrm", "dist/libraries"] {
         let output = Command::new("/bin/sh").arg("-n").arg(packaging(script)).output().unwrap();
         assert!(output.status.success(), "{script}: {}", stderr(&output));
     }

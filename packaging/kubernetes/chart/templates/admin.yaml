@@ -1,0 +1,42 @@
+{{- if .Values.admin }}
+{{- $labels := include "duet.labels" (dict "root" . "component" "admin") -}}
+# kubectl cannot forward UDP, so the command line runs within the cluster.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-admin
+  labels: {{- $labels | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+    spec:
+      {{- include "duet.pod" . | nindent 6 }}
+      containers:
+        - name: duet
+          command: [duet, web, --port, "7480"]
+          {{- include "duet.container" . | nindent 10 }}
+            - name: DUET_ENDPOINTS
+              value: {{ range $node := list 1 2 3 }}{{ if gt $node 1 }},{{ end }}{{ include "duet.address" (dict "root" $ "node" $node) }}{{ end }}
+            - name: DUET_CACERT
+              value: /etc/duet/tls/ca.pem
+            - name: DUET_CERT
+              value: /etc/duet/tls/admin.pem
+            - name: DUET_KEY
+              value: /etc/duet/tls/admin.key
+          resources:
+            requests:
+              cpu: 10m
+              memory: 64Mi
+          volumeMounts:
+            - name: tls
+              mountPath: /etc/duet/tls
+              readOnly: true
+      volumes:
+        - name: tls
+          secret:
+            secretName: {{ .Release.Name }}-admin
+            defaultMode: 288 # 0440
+{{- end }}

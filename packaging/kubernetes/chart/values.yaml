@@ -1,0 +1,46 @@
+# The image of `make image`. Without a tag, it has the version of the chart.
+image:
+  repository: localhost/duet
+  tag: ""
+  # Such as [{name: registry}]
+  pullSecrets: []
+
+# The name of the cluster, as in its certificates.
+cluster: duet
+clusterDomain: cluster.local
+
+# The id of the node in each pod. A new cluster begins with 1, 2 and 3. `duet node add` prints each further id.
+nodes: [1, 2, 3]
+
+storage:
+  size: 10Gi
+  # Empty for the default class.
+  className: ""
+
+# A node uses a quarter of its memory limit as a cache.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    memory: 1Gi
+
+# Further keys of duetd.toml, as their variables, such as DUETD_LOG_LEVEL: debug
+settings: {}
+
+# TCP ports of the Service, such as etcd: 2379
+ports: {}
+
+# Further Secrets, each in /etc/duet/NAME, such as the certificates for etcd's clients.
+secrets: []
+
+# Further containers, such as an agent that reads the metrics at 127.0.0.1:7401.
+sidecars: []
+
+# The nodes of Kubernetes that differ in this label get one pod each, as far as possible.
+topologyKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+
+# A pod with the administrator's certificate, for `kubectl exec` and the console.
+admin: true

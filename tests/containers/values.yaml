@@ -1,0 +1,11 @@
+# Values that use every part of the chart.
+image: { repository: registry.example/duet, tag: "1", pullSecrets: [{ name: registry }] }
+cluster: "007"
+nodes: [1, 4, 3, 5]
+storage: { size: 100Gi, className: fast }
+settings: { DUETD_LOG_LEVEL: debug, DUETD_LIMITS_VALUE_BYTES: 4194304 }
+ports: { etcd: 2379 }
+secrets: [etcd-tls]
+sidecars: [{ name: agent, image: registry.example/agent }]
+nodeSelector: { disk: ssd }
+tolerations: [{ key: store, operator: Exists }]
