@@ -67,10 +67,12 @@ $(PROFDATA):
 	gzip -dc $(PROFILE) >$@.part && mv $@.part $@
 endif
 
+# For instrumented programs, Rust lets the linker keep unused functions. These call parts of RocksDB that are not compiled.
+PRUNE := -Clink-arg=-Wl,--gc-sections
 # Build scripts and macros also write counts. These go to another folder and are not used.
 profile: test-programs ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
-	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw) -p duet-node -p duet-cli
+	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw $(PRUNE)) -p duet-node -p duet-cli
 	packaging/profile/train $(TRAIN)/release $(BIN)
 	packaging/profile/counts $(TRAIN)/raw packaging/profile
 	$(if $(LAYOUT),$(MAKE) layout)
