@@ -143,6 +143,10 @@ impl Interval {
 }
 
 impl Sample {
+    fn is_within(&self, steady_ms: u64, age_ms: u64) -> bool {
+        steady_ms.saturating_sub(self.heard_ms) <= age_ms
+    }
+
     /// Returns whether two answers can come from clocks that did not jump in between.
     fn continues(&self, earlier: &Sample) -> bool {
         let within = self.error_ms + earlier.error_ms + (self.at_ms - earlier.at_ms) / STEADY_DRIFT + 1;
@@ -286,22 +290,19 @@ impl SharedTime {
         self.now_ms(wall_ms, steady_ms);
         self.waited = steady_ms - self.started_ms >= ANSWERS_MS;
         let (wall, half) = (offset(wall_ms, steady_ms), self.drift_ms / 2);
-        let valid = |sample: &&Sample| steady_ms.saturating_sub(sample.heard_ms) <= VALID_MS;
-        let heard = self.peers.iter().filter_map(|(node, peer)| match peer {
-            Peer::Heard(sample) => Some(sample),
-            Peer::Earlier => self.told.get(node),
-            Peer::Silent => None,
-        });
-        let heard: Vec<Sample> = heard.filter(valid).copied().collect();
+        let heard = self.samples(steady_ms, VALID_MS);
         let nodes = self.peers.len() + 1;
         let majority = nodes / 2 + 1;
-        let told = |node: &NodeId| self.told.get(node).as_ref().is_some_and(valid);
+        let told = |node: &NodeId| self.told.get(node).is_some_and(|sample| sample.is_within(steady_ms, VALID_MS));
         // The builds of these nodes do not compare clocks, and they have sent nothing.
         let mute = self.peers.iter().filter(|(node, peer)| **peer == Peer::Earlier && !told(node)).count();
         let around = |middle, error_ms| Interval::around(middle, half + error_ms);
 
-        let mut walls: Vec<Interval> = heard.iter().map(|sample| around(sample.wall, sample.error_ms)).collect();
-        walls.push(around(wall, 0));
+        let walls_of = |samples: &[Sample]| -> Vec<Interval> {
+            samples.iter().map(|sample| around(sample.wall, sample.error_ms)).chain([around(wall, 0)]).collect()
+        };
+        // The time begins only with clocks that agree now. Two that are wrong one after the other are no majority.
+        let walls = if self.known { walls_of(&heard) } else { walls_of(&self.samples(steady_ms, ANSWERS_MS)) };
         let (agree, common) = most_common(&walls, wall);
         // A node that starts gives them the time to send something.
         let excused = if self.known || self.waited { mute } else { 0 };
@@ -321,6 +322,7 @@ impl SharedTime {
                 self.guessed = heard.is_empty() && nodes > 1;
                 self.begin(&heard, majority, wall, steady_ms);
             } else {
+                let walls = walls_of(&heard);
                 let with_own = walls.iter().filter(|other| other.overlaps(around(wall, 0))).count();
                 let differs_ms = heard.iter().map(|sample| sample.wall.abs_diff(wall)).max().unwrap_or(0);
                 self.dispute = (with_own * 2 <= walls.len()).then(|| self.fault(differs_ms));
@@ -339,6 +341,16 @@ impl SharedTime {
         } else {
             self.dispute = Some(self.fault(common.distance(self.ahead)));
         }
+    }
+
+    /// Returns the answers that are at most `age_ms` old, and the valid clocks of earlier builds.
+    fn samples(&self, steady_ms: u64, age_ms: u64) -> Vec<Sample> {
+        let samples = self.peers.iter().filter_map(|(node, peer)| match peer {
+            Peer::Heard(sample) => Some(sample).filter(|sample| sample.is_within(steady_ms, age_ms)),
+            Peer::Earlier => self.told.get(node).filter(|sample| sample.is_within(steady_ms, VALID_MS)),
+            Peer::Silent => None,
+        });
+        samples.copied().collect()
     }
 
     /// Takes over the time of the peers. A wall clock that agrees with it is more exact.
@@ -531,6 +543,22 @@ mod tests {
         cluster.nodes[0].wrong_ms = 0;
         cluster.pass(2);
         assert_eq!([0, 1].map(|id| (cluster.standing(id), cluster.ahead(id))), [(Standing::Confirmed, 0); 2]);
+    }
+
+    #[test]
+    fn clocks_that_are_wrong_one_after_the_other_are_no_majority() {
+        let mut cluster = Cluster::start(&[0, HOUR_MS, 0]);
+        cluster.nodes[2].up = false;
+        cluster.pass(1);
+        cluster.nodes[1].up = false;
+        cluster.pass(2);
+        assert!(matches!(cluster.standing(0), Standing::Disputed(_)));
+        cluster.nodes[0].wrong_ms = HOUR_MS;
+        cluster.pass(1);
+        assert_eq!(cluster.standing(0), Standing::Silent);
+        (cluster.nodes[0].wrong_ms, cluster.nodes[2].up) = (0, true);
+        cluster.pass(2);
+        assert_eq!([0, 2].map(|id| (cluster.standing(id), cluster.ahead(id))), [(Standing::Confirmed, 0); 2]);
     }
 
     #[test]
