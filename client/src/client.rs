@@ -428,7 +428,7 @@ impl Shared {
         }
     }
 
-    async fn fetch_topology(&self, policy: RequestPolicy<'_>) -> Result<Arc<Topology>, ClientError> {
+    pub(crate) async fn fetch_topology(&self, policy: RequestPolicy<'_>) -> Result<Arc<Topology>, ClientError> {
         let topology = match self.run(policy, Request::Topology).await? {
             NodeAnswer { response: Response::Topology(topology), .. } => Arc::new(topology),
             other => return Err(unexpected(&other)),

@@ -318,7 +318,7 @@ impl NodeConnection {
     }
 
     /// Returns the time of the node's clock, if the node has told it.
-    fn node_ms(&self) -> Option<u64> {
+    pub(crate) fn node_ms(&self) -> Option<u64> {
         match &self.link {
             Link::Remote(connection) => connection.node_ms(),
             Link::Local(node) => Some(node.now_ms()),

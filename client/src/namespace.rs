@@ -1,6 +1,9 @@
 //! A namespace: reads and writes of single keys, scans and transactions.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -67,6 +70,27 @@ impl Namespace {
     #[must_use]
     pub fn name(&self) -> &NamespaceName {
         &self.state.name
+    }
+
+    /// Returns the time that is left until a value ends. `deadline_ms` counts from 1970.
+    ///
+    /// Values end by the time of the cluster, so the clock of this machine does not matter. Nodes tell
+    /// their time when the client connects, and this sends a request only if there is no connection.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node answers in time.
+    pub async fn time_until(&self, deadline_ms: u64) -> Result<Duration, ClientError> {
+        let shared = &self.shared;
+        if shared.pool.times_ms().is_empty() {
+            shared.fetch_topology(shared.default_policy()).await?;
+        }
+        let times = shared.pool.times_ms();
+        // Of two times, the earlier one ends no value early.
+        let now = match times.get(times.len().saturating_sub(1) / 2) {
+            Some(now_ms) => Duration::from_millis(*now_ms),
+            None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        };
+        Ok(Duration::from_millis(deadline_ms).saturating_sub(now))
     }
 
     /// Returns a handle with another time for each request, including all retries.

@@ -131,6 +131,17 @@ impl Pool {
         })
     }
 
+    /// Returns the times that the connected nodes have told, in order. Nodes of the first release tell none.
+    pub(crate) fn times_ms(&self) -> Vec<u64> {
+        let told = |state: &TargetState| match &state.connection {
+            ConnectionState::Ready(connection) => connection.node_ms(),
+            _ => None,
+        };
+        let mut times: Vec<u64> = self.with(|targets| targets.values().filter_map(told).collect());
+        times.sort_unstable();
+        times
+    }
+
     /// Returns all nodes and endpoints.
     pub(crate) fn candidates(
         &self,

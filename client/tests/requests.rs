@@ -35,6 +35,21 @@ async fn requests_go_to_the_leader_and_follow_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn values_end_by_the_time_of_the_cluster() {
+    // The clock of the client's machine is decades ahead, and then centuries behind.
+    for now_ms in [1_000_000, 9_000_000_000_000] {
+        let mut fake = Fake::new(3, usual());
+        fake.stage(|stage| stage.time_ms = Some(now_ms));
+        let orders = fake.builder(&[1], Options::default()).build().unwrap().namespace("orders").unwrap();
+        let left = async || orders.time_until(now_ms + 60_500).await.unwrap().as_secs();
+        assert_eq!(left().await, 60);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(left().await, 58);
+        assert_eq!(orders.time_until(now_ms).await.unwrap(), Duration::ZERO);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_replica_says_who_has_one() {
     let mut fake = Fake::new(3, |node, _| match node {
         3 => written(1),

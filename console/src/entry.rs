@@ -1,7 +1,5 @@
 //! One key: its value, its earlier values, and changes that overwrite no other change.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use duet_client::{Client, ClientError, Namespace};
 use duet_proto::{
@@ -112,7 +110,7 @@ pub(crate) async fn save(client: &Client, edit: Edit) -> Result<Value, Failure> 
             let found = read(&namespace, &key).await?;
             let held = found.as_ref().map(|(entry, _)| entry.stamp) == seen;
             if held {
-                let lifetime = rest(found.and_then(|(_, attributes)| attributes.expiry));
+                let lifetime = rest(&namespace, found.and_then(|(_, attributes)| attributes.expiry)).await?;
                 run(&namespace, Op::Batch { actions: vec![replace(lifetime)] }).await?;
             }
             held
@@ -125,14 +123,13 @@ pub(crate) async fn save(client: &Client, edit: Edit) -> Result<Value, Failure> 
 }
 
 /// Returns the lifetime with which a new value ends like the old one.
-fn rest(expiry: Option<Expiry>) -> Lifetime {
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    match expiry {
+async fn rest(namespace: &Namespace, expiry: Option<Expiry>) -> Result<Lifetime, ClientError> {
+    Ok(match expiry {
         None => Lifetime::Unlimited,
-        Some(Expiry::At(at_ms)) => Lifetime::Millis(at_ms.saturating_sub(now_ms).max(1)),
+        Some(Expiry::At(at_ms)) => Lifetime::Millis((namespace.time_until(at_ms).await?.as_millis() as u64).max(1)),
         Some(Expiry::Lease(lease)) => Lifetime::Lease(lease),
         Some(Expiry::Renewable { lease, ttl_ms, .. }) => Lifetime::Renewable { lease, ttl_ms },
-    }
+    })
 }
 
 async fn read(namespace: &Namespace, key: &Bytes) -> Result<Found, ClientError> {

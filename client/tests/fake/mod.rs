@@ -5,7 +5,7 @@
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use duet_client::{Builder, Client, ClientError, Namespace, Options, Tls};
@@ -56,10 +56,12 @@ pub struct Stage {
     pub version: u64,
     /// The epoch of every namespace.
     pub epoch: u32,
-    /// Answers requests for administration.
     /// How often all namespaces were deleted and created again.
     pub recreated: u64,
+    /// Answers requests for administration.
     pub admin: Box<Desk>,
+    /// The time that the nodes tell new connections, if it is not that of this machine.
+    pub time_ms: Option<u64>,
 }
 
 pub struct Fake {
@@ -134,6 +136,7 @@ impl Fake {
             epoch: 1,
             recreated: 0,
             admin: Box::new(|_, _| Response::Done),
+            time_ms: None,
         };
         let cluster = ClusterName::new("c1").unwrap();
         let ca = CertificateAuthority::from_seed(&cluster, 1).unwrap();
@@ -150,6 +153,8 @@ impl Fake {
     pub fn start(&mut self, node: u32, at: IpAddr) {
         let me = Identity::node(self.ca.cluster().clone(), NodeId(node));
         let tls = self.tls(&me);
+        let stage = self.stage.clone();
+        let wall_ms = || UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
         let endpoint = Endpoint::start(Config {
             me,
             listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT),
@@ -159,7 +164,7 @@ impl Fake {
             network: Arc::new(self.net.host(at)),
             build: Build::new("test"),
             process: Process::default(),
-            clock: TimeSource::default(),
+            clock: TimeSource::new(move || stage.lock().unwrap().time_ms.unwrap_or_else(wall_ms)),
         });
         let endpoint = Arc::new(endpoint.unwrap());
         self.endpoints.push(endpoint.clone());

@@ -3,7 +3,6 @@
 use std::{
     collections::{HashSet, VecDeque},
     fs, io,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -51,8 +50,10 @@ pub(super) struct Writer<'a> {
 
 /// Writes a record, unless its end has passed. Returns whether it did.
 async fn write(namespace: &Namespace, Record { name, value, expires_ms }: Record) -> Result<bool, ClientError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let left = expires_ms.map(|at| Duration::from_millis(at).saturating_sub(now));
+    let left = match expires_ms {
+        Some(at_ms) => Some(namespace.time_until(at_ms).await?),
+        None => None,
+    };
     match (name, left) {
         (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
         (Name::Key(key), None) => namespace.put(key, value).await?,
