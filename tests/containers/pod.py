@@ -83,7 +83,9 @@ class Pod:
             point = Path(f"{self.site.root}{place}")
             point.mkdir(parents=True, exist_ok=True) if Path(source).is_dir() else point.touch()
         (self.site.root / "proc").mkdir(exist_ok=True)
-        isolated = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{network}", "unshare", "--mount", "--pid", "--fork", "--kill-child"]
+        # A process that changes its user is no longer killed with its parent. So an outer namespace ends it with the test.
+        isolated = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{network}", "unshare", "--pid", "--fork", "--kill-child"]
+        isolated += ["unshare", "--mount", "--pid", "--fork"]
         entered = ["sh", "-c", ENTER, "sh", self.site.root, *(word for mount in mounts for word in mount), "--"]
         with open(self.log, "a") as log:
             self.process = subprocess.Popen(isolated + entered + self.as_user(self.container["command"]), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -91,7 +93,8 @@ class Pod:
 
     def first_process(self):
         assert self.process.poll() is None, f"{self.name} has ended with {self.process.returncode}"
-        return subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True).stdout.strip()
+        child = lambda parent: parent and subprocess.run(["pgrep", "-P", parent], capture_output=True, text=True).stdout.strip()
+        return child(child(str(self.process.pid)))
 
     def program(self):
         return Path(f"/proc/{self.first_process()}/comm").read_text().strip()
