@@ -9,14 +9,13 @@ use std::{
         Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    thread::{scope, sleep},
-    time::{Duration, Instant},
+    thread::scope,
 };
 
 use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient, range_request::SortOrder};
 use duet_proto::{ClusterName, NodeId, limits};
-use duet_tests::process::{Cluster, Host, Layout, PATIENCE, Port};
+use duet_tests::process::{Cluster, Host, Layout, Port, until};
 use duet_transport::{CertificateAuthority, Identity, Validity};
 use serde_json::{Value, json};
 use tonic::{
@@ -41,15 +40,6 @@ fn duet(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let output = cluster.duet(None, &[&["--timeout", "20s"], arguments].concat())?.output()?;
     ensure!(output.status.success(), "{arguments:?}: {output:?}");
     Ok(String::from_utf8(output.stdout)?)
-}
-
-fn until(what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    while !done()? {
-        ensure!(began.elapsed() < PATIENCE, "{what}");
-        sleep(Duration::from_millis(50));
-    }
-    Ok(())
 }
 
 /// A watch of curl.
@@ -183,7 +173,7 @@ fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()
     duet(&cluster, &["ns", "create", "services", "--mode", "eventual"])?;
     let ask =
         |member: usize, path: &str, document: &Value| curl(&[], &format!("{}/v3/{path}", urls[member]), document);
-    until("the members do not serve the namespace", || {
+    until("the members serve the namespace", || {
         Ok(ask(2, "kv/range", &json!({ "key": "YQ==" }))?["error"].is_null())
     })?;
     cluster.kill(1)?;
@@ -202,14 +192,14 @@ fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()
         let found = found["kvs"].as_array().cloned().unwrap_or_default();
         found.iter().map(|kv| kv["key"].as_str().unwrap_or_default().to_owned()).collect()
     };
-    until("the short lease does not end", || Ok(keys(&ask(2, "kv/range", &all)?) == ["c3ZjL2E="]))?;
+    until("the short lease ends", || Ok(keys(&ask(2, "kv/range", &all)?) == ["c3ZjL2E="]))?;
     cluster.revive(1)?;
     cluster.revive(2)?;
-    until("a member lacks a registration", || Ok(keys(&ask(0, "kv/range", &all)?) == ["c3ZjL2E="]))?;
+    until("another member has the registration", || Ok(keys(&ask(0, "kv/range", &all)?) == ["c3ZjL2E="]))?;
     let found = ask(0, "kv/range", &all)?;
     assert_eq!(found["kvs"][0]["lease"], lease);
     ask(1, "lease/revoke", &json!({ "ID": lease }))?;
-    until("a revoked lease keeps its value", || Ok(keys(&ask(0, "kv/range", &all)?).is_empty()))
+    until("the value of a revoked lease ends", || Ok(keys(&ask(0, "kv/range", &all)?).is_empty()))
 }
 
 #[test]
@@ -236,11 +226,11 @@ fn no_acknowledged_write_is_lost_when_the_mode_changes() -> Result<()> {
         let switched = (|| {
             for mode in ["eventual", "strong"] {
                 let before = written();
-                until("no write succeeds", || Ok(written() > before + 20))?;
+                until("a write succeeds", || Ok(written() > before + 20))?;
                 duet(&cluster, &["ns", "switch", "orders", "--to", mode])?;
             }
             let before = written();
-            until("no write succeeds after the switches", || Ok(written() > before + 20))
+            until("a write succeeds after the switches", || Ok(written() > before + 20))
         })();
         stop.store(true, Relaxed);
         switched
@@ -288,7 +278,7 @@ fn a_revision_from_before_a_switch_is_compacted() -> Result<()> {
     ensure!(answer["canceled"] == true && answer["events"].is_null(), "{answer}");
     // A client that continues from there gets complete events.
     let mut first = number(&answer["compact_revision"])?;
-    until("no watch begins", || {
+    until("a watch begins", || {
         let mut watch = Watch::begin(&urls[1], &[from(first)])?;
         put("Mw==")?;
         let answer = watch.next()?;
@@ -312,7 +302,7 @@ fn a_namespace_does_not_continue_a_deleted_one_with_its_name() -> Result<()> {
         duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
         let mut revision = 0;
         for key in keys {
-            until("no write succeeds", || {
+            until("a write succeeds", || {
                 let written = ask("kv/put", &json!({ "key": key, "value": "MQ==" }))?;
                 revision = number(&written["header"]["revision"]).unwrap_or_default();
                 Ok(revision > 0)
@@ -363,7 +353,7 @@ fn terms_rise_with_each_leader_epoch_and_namespace() -> Result<()> {
     let mut highest = 0;
     let mut check = |what: &str| {
         let mut terms = Vec::new();
-        until(&format!("the members have no common term above {highest} after {what}"), || {
+        until(&format!("the members have a common term above {highest} after {what}"), || {
             terms.clear();
             for url in &urls {
                 let read = curl(&[], &format!("{url}/v3/kv/range"), &json!({ "key": "YQ==" }))?;
@@ -401,7 +391,7 @@ fn a_range_arrives_in_parts() -> Result<()> {
         let value = encoded(&"value-".repeat(size / 6));
         curl(&[], &format!("{}/v3/kv/put", urls[0]), &json!({ "key": encoded(key), "value": value }))
     };
-    until("no write succeeds", || Ok(put("k00000", 90_000)?["error"].is_null()))?;
+    until("a write succeeds", || Ok(put("k00000", 90_000)?["error"].is_null()))?;
     for key in 1..30 {
         put(&format!("k{key:05}"), 90_000)?;
     }
@@ -492,14 +482,14 @@ fn a_member_that_is_down_stays_in_the_list() -> Result<()> {
         let urls = members.iter().map(|member| member["clientURLs"][0].as_str().unwrap_or_default().to_owned());
         anyhow::Ok(urls.collect::<Vec<_>>())
     };
-    until("the members are not listed", || Ok(list().is_ok_and(|listed| listed == urls)))?;
+    until("the members are listed", || Ok(list().is_ok_and(|listed| listed == urls)))?;
     cluster.kill(3)?;
     assert_eq!(list()?, urls);
     // The first member forgets the address of the third.
     cluster.kill(1)?;
     cluster.revive(1)?;
     let mut listed = Vec::new();
-    until("the members are not listed", || {
+    until("the members are listed", || {
         listed = list().unwrap_or_default();
         Ok(listed.len() == 3 && listed[..2] == urls[..2])
     })?;
@@ -513,7 +503,7 @@ fn requests_have_the_limits_of_etcd() -> Result<()> {
     wait_for_level(&cluster)?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
     let ask = |path: &str, document: &Value| curl(&[], &format!("{}/v3/{path}", urls[0]), document);
-    until("no write succeeds", || Ok(ask("kv/put", &json!({ "key": "YQ==" }))?["error"].is_null()))?;
+    until("a write succeeds", || Ok(ask("kv/put", &json!({ "key": "YQ==" }))?["error"].is_null()))?;
 
     // A transaction fails for an old revision only if it reads as of it.
     let read = json!({ "request_range": { "key": "YQ==", "revision": 1_u64 << 40 } });
@@ -560,7 +550,7 @@ fn refused(watch: &Value, reason: &str) -> Result<()> {
 fn a_refused_watch_has_a_header_and_a_reason() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
-    until("no write succeeds", || {
+    until("a write succeeds", || {
         Ok(curl(&[], &format!("{}/v3/kv/put", urls[0]), &json!({ "key": "YQ==" }))?["error"].is_null())
     })?;
     for (create, reason) in [

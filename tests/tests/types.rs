@@ -3,12 +3,12 @@
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{KeyRange, Namespace};
-use duet_tests::process::{Cluster, Layout, PATIENCE};
+use duet_tests::process::{Cluster, Layout, until};
 use futures::TryStreamExt;
 use tokio::runtime::Runtime;
 
@@ -38,15 +38,6 @@ fn succeed(cluster: &Cluster, command: &str) -> Result<String> {
 fn refuse(cluster: &Cluster, command: &str, exit: i32, part: &str) -> Result<()> {
     let (code, text) = run(cluster, command)?;
     ensure!(code == exit && text.contains(part), "{command}: {code}, {text}");
-    Ok(())
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    while !holds()? {
-        ensure!(began.elapsed() < PATIENCE, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
     Ok(())
 }
 

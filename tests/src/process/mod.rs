@@ -27,6 +27,7 @@ mod link;
 mod port;
 mod stop;
 mod switch;
+mod wait;
 
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub use link::Link;
 pub use port::Port;
 pub use stop::unless_stopped;
 pub use switch::{SwitchInProgress, agreed};
+pub use wait::{until, until_some};
 
 /// The time after which a test gives up waiting for an event.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -7,10 +7,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_tests::process::{EtcdApi, go_program};
+use duet_tests::process::{EtcdApi, go_program, until};
 use serde_json::Value;
 
-use super::{Running, installed, skipped, text, until};
+use super::{Running, installed, skipped, text};
 
 #[test]
 fn commands_of_debians_etcdctl() -> Result<()> {
@@ -190,7 +190,7 @@ fn locks_and_elections(ctl: &Etcdctl<'_>) -> Result<()> {
     let mut holder = ctl.start(&["lock", "nightly", "--", "sh", "-c", script, &busy.path().display().to_string()])?;
     holder.expect(&["first"])?;
     let mut waiting = ctl.start(&["lock", "nightly", "--", "sh", "-c", "echo second; exit 7"])?;
-    until("the wait for the lock", || Ok((ctl.json(&["get", "nightly/", "--prefix"])?["count"] == 2).then_some(())))?;
+    until("the wait for the lock", || Ok(ctl.json(&["get", "nightly/", "--prefix"])?["count"] == 2))?;
     busy.close()?;
     ensure!(holder.child.wait()?.success());
     waiting.expect(&["second"])?;

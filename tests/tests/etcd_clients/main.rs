@@ -12,29 +12,15 @@ use std::{
     io::{BufRead, BufReader},
     path::Path,
     process::{Child, ChildStdout, Command, Stdio},
-    thread::sleep,
-    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_tests::process::{EtcdApi, PATIENCE, go_program, installed};
+use duet_tests::process::{EtcdApi, go_program, installed};
 
 #[allow(clippy::print_stdout, reason = "a test that is skipped says so in its output")]
 fn skipped(why: &str) -> Result<()> {
     println!("SKIPPED: {why}");
     Ok(())
-}
-
-/// Waits until `done` has a result.
-fn until<T>(what: &str, mut done: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let began = Instant::now();
-    loop {
-        if let Some(result) = done()? {
-            return Ok(result);
-        }
-        ensure!(began.elapsed() < PATIENCE, "{what} does not happen");
-        sleep(Duration::from_millis(50));
-    }
 }
 
 fn text(output: &[u8]) -> String {

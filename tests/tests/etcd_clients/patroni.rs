@@ -15,14 +15,14 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use duet_tests::process::{EtcdApi, Port};
+use duet_tests::process::{EtcdApi, Port, until, until_some};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use tempfile::TempDir;
 
-use super::{installed, skipped, text, until};
+use super::{installed, skipped, text};
 
 /// A PostgreSQL cluster loses its primary, and then a member of the store that knows which one it is.
 #[test]
@@ -87,7 +87,7 @@ fn lose_members(cluster: &mut PostgresCluster, api: &mut EtcdApi) -> Result<()> 
     let gone = missing(&primary)?;
     ensure!(gone == 0, "{gone} of {} committed rows are gone", committed.len());
     let back = cluster.node(lost);
-    until("the replication to the node that is back", || Ok((missing(&back)? == 0).then_some(())))
+    until("the replication to the node that is back", || Ok(missing(&back)? == 0))
 }
 
 /// The folder of the newest PostgreSQL's programs. Debian has it not in `PATH`.
@@ -190,7 +190,7 @@ postgresql:
             // A child may have ended with its parent.
             let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
-        until("the end of PostgreSQL", || Ok(self.postmaster(node).is_none().then_some(())))
+        until("the end of PostgreSQL", || Ok(self.postmaster(node).is_none()))
     }
 
     /// The first process of a node's PostgreSQL, if it runs. A killed one leaves its file behind.
@@ -206,7 +206,7 @@ postgresql:
         let sql = "select count(*), count(*) filter (where sync_state = 'sync') from pg_stat_replication \
                    where state = 'streaming'";
         let primary = self.primary();
-        until("the replication", || Ok((primary.ask(sql)? == format!("{number}|1")).then_some(())))
+        until("the replication", || Ok(primary.ask(sql)? == format!("{number}|1")))
     }
 
     /// Connects to the node that takes writes.
@@ -272,7 +272,7 @@ impl Sql {
 
     /// Runs a statement as soon as a server takes it.
     fn ask(&self, statement: &str) -> Result<String> {
-        until(statement, || {
+        until_some(statement, || {
             let answer = self.command().args(["-c", statement]).output()?;
             Ok(answer.status.success().then(|| text(&answer.stdout).trim().to_owned()))
         })
@@ -315,6 +315,6 @@ impl Ledger {
     /// Waits until more rows are committed.
     fn progress(&self) -> Result<()> {
         let before = self.committed().len();
-        until("a commit", || Ok((self.committed().len() >= before + 50).then_some(())))
+        until("a commit", || Ok(self.committed().len() >= before + 50))
     }
 }

@@ -9,14 +9,14 @@ use std::{
     fs,
     io::Write,
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duet_client::Client;
 use duet_proto::Role;
-use duet_tests::process::{Cluster, Host, Layout, PATIENCE, Port};
+use duet_tests::process::{Cluster, Host, Layout, PATIENCE, Port, until};
 use duet_transport::Validity;
 use serde_json::{Value, json};
 
@@ -130,13 +130,4 @@ fn post(options: &[&str], url: &str, call: &str, document: &Value) -> Result<Val
 
 fn base64(text: &str) -> String {
     STANDARD.encode(text)
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    while !holds()? {
-        ensure!(began.elapsed() < PATIENCE, "{what} does not happen");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
 }
