@@ -100,14 +100,14 @@ async function logIn(event) {
   }
 }
 
-function door() {
+function signInPage() {
   if (entrance.needs === "needs_link") {
     const why = ["Open the whole link that ", h("code", "duet web"), " has printed. Each start prints another one."];
-    return h("section.card.door", h("h1", "This page needs its link"), h("p", why));
+    return h("section.card.sign-in", h("h1", "This page needs its link"), h("p", why));
   }
   const field = (label, attributes) => h("label", label, h("input", { required: true, ...attributes }));
   return h(
-    "form.card.door",
+    "form.card.sign-in",
     { onsubmit: logIn },
     h("h1", "Log in"),
     field("User", { name: "user", autocomplete: "username", autocapitalize: "none", autofocus: true }),
@@ -119,7 +119,7 @@ function door() {
 }
 
 function frame() {
-  if (entrance.needs) return [header(null), h("main", door())];
+  if (entrance.needs) return [header(null), h("main", signInPage())];
   const state = cluster.value;
   return [header(state), firstLine(cluster), h("main", { key: `${open.kind} ${open.name}` }, state ? open.page.view(state) : waiting({}))];
 }
