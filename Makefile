@@ -86,6 +86,7 @@ layout: linked test-programs ## renews only the profile with which BOLT arranges
 	cp $(DUET) $(TRAIN)/layout/bin
 	packaging/profile/train $(TRAIN)/layout/bin $(BIN)
 	$(LAY) keep $(DUETD) $(TRAIN)/layout/raw $(LAYOUT)
+	packaging/profile/fit layout
 
 demo: build ## shows both modes on three nodes: a killed leader, a partition, and mode switches under load
 	$(BIN)/duet demo --data data/UnicodeData.txt

@@ -223,7 +223,8 @@ fn changed_code_and_dependencies_outdate_the_profile_but_comments_do_not() {
     write("packaging/profile/fit", &fs::read_to_string(packaging("profile/fit")).unwrap());
     write("Cargo.lock", "1");
     write("store/src/lib.rs", "fn one() {}\n");
-    assert!(fit("note").0);
+    write("packaging/profile/duet.profdata.gz", "1");
+    assert!(fit("note").0 && fit("layout").0);
     write("store/src/lib.rs", "// A comment.\nfn one() {}\n");
     assert!(fit("").0);
     write("store/src/lib.rs", "fn two() {}\n");
@@ -231,4 +232,8 @@ fn changed_code_and_dependencies_outdate_the_profile_but_comments_do_not() {
     assert!(fit("note").0);
     write("Cargo.lock", "2");
     assert!(matches!(fit(""), (false, why) if why.contains("Cargo.lock has changed")));
+    write("packaging/profile/duet.profdata.gz", "2");
+    assert!(fit("note").0);
+    assert!(matches!(fit(""), (false, why) if why.contains("make layout")));
+    assert!(fit("layout").0 && fit("").0);
 }
