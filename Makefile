@@ -143,8 +143,10 @@ $(RELEASED_BUILD)/target/debug/duet:
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/packaging/rocksdb-c++ DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target \
 	 cargo build --locked -p duet-node -p duet-cli --bins --config profile.dev.package.librocksdb-sys.opt-level=1
 
+# From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
+SIMULATED = $(shell [ $(SEEDS) -ge 500 ] && echo --profile soak -p duet-tests || echo --workspace)
 sim: deps ## simulates whole clusters with any number of seeds: SEEDS=1000 FROM=0 SIMS=lifetime_simulation
-	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test --workspace --all-features --no-fail-fast $(addprefix --test ,$(SIMS)) -- --nocapture
+	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test $(SIMULATED) --all-features --no-fail-fast $(addprefix --test ,$(SIMS)) -- --nocapture
 
 chaos: test-programs ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
 	$(BIN)/chaos $(MINUTES) $(FROM)
