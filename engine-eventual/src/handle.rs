@@ -391,11 +391,11 @@ impl Handle {
         &self,
         namespace: NamespaceId,
         epoch: Epoch,
-        request: DataRequest,
+        request: impl Into<Box<DataRequest>>,
         stamps: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let id = EpochId { namespace, epoch };
+        let (id, request) = (EpochId { namespace, epoch }, request.into());
         let window = self.board.windows().get(&id).cloned();
         let window = window.ok_or(Error::NotHere { members: Vec::new() })?;
         // The step reads the records that this write replaces, and other writes wait for the step.
@@ -417,7 +417,7 @@ impl Handle {
     async fn write(
         &self,
         id: EpochId,
-        request: DataRequest,
+        request: Box<DataRequest>,
         window: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
@@ -426,7 +426,8 @@ impl Handle {
         }
         self.disk.check_write(&request.op).map_err(|full| full.at(self.node))?;
         let (reply, answer) = oneshot::channel();
-        if self.drivers.of(id.namespace).send(Command::Write { id, request, window, deadline, reply }).is_err() {
+        let command = Command::Write { id, request: *request, window, deadline, reply };
+        if self.drivers.of(id.namespace).send(command).is_err() {
             return Err(self.stopped());
         }
         let why = match tokio::time::timeout_at(deadline, answer).await {

@@ -267,15 +267,15 @@ impl Handle {
         &self,
         namespace: NamespaceId,
         epoch: Epoch,
-        request: DataRequest,
+        request: impl Into<Box<DataRequest>>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let id = EpochId { namespace, epoch };
+        let (id, request) = (EpochId { namespace, epoch }, request.into());
         let write = request.op.is_write();
         // Load the rows here, because all groups wait while the driver reads from the disk.
         prefetch(&self.store, namespace, request.op.keys(), deadline).await;
         let (reply, answer) = oneshot::channel();
-        if self.drivers.of(namespace).send(Command::Call { id, request, deadline, reply }).is_err() {
+        if self.drivers.of(namespace).send(Command::Call { id, request: *request, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });
         }
         // The driver answers every command. If it has ended without an answer, a write may still

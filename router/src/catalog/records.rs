@@ -313,7 +313,9 @@ impl NamespaceRecord {
     /// Returns whether `node` should have a replica.
     #[must_use]
     pub fn holds(&self, node: NodeId) -> bool {
-        !matches!(self.state, NamespaceState::Deleting { .. }) && self.involved().contains(&node)
+        // Each request asks this, and usually of a member.
+        let is_involved = || self.members.contains(&node) || self.involved().contains(&node);
+        !matches!(self.state, NamespaceState::Deleting { .. }) && is_involved()
     }
 
     /// Returns all nodes that may have a replica. None of them may be removed from the cluster.

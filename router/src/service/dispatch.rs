@@ -155,7 +155,7 @@ impl Inner {
         };
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
-        let copy = DataRequest { namespace, op, tokens, ..*request };
+        let copy = Box::new(DataRequest { namespace, op, tokens, ..*request });
         match self.call_engine(&record, copy, conditions.window, deadline).await {
             // The next epoch uses the same records, so the read may have seen its writes. Only
             // strong replicas need this check, because eventual ones are frozen before the next
@@ -178,14 +178,14 @@ impl Inner {
     ) -> Result<(), Error> {
         let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
         let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
-        self.call_engine(record, request, StampWindow::ANY, deadline).await.map(drop)
+        self.call_engine(record, request.into(), StampWindow::ANY, deadline).await.map(drop)
     }
 
-    /// Sends a request to the local replica of the current epoch.
+    /// Sends a request to the local replica of the current epoch. Without the box, each future on the way would store it twice.
     pub(super) async fn call_engine(
         &self,
         record: &NamespaceRecord,
-        request: DataRequest,
+        request: Box<DataRequest>,
         window: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {

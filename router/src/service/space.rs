@@ -162,7 +162,8 @@ impl Inner {
             consistency: Consistency::Linearizable,
             ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
         };
-        let Outcome::Batch(result) = self.call_engine(record, request, StampWindow::ANY, deadline).await?.outcome
+        let Outcome::Batch(result) =
+            self.call_engine(record, request.into(), StampWindow::ANY, deadline).await?.outcome
         else {
             return Ok(None);
         };

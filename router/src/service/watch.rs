@@ -165,7 +165,7 @@ impl Run<'_> {
     async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
         let request =
             DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
-        self.inner.call_engine(self.record, request, StampWindow::ANY, deadline).await
+        self.inner.call_engine(self.record, request.into(), StampWindow::ANY, deadline).await
     }
 
     fn unexpected(&self) -> Error {
