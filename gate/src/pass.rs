@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use duet_proto::{Action, Error, Op, QuotaLimit, Recorded, WatchStart, WhenFull, audit::AuditEvent};
+use duet_proto::{Action, Error, Op, QuotaLimit, Recorded, WatchStart, WhenFull, Who, audit::AuditEvent};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep_until, timeout_at},
@@ -22,6 +22,8 @@ use crate::{
 const WEIGHT_BYTES: usize = 8 << 10;
 /// The weight of a read of many keys.
 const SCAN_WEIGHT: u32 = 8;
+/// A request through another protocol than Duet's takes about so many times the processor time.
+const GUEST_FACTOR: u32 = 2;
 
 /// A request that may run. It keeps its turn, or its place among the watches, until it is dropped.
 #[derive(Debug, Default)]
@@ -49,7 +51,8 @@ impl Pass {
         (pass.is_watch, pass.action) = (op.watch().is_some(), action(op));
         // A renewal that waits could cost the lease.
         if seat.takes_turns && !pass.is_watch && !matches!(op, Op::Lease { .. }) {
-            (pass.turn, place) = match tenant.turns.take(weight(op), &gate.demands) {
+            let factor = if matches!(seat.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
+            (pass.turn, place) = match tenant.turns.take(factor * weight(op), &gate.demands) {
                 Ok(turn) => (Some(turn), None),
                 Err(place) => (None, Some(place)),
             };

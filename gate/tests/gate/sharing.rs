@@ -1,6 +1,7 @@
 //! Quotas over time, and fairness.
 
 use duet_proto::{Quota, QuotaLimit, Watch, WatchStart};
+use futures::FutureExt;
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
@@ -92,4 +93,17 @@ async fn a_busy_namespace_keeps_no_quiet_one_waiting_and_still_uses_the_server()
 async fn no_request_waits_in_a_cluster_without_rights() {
     let (answers, longest) = share(4, Duration::from_millis(2), true, false).await;
     assert!(answers > 7000 && longest > Duration::from_millis(100), "{answers} answers, {longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_as_many_requests_of_guests_run_beside_a_quiet_namespace() {
+    for (is_guest, expected) in [(false, 16), (true, 8)] {
+        let mut node = Node::new();
+        node.change(None, RightsChange::AddRole("any".into())).unwrap();
+        enter(&node.client("quiet"), "b.one", &put("k")).await.unwrap();
+        node.gate.measure().await;
+        let busy = if is_guest { node.guest("a.one", None) } else { node.client("busy") };
+        let running = Vec::from_iter((0..100).map_while(|_| enter(&busy, "a.one", &put("k")).now_or_never()));
+        assert_eq!(running.iter().flatten().count(), expected);
+    }
 }
