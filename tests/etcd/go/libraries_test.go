@@ -112,7 +112,10 @@ func TestServicesAreDiscovered(t *testing.T) {
 	s.must(err)
 	removed := next(s, updates)
 	s.equal([]any{removed[0].Op, removed[0].Key}, []any{endpoints.Delete, name})
-	known, err := manager.List(s.ctx)
-	s.must(err)
-	s.equal(len(known), 0)
+	// The list is a serializable read, and its member may be behind that of the watch.
+	s.until("the end of the endpoint", func() bool {
+		known, err := manager.List(s.ctx)
+		s.must(err)
+		return len(known) == 0
+	})
 }
