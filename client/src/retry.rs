@@ -168,7 +168,9 @@ pub(crate) fn decide(error: &Error, context: RetryContext) -> ErrorAction {
         // The caller must learn of its quota. But a scan of many pages would never end.
         (Error::QuotaExceeded { .. }, _) if context.continues_scan => ErrorAction::Pause,
         (Error::QuotaExceeded { .. }, _) => ErrorAction::Fail,
-        (Error::OutcomeUnknown { .. }, _) if context.safe => ErrorAction::AskAnother,
+        (Error::OutcomeUnknown { .. }, _) if context.safe && context.untried_members => ErrorAction::AskAnother,
+        // The write may name an epoch that all members have forgotten. The next write must not name it again.
+        (Error::OutcomeUnknown { .. }, _) if context.safe => ErrorAction::LearnTopology,
         (_, Class::Unknown) => ErrorAction::Fail,
         // Other members may have free disk space, and an undamaged copy of the record.
         (_, Class::Fatal) if context.untried_members => ErrorAction::AskAnother,

@@ -250,6 +250,20 @@ async fn where_nobody_knows_the_outcome_is_unknown_and_nothing_is_sent_anew() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_has_missed_several_switches_writes_again() {
+    let mut fake = Fake::new(3, |_, request| match request.attempt {
+        Some(attempt) if attempt.epoch < Epoch(5) => {
+            fails(Error::OutcomeUnknown { why: "it is too long ago".into() })
+        }
+        _ => data(Outcome::Written(stamp(1)), Meta { epoch: Epoch(5), ..fake::meta(1) }),
+    });
+    let orders = fake.orders().await.timeout(Duration::from_secs(2));
+    fake.stage(|stage| (stage.epoch, stage.version) = (5, 2));
+    assert!(matches!(cluster(orders.put("a", "v").await), Error::OutcomeUnknown { .. }));
+    orders.put("a", "v").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_eventual_write_of_unknown_fate_stays_unknown() {
     for fate in [Fate::Unseen, Fate::Unanswered] {
         let world = World::new(Mode::Eventual);
