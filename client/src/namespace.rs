@@ -81,10 +81,11 @@ impl Namespace {
     /// [`ClientError`] if no node answers in time.
     pub async fn time_until(&self, deadline_ms: u64) -> Result<Duration, ClientError> {
         let shared = &self.shared;
-        if shared.pool.times_ms().is_empty() {
+        let mut times = shared.pool.times_ms();
+        if times.is_empty() {
             shared.fetch_topology(shared.default_policy()).await?;
+            times = shared.pool.times_ms();
         }
-        let times = shared.pool.times_ms();
         // Of two times, the earlier one ends no value early.
         let now = match times.get(times.len().saturating_sub(1) / 2) {
             Some(now_ms) => Duration::from_millis(*now_ms),

@@ -323,10 +323,7 @@ mod tests {
             let action = decide(&error, RetryContext { untried_members: false, ..CLEAN });
             match error.class() {
                 Class::Fatal => assert_eq!(action, ErrorAction::Fail, "{error}"),
-                _ => assert!(
-                    action != ErrorAction::AskAnother || matches!(error, Error::OutcomeUnknown { .. }),
-                    "{error}: {action:?}"
-                ),
+                _ => assert_ne!(action, ErrorAction::AskAnother, "{error}"),
             }
         }
     }
