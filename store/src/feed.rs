@@ -25,7 +25,10 @@ use bytes::Bytes;
 use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, row};
 use tokio::sync::oneshot;
 
-use self::{packed::Packed, waiting::Waiting};
+use self::{
+    packed::{Packed, Packer},
+    waiting::Waiting,
+};
 
 /// The memory of all feeds together, in bytes.
 const ALL_BYTES: usize = 64 << 20;
@@ -145,6 +148,7 @@ struct FeedState {
     first: u64,
     commits: VecDeque<Kept>,
     bytes: usize,
+    packer: Packer,
     /// The position before the first commit in the list, and the one after the last.
     from: Option<Place>,
     place: Option<Place>,
@@ -195,6 +199,7 @@ impl Feed {
             first,
             commits: VecDeque::new(),
             bytes: 0,
+            packer: Packer::default(),
             from: None,
             place: None,
             latest: HashMap::new(),
@@ -229,8 +234,8 @@ impl Feed {
             }
         }
         let bytes = updates.iter().map(|update| UPDATE_BYTES + update.size()).sum();
-        let kept = Kept { place: place.clone(), updates: Packed::new(&updates), bytes };
-        let mut state = self.lock();
+        let state = &mut *self.lock();
+        let kept = Kept { place: place.clone(), updates: state.packer.pack(&updates, state.bytes), bytes };
         let number = state.end() + 1;
         state.bytes += bytes;
         for update in &updates {
@@ -385,7 +390,7 @@ impl FeedState {
         self.first = self.end() + 2;
         self.commits.clear();
         self.latest.clear();
-        self.bytes = 0;
+        (self.bytes, self.packer) = (0, Packer::default());
         (self.from, self.place) = (place.clone(), place);
         self.waiting.wake_all();
     }

@@ -131,7 +131,9 @@ impl Writes {
     /// Returns the next entries to propose, up to [`PROPOSAL_BYTES`]. Their writes stay held until
     /// [`Writes::proposed`] is called.
     pub(crate) fn next_proposal(&self) -> (Vec<u64>, Vec<Entry>) {
-        let (mut counters, mut entries, mut size) = (Vec::new(), Vec::<Entry>::new(), 0);
+        let (mut counters, mut size) = (Vec::new(), 0);
+        // The size and the writes of each entry.
+        let mut entries = Vec::<(usize, Vec<&WaitingWrite>)>::new();
         // Whether the last entry can take no further write.
         let mut full = true;
         for (counter, write) in self.held.keys().filter_map(|c| Some((*c, self.all.get(c)?))) {
@@ -141,18 +143,22 @@ impl Writes {
             }
             counters.push(counter);
             match entries.last_mut() {
-                Some(last) if !full && !write.alone && last.data.len() + write.data.len() <= ENTRY_BYTES => {
-                    join(&mut last.data, &write.data, write.version);
+                Some((bytes, writes)) if !full && !write.alone && *bytes + write.data.len() <= ENTRY_BYTES => {
+                    *bytes += write.data.len();
+                    writes.push(write);
                 }
                 _ => {
-                    let mut data = Vec::with_capacity(1 + write.data.len());
-                    join(&mut data, &write.data, write.version);
-                    entries.push(Entry { data, ..Entry::default() });
+                    entries.push((1 + write.data.len(), vec![write]));
                     full = write.alone;
                 }
             }
         }
-        (counters, entries)
+        let entry = |(bytes, writes): (usize, Vec<&WaitingWrite>)| {
+            let mut data = Vec::with_capacity(bytes);
+            writes.iter().for_each(|write| join(&mut data, &write.data, write.version));
+            Entry { data, ..Entry::default() }
+        };
+        (counters, entries.into_iter().map(entry).collect())
     }
 
     /// Raft has taken these writes. Returns how many of them were repeated.

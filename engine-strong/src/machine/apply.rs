@@ -449,7 +449,8 @@ impl ApplyRun<'_> {
 
     pub(super) fn load(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
         let record = load(self.table, self.view, key)?;
-        Ok(record.map(|record| self.timeline.map_or(record.clone(), |timeline| timeline.complete(record))))
+        let Some(timeline) = *self.timeline else { return Ok(record) };
+        Ok(record.map(|record| timeline.complete(record)))
     }
 
     /// Writes the value of a key, or deletes the key.

@@ -211,7 +211,10 @@ pub(crate) fn answer_position(key: &Bytes) -> Result<Bytes, StoreError> {
 
 /// Returns the payload of a row.
 pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
-    postcard::to_extend(row, vec![VERSION]).expect("plain data serializes into memory")
+    // Most rows fit without growing the buffer.
+    let mut payload = Vec::with_capacity(256);
+    payload.push(VERSION);
+    postcard::to_extend(row, payload).expect("plain data serializes into memory")
 }
 
 /// Reads the payload of a row.
