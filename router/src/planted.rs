@@ -37,6 +37,8 @@ pub enum Planted {
     RevisionsOfAnyEpoch,
     /// Lets a new namespace use the revisions of a deleted one with its name.
     RevisionsAgain,
+    /// Continues an eventual watch of another member although values have ended after its position.
+    EndsUnnoticed,
     /// Changes the catalog for an administrator without an entry in the audit log.
     ChangesWithoutEntry,
     /// Checks a quota without regard to the writes under way.

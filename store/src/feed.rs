@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, row};
+use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, row};
 use tokio::sync::oneshot;
 
 use self::{
@@ -158,6 +158,7 @@ struct FeedState {
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
+    ended_ms: u64,
 }
 
 /// A commit in the feed.
@@ -206,6 +207,7 @@ impl Feed {
             indexed: 0,
             waiting: Waiting::default(),
             amount: Amount::default(),
+            ended_ms: 0,
         };
         Feed { state: state.into(), room }
     }
@@ -223,6 +225,20 @@ impl Feed {
     #[must_use]
     pub fn amount(&self) -> Amount {
         self.lock().amount
+    }
+
+    /// Notes that a value of an eventual epoch may have ended at a time. An engine calls this before it publishes the end.
+    pub fn note_end(&self, time_ms: u64) {
+        let mut state = self.lock();
+        state.ended_ms = state.ended_ms.max(time_ms);
+    }
+
+    /// Returns whether a value may have ended after the time of a frontier. The end keeps the stamp of the value, so it is
+    /// not among the records beyond the frontier.
+    #[must_use]
+    pub fn has_end_after(&self, frontier: &Token) -> bool {
+        let time_ms = frontier.seen.iter().map(|(_, hlc)| hlc.millis()).max();
+        self.lock().ended_ms > time_ms.unwrap_or(0)
     }
 
     /// Adds changes, and wakes the watchers of their keys. The renewal of a lease is no change, as in a strong epoch.

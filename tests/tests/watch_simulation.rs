@@ -3,7 +3,7 @@
 
 #![allow(clippy::print_stdout, reason = "the output shows the results of each seed")]
 
-use duet_tests::sim::{SwitchPlan, run_continuing, run_switching, seeds};
+use duet_tests::sim::{SwitchPlan, run_continuing, run_missed_end, run_switching, seeds};
 
 /// Seeds in continuous integration, for each kind of run.
 const SEEDS: u64 = 24;
@@ -46,9 +46,14 @@ fn clients_that_continue_after_a_revision_miss_nothing() {
     assert!(complete.min(compacted).min(switches).min(deleted) > 0, "some kind of event never happened");
 }
 
+#[test]
+fn a_watcher_that_changes_its_member_misses_no_end() {
+    (0..8).for_each(|seed| run_missed_end(seed, None).unwrap_or_else(|finding| panic!("{finding}")));
+}
+
 #[cfg(feature = "planted")]
 mod planted {
-    use duet_tests::sim::{Bug, run_continuing, run_switching};
+    use duet_tests::sim::{Bug, run_continuing, run_missed_end, run_switching};
 
     fn is_found(bug: Bug, about: &str) {
         let finding = (0..100).find_map(|seed| run_switching(&super::plan(seed), Some(bug)).err());
@@ -78,6 +83,12 @@ mod planted {
     #[test]
     fn a_revision_of_a_deleted_namespace() {
         is_missed(duet_router::Planted::RevisionsAgain, "missed changes");
+    }
+
+    #[test]
+    fn an_end_that_the_index_does_not_list() {
+        let finding = run_missed_end(0, Some(Bug::Router(duet_router::Planted::EndsUnnoticed))).expect_err("missed");
+        assert!(finding.what.contains("missed the end"), "{finding}");
     }
 
     #[test]

@@ -153,6 +153,8 @@ pub struct Effects {
     pub orders: Vec<(Ticket, Result<Option<Stamp>, Refused>)>,
     /// The changes of values, for watchers.
     pub changed: Vec<Update>,
+    /// No value that the step has found ended had a later deadline.
+    pub ended_ms: u64,
 }
 
 /// The state of a replica for status and metrics.
@@ -278,7 +280,7 @@ impl Replica {
         }
         self.roles.finish(&mut step)?;
 
-        let Step { registers: Registers { mut batch, indexed_to, updates, .. }, effects, .. } = step;
+        let Step { registers: Registers { mut batch, indexed_to, updates, ended_ms, .. }, effects, .. } = step;
         table.write(&state.meta.summary, &mut batch);
         if state.meta != state.synced {
             state.durable_meta().write(&mut batch, state.namespace, state.epoch)?;
@@ -290,7 +292,7 @@ impl Replica {
         let converged = self.roles.convergence.finished().filter(|_| certain);
         Ok(Unpersisted {
             batch,
-            effects: Effects { changed: updates, ..effects },
+            effects: Effects { changed: updates, ended_ms, ..effects },
             meta: state.meta.clone(),
             converged,
         })

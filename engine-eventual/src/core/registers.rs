@@ -25,6 +25,8 @@ pub(crate) struct Registers<'a> {
     pub(crate) indexed_to: Frontier,
     /// The changes of values, for watchers.
     pub(crate) updates: Vec<Update>,
+    /// No value that the step has found ended had a later deadline.
+    pub(crate) ended_ms: u64,
 }
 
 /// The result of a merge.
@@ -57,6 +59,7 @@ impl<'a> Registers<'a> {
             indexed: 0,
             indexed_to: Frontier::default(),
             updates: Vec::new(),
+            ended_ms: 0,
         }
     }
 
@@ -80,7 +83,7 @@ impl<'a> Registers<'a> {
             self.replace(meta, key, None, Some(new));
             return Merge::Won;
         };
-        let new = as_of(meta, key, new);
+        let new = self.as_of(meta, key, new);
         if ends(key, &old, &new) || ends(key, &new, &old) {
             // Another replica has seen the end of this value. Here, the time of the frontier decides.
             if new.deadline().is_some() {
@@ -104,9 +107,27 @@ impl<'a> Registers<'a> {
         Merge::Won
     }
 
+    /// Returns a record as it is at the time of the replica's frontier: a value that has ended is a
+    /// tombstone with the same stamp. So replicas with equal frontiers have equal data, whatever their
+    /// clocks say (rule 11).
+    fn as_of(&mut self, meta: &Meta, key: &[u8], record: Record) -> Record {
+        match record.deadline() {
+            Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => {
+                self.note_end(deadline_ms);
+                record.ended(key)
+            }
+            _ => record,
+        }
+    }
+
+    /// Notes that a value may have ended at a time.
+    pub(crate) fn note_end(&mut self, time_ms: u64) {
+        self.ended_ms = self.ended_ms.max(time_ms);
+    }
+
     /// Replaces a record. Either side may be `None`.
     pub(crate) fn replace(&mut self, meta: &mut Meta, key: &Bytes, old: Option<&Record>, new: Option<Record>) {
-        let new = new.map(|new| as_of(meta, key, new));
+        let new = new.map(|new| self.as_of(meta, key, new));
         let stamp = old.map_or_else(Stamp::default, |old| old.stamp);
         self.updates.extend(Update::between(key, old, new.as_ref(), stamp).and_then(duet_typed::notice));
         if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
@@ -159,16 +180,6 @@ impl<'a> Registers<'a> {
 
     fn index_key(&self, stamp: Stamp) -> Bytes {
         layout::origin_key(self.namespace, stamp.epoch, stamp.node, stamp.hlc)
-    }
-}
-
-/// Returns a record as it is at the time of the replica's frontier: a value that has ended is a
-/// tombstone with the same stamp. So replicas with equal frontiers have equal data, whatever their
-/// clocks say (rule 11).
-fn as_of(meta: &Meta, key: &[u8], record: Record) -> Record {
-    match record.deadline() {
-        Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => record.ended(key),
-        _ => record,
     }
 }
 

@@ -259,6 +259,10 @@ impl Sessions {
         let mut merged = true;
         for (key, record) in chunk.items {
             let stamp = record.stamp;
+            // The sender may have ended a value that this replica never had. The end no longer has its deadline.
+            if !step.state.meta.frontier.includes(stamp) && record == record.ended(&key) {
+                step.registers.note_end(chunk.frontier.last().millis().max(step.cx.clock.now_ms()));
+            }
             merged &= step.merge(&key, record)?;
             if let Some(pull) = &mut self.pull {
                 pull.walked.raise(stamp.node, stamp.hlc);

@@ -89,6 +89,18 @@ impl Replica {
         })
     }
 
+    /// Returns the time up to which values have ended, in milliseconds since 1970.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.state.synced.frontier.last().millis()
+    }
+
+    /// Returns whether values have ended that further steps will delete. No step may be under way.
+    #[must_use]
+    pub fn has_ends_left(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| expire::are_left(table, &self.state.synced))
+    }
+
     /// Tells the feed how much data there is. No step may be under way.
     pub fn tell_amount(&self, feed: &duet_store::Feed) {
         feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));

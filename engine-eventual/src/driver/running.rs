@@ -112,6 +112,7 @@ impl Running {
     pub(crate) fn new(replica: Replica, window: Arc<Window>, feed: Arc<Feed>, now: Instant) -> Running {
         let lag = Lag::new(replica.written());
         replica.tell_amount(&feed);
+        feed.note_end(replica.time_ms());
         if let Some(place) = replica.place() {
             feed.reach(place);
         }
@@ -322,6 +323,7 @@ impl Running {
         self.in_flight = false;
         self.replica.tell_amount(&self.feed);
         if news {
+            self.feed.note_end(if was_whole { effects.ended_ms } else { self.replica.time_ms() });
             self.publish(was_whole, std::mem::take(&mut effects.changed));
         }
         if news {
@@ -344,10 +346,16 @@ impl Running {
     /// Shows durable changes to watchers.
     fn publish(&self, was_whole: bool, updates: Vec<Update>) {
         // Before the first copy is complete, nobody may rely on this replica.
-        let Some(place) = self.replica.place() else { return };
+        let Some(mut place) = self.replica.place() else { return };
         if !was_whole {
-            self.feed.restart(place);
-        } else if updates.is_empty() {
+            return self.feed.restart(place);
+        }
+        // A watcher with a position has heard of all ends up to its time.
+        if self.replica.has_ends_left() {
+            place =
+                self.feed.end().map(|(_, last)| last).filter(|last| last.epoch() == place.epoch()).unwrap_or(place);
+        }
+        if updates.is_empty() {
             self.feed.reach(place);
         } else {
             self.feed.publish(place, updates);

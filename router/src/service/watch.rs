@@ -237,6 +237,11 @@ impl Run<'_> {
                 let found = self.inner.eventual.beyond(id, token, &self.watch.range, self.bytes());
                 let found = found.map_err(|error| error.at(config.me))?;
                 let updates = found.ok_or_else(|| compacted("every member has the writes after it"))?;
+                let mut ended = self.feed.has_end_after(token);
+                planted_bug!(self.inner, EndsUnnoticed, ended = false);
+                if ended {
+                    return Err(compacted("values may have ended after it"));
+                }
                 let mut next = cursor.clone();
                 let events = self.events(vec![Commit { place: place.clone(), updates }], &mut next, deadline).await?;
                 if events.is_empty() {
@@ -300,6 +305,11 @@ impl Run<'_> {
         cursor.local = known.map(|sequence| LocalPlace { node: config.me, boot: config.start.boot, sequence });
         match (&place, &cursor.place) {
             (Place::Revision { revision: new, .. }, Place::Revision { revision: old, .. }) if new < old => {}
+            // While many values end, the position of this member can be behind its data, and behind the cursor.
+            (Place::Frontier(new), Place::Frontier(old)) if new.epoch == old.epoch => {
+                old.seen.iter().for_each(|(node, hlc)| note(&mut cursor.seen, *node, *hlc));
+                cursor.place = place;
+            }
             _ => cursor.place = place,
         }
         let Place::Frontier(frontier) = &cursor.place else {
