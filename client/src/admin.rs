@@ -279,11 +279,38 @@ impl Admin {
             waits_for_change,
             ..self.shared.policy(deadline(self.timeout), self.timeout)
         };
-        let answer = self.shared.run(policy, Request::Admin(request)).await?;
+        let answer = match request.namespace() {
+            Some(name) if write && !matches!(request, proto::Admin::CreateNamespace { .. }) => {
+                self.change(policy, name, &request).await?
+            }
+            _ => self.shared.run(policy, Request::Admin(request)).await?,
+        };
         if write {
             self.shared.refresh(policy.deadline).await;
         }
         Ok(answer)
+    }
+
+    /// Sends a change with the id of its namespace. It can arrive long after its timeout, and must not reach a later
+    /// namespace of the same name then.
+    async fn change(
+        &self,
+        mut policy: RequestPolicy<'_>,
+        name: &NamespaceName,
+        request: &proto::Admin,
+    ) -> Result<NodeAnswer, ClientError> {
+        if self.shared.namespace_id(name).is_none() {
+            self.shared.refresh(policy.deadline).await;
+        }
+        loop {
+            policy.id = self.shared.namespace_id(name);
+            let answer = self.shared.run(policy, Request::Admin(request.clone())).await;
+            // A request that does not find its namespace fetches the topology.
+            let refused = matches!(answer, Err(ClientError::Cluster(proto::Error::NamespaceNotFound { .. })));
+            if !refused || self.shared.namespace_id(name).is_none_or(|id| Some(id) == policy.id) {
+                return answer;
+            }
+        }
     }
 
     async fn info(&self, request: proto::Admin) -> Result<NamespaceInfo, ClientError> {

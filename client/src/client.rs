@@ -11,8 +11,8 @@ use std::{
 };
 
 use duet_proto::{
-    CertificateEnd, NamespaceName, NodeId, NodeInfo, NodeStatus, Request, Response, SessionId, Topology, UpgradeInfo,
-    check_address,
+    CertificateEnd, NamespaceId, NamespaceName, NodeId, NodeInfo, NodeStatus, Request, Response, SessionId, Topology,
+    UpgradeInfo, check_address,
 };
 use duet_transport::{Connector, Tls};
 use futures::future::join_all;
@@ -389,6 +389,11 @@ impl Shared {
     /// Returns the state of the catalog's namespace, whose leader answers administration fastest.
     pub(crate) fn system(&self) -> Option<Arc<SharedNamespace>> {
         NamespaceName::new(NamespaceName::SYSTEM).ok().map(|name| self.namespace(&name))
+    }
+
+    /// Returns the id of the namespace that had a name in the latest topology.
+    pub(crate) fn namespace_id(&self, name: &NamespaceName) -> Option<NamespaceId> {
+        self.topology()?.namespaces.iter().find(|info| info.name == *name).map(|info| info.id)
     }
 
     fn topology(&self) -> Option<Arc<Topology>> {

@@ -225,7 +225,7 @@ impl NodeConnection {
         }
     }
 
-    /// Sends an operation that only the namespace with this id may answer. A node that cannot compare the id answers
+    /// Sends a request that only the namespace with this id may answer. A node that cannot compare the id answers
     /// for the namespace that has the name.
     ///
     /// # Errors
@@ -238,6 +238,10 @@ impl NodeConnection {
     ) -> Result<PendingRequest, NotSent> {
         if !self.has_version_3() {
             return self.send(frame, room);
+        }
+        if let Request::Admin(admin) = &frame.request {
+            let request = Request::IdentifiedAdmin { id, admin: admin.clone() };
+            return self.send(&mut RequestFrame { request, ..*frame }, room);
         }
         self.send_wrapped(frame, room, |data| Request::Identified(IdentifiedRequest { id, data }))
     }

@@ -315,9 +315,10 @@ async fn tell(
             taken.map_err(|_| late(false, wait))?.map(|first| Response::Timestamps { first })
         }
         Request::Upgrade => Ok(Response::Upgrade(Box::new(router.upgrade()))),
-        Request::Admin(admin) => {
+        Request::Admin(admin) | Request::IdentifiedAdmin { admin, .. } => {
             visitor.permit(admin, deadline).await?;
-            let done = router.admin(visitor.requester(), admin.clone(), deadline);
+            let id = if let Request::IdentifiedAdmin { id, .. } = request { Some(*id) } else { None };
+            let done = router.admin_identified(visitor.requester(), admin.clone(), id, deadline);
             timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write(), wait))?
         }
         Request::Data(_) | Request::Identified(_) | Request::TimedWrite(_) | Request::RepeatedWrite(_) => {

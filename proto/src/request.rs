@@ -61,6 +61,14 @@ pub enum Request {
         /// The namespace, or `None` for all that have quotas or record their requests.
         namespace: Option<NamespaceName>,
     },
+    /// Like [`Request::Admin`], but changes only one certain namespace. If another one has its name now, it ends with
+    /// [`Error::NamespaceNotFound`](crate::Error::NamespaceNotFound). From protocol version 3 on.
+    IdentifiedAdmin {
+        /// The namespace that the client means.
+        id: NamespaceId,
+        /// The change.
+        admin: Admin,
+    },
 }
 
 impl Request {
@@ -104,6 +112,7 @@ impl Request {
             Request::RepeatedWrite(_)
             | Request::Term { .. }
             | Request::Identified(_)
+            | Request::IdentifiedAdmin { .. }
             | Request::Whoami
             | Request::Usage { .. } => 3,
         }
@@ -122,7 +131,7 @@ impl Request {
             Request::Data(_) | Request::TimedWrite(_) => "reads and writes",
             Request::RepeatedWrite(_) => "repeated writes",
             Request::Term { .. } => "terms",
-            Request::Identified(_) => "requests with the id of their namespace",
+            Request::Identified(_) | Request::IdentifiedAdmin { .. } => "requests with the id of their namespace",
             Request::Status => "the status of a node",
             Request::Admin(Admin::SetLevel { .. }) | Request::Upgrade => "feature levels",
             Request::Admin(Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }) => {

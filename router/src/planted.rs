@@ -39,6 +39,8 @@ pub enum Planted {
     RevisionsAgain,
     /// Continues an eventual watch of another member although values have ended after its position.
     EndsUnnoticed,
+    /// Lets an administrator's change reach whichever namespace has the name by now.
+    ChangesByName,
     /// Changes the catalog for an administrator without an entry in the audit log.
     ChangesWithoutEntry,
     /// Checks a quota without regard to the writes under way.

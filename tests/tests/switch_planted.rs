@@ -5,7 +5,7 @@
 #![allow(clippy::print_stdout, reason = "the output shows the findings")]
 
 use duet_router::Planted;
-use duet_tests::sim::{Bug, SwitchPlan, run_late_try, run_switching};
+use duet_tests::sim::{Bug, SwitchPlan, run_late_delete, run_late_try, run_switching};
 
 /// The greatest number of seeds for each bug.
 const SEEDS: u64 = 120;
@@ -70,6 +70,13 @@ fn a_retry_that_runs_in_a_later_strong_epoch() {
     let finding = run_late_try(0, Some(Bug::Router(Planted::EarlierTriesRun))).expect_err("it runs");
     assert!(finding.what.contains("ran in a later one"), "{finding}");
     run_late_try(0, None).unwrap_or_else(|finding| panic!("{finding}"));
+}
+
+#[test]
+fn a_late_delete_that_reaches_a_new_namespace() {
+    let finding = run_late_delete(0, Some(Bug::Router(Planted::ChangesByName))).expect_err("it runs");
+    assert!(finding.what.contains("after a late delete"), "{finding}");
+    (0..8).for_each(|seed| run_late_delete(seed, None).unwrap_or_else(|finding| panic!("{finding}")));
 }
 
 /// Rule 10.

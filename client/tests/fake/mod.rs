@@ -275,7 +275,9 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                     stage.seen.push((node, data));
                     act
                 }
-                Request::Admin(admin) => Act::Answer((stage.admin)(node, &admin)),
+                Request::Admin(admin) | Request::IdentifiedAdmin { admin, .. } => {
+                    Act::Answer((stage.admin)(node, &admin))
+                }
                 Request::Timestamps { .. } => Act::Answer(Response::Timestamps { first: 7 }),
                 Request::Whoami
                 | Request::Usage { .. }

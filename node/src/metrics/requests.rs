@@ -70,7 +70,7 @@ impl Kind {
             | Request::Usage { .. }
             | Request::Term { .. } => Kind::Status,
             Request::Timestamps { .. } => Kind::Timestamps,
-            Request::Admin(_) => Kind::Admin,
+            Request::Admin(_) | Request::IdentifiedAdmin { .. } => Kind::Admin,
             Request::TimedWrite(_) | Request::RepeatedWrite(_) => Kind::Write,
             Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. }) => match data.op {
                 Op::Get { .. } => Kind::Get,

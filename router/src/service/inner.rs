@@ -27,9 +27,12 @@ use super::{
     Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, space::Space,
     timestamps::TimestampRequest, write_ids::WriteIds,
 };
-use crate::catalog::{
-    Key, NodeState, View, namespace_info,
-    plan::{self, Goal, Plan, Started},
+use crate::{
+    catalog::{
+        Key, NodeState, View, namespace_info,
+        plan::{self, Goal, Plan, Started},
+    },
+    planted::planted_bug,
 };
 
 /// Pause before a write of unknown outcome is repeated.
@@ -146,13 +149,15 @@ impl Inner {
         Ok(())
     }
 
-    /// Plans a change and executes it. If the view was behind, plans again.
+    /// Plans a change and executes it. If the view was behind, plans again. `id` is the only namespace that it may change.
     pub(super) async fn change(
         &self,
         requester: &Requester,
         admin: &Admin,
+        mut id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Goal, Error> {
+        planted_bug!(self, ChangesByName, id = None);
         let turn = async {
             let tenant = if requester.rules_cluster() { None } else { Some(self.tenants.lock().await) };
             (tenant, self.admin.lock().await)
@@ -164,8 +169,14 @@ impl Inner {
         // request.
         let mut fresh = false;
         loop {
-            let admin = self.with_members(admin);
-            match plan::plan(&self.view(), &admin, self.clock.now_ms()) {
+            let (admin, view) = (self.with_members(admin), self.view());
+            let planned = match admin.namespace() {
+                Some(name) if id.is_some() && view.id(name) != id => {
+                    Err(Error::NamespaceNotFound { name: name.clone() })
+                }
+                _ => plan::plan(&view, &admin, self.clock.now_ms()),
+            };
+            match planned {
                 Ok(plan) => {
                     let done = match self.audited(&plan, Some((requester, &admin))) {
                         Some(op) => self.commit(op, deadline).await?,

@@ -182,6 +182,20 @@ impl Router {
     /// the namespace, [`Error::OutcomeUnknown`] if the change may still take effect after the
     /// deadline, and refusals.
     pub async fn admin(&self, requester: &Requester, admin: Admin, deadline: Instant) -> Result<Response, Error> {
+        self.admin_identified(requester, admin, None, deadline).await
+    }
+
+    /// Like [`Router::admin`]. With an `id`, it changes no other namespace that has the name by now.
+    ///
+    /// # Errors
+    /// Those of [`Router::admin`].
+    pub async fn admin_identified(
+        &self,
+        requester: &Requester,
+        admin: Admin,
+        id: Option<NamespaceId>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
         match &admin {
             Admin::ListNamespaces => {
                 self.inner.refresh(deadline).await?;
@@ -211,7 +225,7 @@ impl Router {
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }
-        let changed = match self.inner.change(requester, &admin, deadline).await {
+        let changed = match self.inner.change(requester, &admin, id, deadline).await {
             Ok(goal) => self.inner.await_goal(goal, deadline).await,
             Err(error) => Err(error),
         };

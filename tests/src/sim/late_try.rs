@@ -1,4 +1,4 @@
-//! Runs in which a write arrives late: after its epoch, or after its client has given it up.
+//! Runs in which a request arrives late: after its epoch, or after its client has given it up.
 
 use std::time::Duration;
 
@@ -9,7 +9,10 @@ use duet_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, simulate};
+use super::{
+    Bug, Finding, Plan, RECOVERY, World, simulate,
+    world::{address, client_address},
+};
 
 /// Switches a namespace to eventual and back. Then it sends each member a write that a client had
 /// sent in the first epoch. The client may have repeated it since, so it must not run.
@@ -103,6 +106,34 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 return Err(format!("an abandoned write has replaced a later one: {found:?}"));
             }
         }
+        world.stop();
+        Ok(())
+    })
+}
+
+/// Holds the packets of a client back until its delete has timed out, and another client has deleted the namespace and
+/// created it again. The first client then deletes the new one, although it knows only the old one.
+///
+/// # Errors
+/// If the late delete removes the new namespace, or the next one does not.
+pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let mut world = World::start(&plan, planted).await?;
+        let told = |error: duet_client::ClientError| error.to_string();
+        let late = world.client(1, Role::Admin).await?.admin().timeout(RECOVERY);
+        let admin = world.client(2, Role::Admin).await?.admin().timeout(RECOVERY);
+        late.create_namespace("carts", NewNamespace::strong()).await.map_err(told)?;
+        (1..=plan.nodes).for_each(|node| world.net.block(client_address(1), address(node).ip()));
+        if late.clone().timeout(Duration::from_millis(100)).delete_namespace("carts").await.is_ok() {
+            return Err("the delete was not held back".into());
+        }
+        admin.delete_namespace("carts").await.map_err(told)?;
+        admin.create_namespace("carts", NewNamespace::strong()).await.map_err(told)?;
+        world.net.heal();
+        sleep(Duration::from_secs(5)).await;
+        admin.namespace("carts").await.map_err(|error| format!("after a late delete: {error}"))?;
+        late.delete_namespace("carts").await.map_err(|error| format!("deleting the new namespace: {error}"))?;
         world.stop();
         Ok(())
     })

@@ -42,7 +42,7 @@ pub use clocks::run_ahead;
 pub use continuing::{Continued, run_continuing};
 pub use copies::run_copied;
 pub use eventual::{EventualPlan, EventualReport, run_eventual};
-pub use late_try::{run_abandoned, run_late_try};
+pub use late_try::{run_abandoned, run_late_delete, run_late_try};
 pub use lifetimes::{Lifetimes, run_lifetimes};
 pub use merging::{Merged, run_merging};
 pub use plan::{Fault, Plan};
