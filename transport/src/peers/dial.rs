@@ -39,13 +39,8 @@ const HIGHER_ID_DELAY: Duration = Duration::from_millis(60);
 const STABLE_TIME: Duration = Duration::from_secs(2);
 /// How often the task looks for packets of the peer in each keep-alive interval.
 const SILENCE_CHECKS: u32 = 4;
-/// The time in which an earlier process of a peer must show that it still runs. Heartbeats arrive
-/// ten times a second.
-const COPY_CHECK_TIME: Duration = Duration::from_millis(450);
-/// Datagrams of a process that has ended may still arrive for this time.
-const LATE_TIME: Duration = Duration::from_millis(250);
-/// After it, a single one may arrive.
-const LATE_DATAGRAMS: u64 = 1;
+/// The time in which an earlier process of a peer must show that it still runs.
+const COPY_CHECK_TIME: Duration = Duration::from_millis(700);
 /// The largest greeting of a peer, with all positions that it knows.
 const PEER_GREETING: usize = 64 << 10;
 /// The time for one attempt. It is short, so that a healed network is noticed soon.
@@ -222,7 +217,7 @@ impl Inner {
         }
         let mut state = self.state();
         let others = state.peers.iter().filter(|(other, _)| **other != node);
-        let starts = others.filter_map(|(other, peer)| Some((*other, peer.introduction.start?)));
+        let starts = others.filter_map(|(other, peer)| Some((*other, peer.start?)));
         let starts: Vec<_> = starts.chain([(node, start)]).collect();
         for (other, start) in starts {
             let Some(synced) = disks.lost(other, &start) else { continue };
@@ -240,24 +235,14 @@ impl Inner {
     }
 
     /// Refuses a second process with the same identity. A restarted node has a new process too, but
-    /// its earlier one sends nothing more.
+    /// its earlier one no longer answers.
     async fn check_process(&self, node: NodeId, process: Process) -> Result<(), Refusal> {
-        let before = {
-            let state = self.state();
-            let peer =
-                state.peers.get(&node).filter(|peer| peer.introduction.process.is_some_and(|known| known != process));
-            peer.and_then(|peer| peer.links.last()).map(|link| link.connection.clone())
+        let Some(earlier) = self.state().peers.get(&node).and_then(|peer| peer.other_process(process)) else {
+            return Ok(());
         };
-        if let Some(before) = before {
-            let _ = timeout(LATE_TIME, before.closed()).await;
-            let (heard, until) = (before.stats().udp_rx.datagrams, Instant::now() + COPY_CHECK_TIME);
-            while before.close_reason().is_none() && Instant::now() < until {
-                if before.stats().udp_rx.datagrams > heard + LATE_DATAGRAMS {
-                    tracing::error!(peer = %node, "two processes run with the identity of this node; the later one is refused");
-                    return Err(Refusal::Copied);
-                }
-                sleep(COPY_CHECK_TIME / 20).await;
-            }
+        if timeout(COPY_CHECK_TIME, answers(&earlier)).await == Ok(true) {
+            tracing::error!(peer = %node, "two processes run with the identity of this node; the later one is refused");
+            return Err(Refusal::Copied);
         }
         Ok(())
     }
@@ -349,6 +334,16 @@ impl Inner {
         }
         result
     }
+}
+
+/// Sends an empty stream, and waits until the other side acknowledges it. Returns `false` if the
+/// connection ends first.
+///
+/// Other packets prove nothing, because the network can deliver them long after their sender has
+/// ended.
+async fn answers(connection: &Connection) -> bool {
+    let Ok(mut probe) = connection.open_uni().await else { return false };
+    probe.set_priority(i32::MAX).is_ok() && probe.finish().is_ok() && probe.stopped().await.is_ok()
 }
 
 /// Keeps one peer connected.

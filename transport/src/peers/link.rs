@@ -9,7 +9,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duet_proto::{
-    NodeId, frame,
+    NodeId, Process, frame,
     limits::{NODES, PEER_FRAME},
 };
 use quinn::Connection;
@@ -59,14 +59,14 @@ struct LaneHello {
 
 /// A peer and its connections.
 ///
-/// Invariants: there is at most one link in each direction. All lanes are sent on the last link,
-/// and its serial number is the taker of every lane's outbox.
+/// Invariants: there is at most one link in each direction, and both lead to the same process. All
+/// lanes are sent on the last link, and its serial number is the taker of every lane's outbox.
 #[derive(Default)]
 pub(super) struct Peer {
     /// Its addresses. Empty if only the peer has ever connected to this node.
     pub(super) addresses: Vec<String>,
-    /// Its last greeting.
-    pub(super) introduction: Introduction,
+    /// The start that its last greeting described.
+    pub(super) start: Option<Beginning>,
     /// The remote address of its last connection.
     pub(super) seen: Option<SocketAddr>,
     pub(super) lanes: [Arc<Outbox>; Lane::ALL.len()],
@@ -81,6 +81,8 @@ pub(super) struct Link {
     serial: u64,
     pub(super) connection: Connection,
     called: bool,
+    /// The process at the other end. The first release does not name it.
+    process: Option<Process>,
     /// Whether the peer reads positions of disks.
     positions: bool,
     since: Instant,
@@ -110,6 +112,12 @@ impl Link {
 }
 
 impl Peer {
+    /// Returns the connection in use if it leads to another process than this one.
+    pub(super) fn other_process(&self, process: Process) -> Option<Connection> {
+        let link = self.links.last().filter(|link| link.process.is_some_and(|other| other != process))?;
+        Some(link.connection.clone())
+    }
+
     /// Accepts no further messages. The returned tasks end when all queued messages have arrived.
     pub(super) fn finish(&mut self) -> JoinSet<()> {
         self.lanes.iter().for_each(|lane| lane.close());
@@ -141,7 +149,7 @@ impl Inner {
         node: NodeId,
         connection: Connection,
         called: bool,
-        introduction: Introduction,
+        Introduction { process, start }: Introduction,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         if state.stopped {
@@ -155,9 +163,11 @@ impl Inner {
         state.refused.remove(&node);
         let peer = state.peers.entry(node).or_default();
         peer.seen = Some(connection.remote_address());
-        peer.introduction = introduction;
-        let (since, positions) = (Instant::now(), introduction.start.is_some());
-        let link = Link { serial, connection: connection.clone(), called, positions, since, heard: (0, since) };
+        peer.start = start;
+        let (since, positions) = (Instant::now(), start.is_some());
+        let link =
+            Link { serial, connection: connection.clone(), called, process, positions, since, heard: (0, since) };
+        peer.links.extract_if(.., |old| old.process != process).for_each(Link::close_later);
         let crossed = |other: &Link| other.called != called && other.since.elapsed() < DIAL_TIMEOUT;
         if called == (self.config.me > node) && peer.links.last().is_some_and(crossed) {
             link.close_later();
@@ -169,7 +179,7 @@ impl Inner {
         drop(state);
         add(&self.config.counters.links, 1);
         tracing::info!(peer = %node, remote = %connection.remote_address(), called, "connected to a peer");
-        tokio::spawn(receive(self.clone(), node, connection.clone(), introduction.start));
+        tokio::spawn(receive(self.clone(), node, connection.clone(), start));
         if config::signals(&self.config.build) {
             tokio::spawn(receive_signals(self.clone(), node, connection.clone()));
         }

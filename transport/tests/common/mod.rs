@@ -74,6 +74,13 @@ impl World {
         Endpoint::with_disk(self.config(id, tls, Build::new("test")), disk).unwrap()
     }
 
+    /// Starts node `id` on another host than its own.
+    pub fn node_at(&mut self, id: u8, host: u8) -> Endpoint {
+        let tls = self.tls(&Identity::node(cluster(), NodeId(id.into())));
+        let network = Arc::new(self.net.host(ip(host)));
+        Endpoint::start(Config { network, ..self.config(id, tls, Build::new("test")) }).unwrap()
+    }
+
     fn config(&mut self, id: u8, tls: Tls, build: Build) -> Config {
         self.starts += 1;
         let me = Identity::node(cluster(), NodeId(id.into()));
