@@ -229,8 +229,10 @@ impl Feed {
 
     /// Notes that a value of an eventual epoch may have ended at a time. An engine calls this before it publishes the end.
     pub fn note_end(&self, time_ms: u64) {
-        let mut state = self.lock();
-        state.ended_ms = state.ended_ms.max(time_ms);
+        if time_ms > 0 {
+            let mut state = self.lock();
+            state.ended_ms = state.ended_ms.max(time_ms);
+        }
     }
 
     /// Returns whether a value may have ended after the time of a frontier. The end keeps the stamp of the value, so it is

@@ -58,7 +58,7 @@ impl Driver {
         mut replica: Replica,
         now: Instant,
     ) -> ReplicaState {
-        self.clock.note_reached(replica.status().frontier.last().millis());
+        self.clock.note_reached(replica.time_ms());
         replica.set_silent(&self.peers.silent);
         let window = self.publish_window(id, Window::new(id, name.clone(), Ok(&replica)));
         self.wakes.insert((now, id));

@@ -18,6 +18,7 @@ use super::{
     rows::{answer_key, drop_history, lease_key, leased_row, note_answers, timeline_key},
     sessions::{self, Bounds, Remembered, Sessions, Verdict},
     state_key,
+    timeline::complete,
 };
 
 /// Tombstones that one [`Command::DropTombstones`] deletes, and values that one [`Command::Expire`]
@@ -448,9 +449,7 @@ impl ApplyRun<'_> {
     }
 
     pub(super) fn load(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
-        let record = load(self.table, self.view, key)?;
-        let Some(timeline) = *self.timeline else { return Ok(record) };
-        Ok(record.map(|record| timeline.complete(record)))
+        Ok(load(self.table, self.view, key)?.map(|record| complete(self.timeline.as_ref(), record)))
     }
 
     /// Writes the value of a key, or deletes the key.

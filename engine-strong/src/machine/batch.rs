@@ -15,7 +15,7 @@ use duet_proto::{
 use duet_store::{Overlay, Table, View, plain_records};
 use duet_typed::{Context, Deleted, Editor, Fault, Stored};
 
-use super::{Machine, MachineError, Timeline, apply::ApplyRun, leases::Leases, read::load};
+use super::{Machine, MachineError, Timeline, apply::ApplyRun, leases::Leases, read::load, timeline::complete};
 
 /// The reason why a batch ends without changes.
 #[derive(Debug, thiserror::Error)]
@@ -245,14 +245,7 @@ impl<'a> BatchRun<'a> {
     fn get(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
         match self.over.get(key) {
             Some(record) => Ok(record.clone()),
-            None => Ok(load(self.table, self.view, key)?.map(|record| self.complete(record))),
-        }
-    }
-
-    fn complete(&self, record: Record) -> Record {
-        match self.timeline {
-            Some(timeline) => timeline.complete(record),
-            None => record,
+            None => Ok(load(self.table, self.view, key)?.map(|record| complete(self.timeline.as_ref(), record))),
         }
     }
 
@@ -353,7 +346,7 @@ impl<'a> BatchRun<'a> {
             if entries.len() == most || !(fits(&key, value) || entries.is_empty()) {
                 return Ok((entries, true));
             }
-            entries.push((key, self.complete(record)));
+            entries.push((key, complete(self.timeline.as_ref(), record)));
         }
         Ok((entries, false))
     }

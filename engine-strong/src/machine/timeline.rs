@@ -66,6 +66,14 @@ impl Timeline {
     }
 }
 
+/// Returns a record with its revisions, if the namespace has a timeline with a history.
+pub(super) fn complete(timeline: Option<&Timeline>, record: Record) -> Record {
+    match timeline {
+        Some(timeline) => timeline.complete(record),
+        None => record,
+    }
+}
+
 /// The changes of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changeset {
