@@ -20,7 +20,7 @@ const NEWS: Duration = Duration::from_secs(30);
 /// The first refusal or wrong value.
 pub fn run_ahead(seed: u64) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { seed, nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, None).await?;
         let client = world.client(1, Role::Admin).await?;
         let carts = create(&client, "carts").await?;

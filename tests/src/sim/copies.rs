@@ -20,7 +20,7 @@ const NOTICE: Duration = Duration::from_secs(10);
 /// If both continue to run, or a write is missing.
 pub fn run_copied(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { seed, nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let admin = client.admin().timeout(RECOVERY);

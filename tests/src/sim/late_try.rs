@@ -21,7 +21,7 @@ use super::{
 /// If it runs.
 pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let admin = client.admin().timeout(RECOVERY);
@@ -79,7 +79,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 /// If it runs.
 pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let told = |error: duet_client::ClientError| error.to_string();
@@ -118,7 +118,7 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 /// If the late delete removes the new namespace, or the next one does not.
 pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let told = |error: duet_client::ClientError| error.to_string();
         let late = world.client(1, Role::Admin).await?.admin().timeout(RECOVERY);

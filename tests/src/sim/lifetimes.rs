@@ -52,7 +52,7 @@ pub struct Lifetimes {
 pub fn run_lifetimes(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<Lifetimes, Finding> {
     simulate(seed, async {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x11fe);
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let namespace = match mode {

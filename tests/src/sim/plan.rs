@@ -145,6 +145,12 @@ impl Plan {
         }
     }
 
+    /// Returns a plan for a run that causes its own faults: three nodes of this build, and no lost
+    /// packets.
+    pub(super) fn scripted(seed: u64) -> Plan {
+        Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) }
+    }
+
     /// Returns a plan that repeats one kind of fault on a network without other losses.
     #[must_use]
     pub fn ambush(seed: u64, fault: impl Fn(&mut ChaCha8Rng) -> Fault) -> Plan {

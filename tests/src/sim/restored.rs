@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// If a write is lost, or the node continues to run.
 pub fn run_restored(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let namespace = match mode {

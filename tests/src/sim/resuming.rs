@@ -17,7 +17,7 @@ const LIFETIME: Duration = Duration::from_secs(10);
 /// If the watcher keeps the value.
 pub fn run_missed_end(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let plan = Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         let told = |error: ClientError| error.to_string();
