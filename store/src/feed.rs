@@ -161,6 +161,10 @@ struct FeedState {
     ended_ms: u64,
 }
 
+/// Changes that [`Feed::prepare`] has copied, and their size. The default has none.
+#[derive(Clone, Debug, Default)]
+pub struct Prepared(Option<(Packed, usize)>);
+
 /// A commit in the feed.
 struct Kept {
     place: Place,
@@ -243,24 +247,40 @@ impl Feed {
         self.lock().ended_ms > time_ms.unwrap_or(0)
     }
 
-    /// Adds changes, and wakes the watchers of their keys. The renewal of a lease is no change, as in a strong epoch.
-    pub fn publish(&self, place: Place, mut updates: Vec<Update>) {
-        if matches!(place, Place::Frontier(_)) {
-            updates.retain(|update| !update.renews());
-            if updates.is_empty() {
-                return self.reach(place);
-            }
-        }
+    /// Adds changes, and wakes the watchers of their keys.
+    pub fn publish(&self, place: Place, updates: Vec<Update>) {
+        let prepared = match place {
+            Place::Frontier(_) => self.prepare(updates),
+            _ => self.pack(&updates),
+        };
+        self.publish_prepared(place, prepared);
+    }
+
+    /// Copies the changes of an eventual step, while they are still in the processor's cache. Watchers see none of them
+    /// yet. The renewal of a lease is no change, as in a strong epoch.
+    #[must_use]
+    pub fn prepare(&self, mut updates: Vec<Update>) -> Prepared {
+        updates.retain(|update| !update.renews());
+        if updates.is_empty() { Prepared::default() } else { self.pack(&updates) }
+    }
+
+    fn pack(&self, updates: &[Update]) -> Prepared {
         let bytes = updates.iter().map(|update| UPDATE_BYTES + update.size()).sum();
         let state = &mut *self.lock();
-        let kept = Kept { place: place.clone(), updates: state.packer.pack(&updates, state.bytes), bytes };
-        let number = state.end() + 1;
-        state.bytes += bytes;
-        for update in &updates {
-            state.waiting.wake(&row::owner(&update.key), number - 1);
+        Prepared(Some((state.packer.pack(updates, state.bytes), bytes)))
+    }
+
+    /// Does the rest of [`Feed::publish`]. Without changes, it only notes the position.
+    pub fn publish_prepared(&self, place: Place, prepared: Prepared) {
+        let Some((updates, bytes)) = prepared.0 else { return self.reach(place) };
+        let state = &mut *self.lock();
+        if state.waiting.has_watchers() {
+            let known = state.end();
+            updates.iter().for_each(|update| state.waiting.wake(&row::owner(update.key), known));
         }
-        state.place = Some(place);
-        state.commits.push_back(kept);
+        state.bytes += bytes;
+        state.place = Some(place.clone());
+        state.commits.push_back(Kept { place, updates, bytes });
         let room = self.room.load(Relaxed);
         while state.bytes > room && state.commits.len() > 1 {
             state.drop_first();
@@ -579,6 +599,19 @@ mod tests {
         feed.publish(place(), change(leased("a", 2, 9000), leased("b", 2, 9000)));
         assert_eq!(feed.read(1, &KeyRange::all(), usize::MAX).unwrap().commits.len(), 1);
         assert_eq!(wait.woken().await, 1);
+    }
+
+    #[tokio::test]
+    async fn prepared_changes_are_shown_only_when_they_are_published() {
+        let feed = feed();
+        let prepared = feed.prepare(vec![update("a"), update("k")]);
+        assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), [""; 0]);
+        // This watcher comes while the step is being written.
+        let mut wait = feed.wait(0, &KeyRange::key("k")).unwrap();
+        feed.publish_prepared(Place::Frontier(Token { epoch: Epoch(2), seen: Vec::new() }), prepared);
+        assert!(feed.lock().waiting.is_empty());
+        assert_eq!(wait.woken().await, 0);
+        assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "k"]);
     }
 
     #[test]

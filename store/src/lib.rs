@@ -59,7 +59,7 @@ pub use committer::{CommitStats, Committed, Committer, Submission};
 pub use disk::{DiskFull, DiskGuard};
 pub use drivers::Drivers;
 pub use error::StoreError;
-pub use feed::{Commit, Feed, Feeds, Gap, Part, Update, Wait};
+pub use feed::{Commit, Feed, Feeds, Gap, Part, Prepared, Update, Wait};
 pub use identity::{
     Founders, NodeIdentity, Start, check_refusal, founders_batch, level_batch, open_node, read_identity,
     refusal_batch,

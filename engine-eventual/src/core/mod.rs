@@ -385,6 +385,10 @@ impl Persisting {
         &self.effects.changed
     }
 
+    pub(crate) fn take_changed(&mut self) -> Vec<Update> {
+        std::mem::take(&mut self.effects.changed)
+    }
+
     /// Marks the step as durable and returns its effects.
     #[must_use]
     pub fn persisted(self, replica: &mut Replica) -> Effects {

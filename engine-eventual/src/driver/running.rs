@@ -8,7 +8,7 @@ use std::{
 };
 
 use duet_proto::{Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
-use duet_store::{Batch, Feed, Snapshot, Store, StoreError, Update};
+use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::lag::Lag;
@@ -53,6 +53,8 @@ pub(crate) struct Running {
     in_flight: bool,
     /// The changes for watchers.
     feed: Arc<Feed>,
+    /// The changes of the step that is being written. The feed gets them when they are durable.
+    unpublished: Prepared,
     forgotten: u64,
     next_tick: Instant,
     /// Whether the last step was a scheduled one.
@@ -134,6 +136,7 @@ impl Running {
             order_replies: BTreeMap::new(),
             in_flight: false,
             feed,
+            unpublished: Prepared::default(),
             forgotten: 0,
             next_tick: now,
             ticked: false,
@@ -249,9 +252,10 @@ impl Running {
         let early = step.early_effects(&context.config.replica);
         #[cfg(not(feature = "planted"))]
         let early = None;
-        let (batch, persisting) = step.take_batch();
+        let (batch, mut persisting) = step.take_batch();
         self.in_flight = true;
-        planted_bug!(context.config.replica, WatchBeforeSync, self.publish(true, persisting.changed().to_vec()));
+        self.unpublished = self.feed.prepare(persisting.take_changed());
+        planted_bug!(context.config.replica, WatchBeforeSync, self.publish(true, self.unpublished.clone()));
         if !batch.is_empty() {
             // The snapshot is taken before the batch is submitted, so it shows none of the batch.
             self.window.close(before.get_or_insert_with(snapshot).clone());
@@ -319,14 +323,13 @@ impl Running {
     pub(crate) fn persisted(&mut self, persisting: Persisting, wrote: bool, now: Instant) -> Effects {
         let news = wrote || persisting.converges(&self.replica);
         let was_whole = self.replica.place().is_some();
-        let mut effects = persisting.persisted(&mut self.replica);
+        let effects = persisting.persisted(&mut self.replica);
+        let changes = std::mem::take(&mut self.unpublished);
         self.in_flight = false;
         self.replica.tell_amount(&self.feed);
         if news {
             self.feed.note_end(if was_whole { effects.ended_ms } else { self.replica.time_ms() });
-            self.publish(was_whole, std::mem::take(&mut effects.changed));
-        }
-        if news {
+            self.publish(was_whole, changes);
             self.window.open(&self.replica);
         }
         for (_, envelope) in &effects.messages {
@@ -344,7 +347,7 @@ impl Running {
     }
 
     /// Shows durable changes to watchers.
-    fn publish(&self, was_whole: bool, updates: Vec<Update>) {
+    fn publish(&self, was_whole: bool, changes: Prepared) {
         // Before the first copy is complete, nobody may rely on this replica.
         let Some(mut place) = self.replica.place() else { return };
         if !was_whole {
@@ -355,11 +358,7 @@ impl Running {
             place =
                 self.feed.end().map(|(_, last)| last).filter(|last| last.epoch() == place.epoch()).unwrap_or(place);
         }
-        if updates.is_empty() {
-            self.feed.reach(place);
-        } else {
-            self.feed.publish(place, updates);
-        }
+        self.feed.publish_prepared(place, changes);
     }
 
     /// Returns whether the replica has no durable data beyond its frontier.

@@ -16,6 +16,7 @@ const USUAL_REST: usize = 64;
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// For each change: two lengths, the key, and the rest in postcard.
+#[derive(Clone, Debug)]
 pub(super) struct Packed(Bytes);
 
 /// One change of a [`Packed`].

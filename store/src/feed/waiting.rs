@@ -32,6 +32,10 @@ impl Waiting {
         self.watchers.is_empty() && self.by_start.is_empty() && self.lengths.is_empty() && self.others.is_empty()
     }
 
+    pub(super) fn has_watchers(&self) -> bool {
+        !self.watchers.is_empty()
+    }
+
     pub(super) fn add(&mut self, range: KeyRange) -> (u64, oneshot::Receiver<u64>) {
         let (tell, woken) = oneshot::channel();
         self.last += 1;
