@@ -371,7 +371,8 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         tls: tls.clone(),
         seed: None,
         log_piece_bytes: None,
-        drivers: None,
+        // On one thread, more drivers would only divide the batches and frames.
+        drivers: (!parallel).then_some(1),
         offload: parallel.then(Offload::default),
         build: Build::new(format!("{VERSION} ({COMMIT})")),
         #[cfg(feature = "planted")]

@@ -24,6 +24,13 @@ impl Nodes {
         Nodes::start_as(connections, Layout::local(3), Vec::new()).await
     }
 
+    /// Starts nodes with at least two threads, so that their engines have several drivers.
+    pub(super) async fn start_parallel(connections: u32) -> Result<Nodes> {
+        let threads = std::thread::available_parallelism()?.get().div_ceil(2).max(2);
+        let host = |_| Host { settings: format!("threads = {threads}"), ..Host::local() };
+        Nodes::start_as(connections, Layout { hosts: (0..3).map(host).collect() }, Vec::new()).await
+    }
+
     /// Starts nodes that also serve etcd's API, each on a port of its own. Clients get this
     /// namespace there. `settings` are further lines for the configuration.
     ///

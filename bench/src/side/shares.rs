@@ -41,7 +41,7 @@ impl Usage {
 /// # Errors
 /// If a load fails, or the result cannot be written.
 pub async fn shares(options: &Options) -> Result<()> {
-    let mut nodes = Nodes::start(options.connections).await?;
+    let mut nodes = Nodes::start_parallel(options.connections).await?;
     let mut rows = Vec::new();
     for mode in [Mode::Strong, Mode::Eventual] {
         for (name, namespaces) in LOADS {
