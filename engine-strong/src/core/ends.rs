@@ -65,6 +65,13 @@ struct Deletions {
 }
 
 impl Ends {
+    /// Returns whether [`Ends::may_find`] can be true at any time, unless the machine changes.
+    pub(super) fn follow_time(machine: &Machine) -> bool {
+        machine.next_deadline().is_some()
+            || machine.leases().next().is_some()
+            || machine.timeline().is_some_and(|timeline| timeline.history.is_some())
+    }
+
     /// Returns whether [`Ends::due`] or [`Ends::compaction`] may find something.
     pub(super) fn may_find(&self, machine: &Machine, time_ms: Option<u64>, now: Instant) -> bool {
         is_due(machine, time_ms)

@@ -682,6 +682,11 @@ impl Group {
         self.asleep && !self.is_busy() && !self.applier.machine().is_some_and(Machine::is_measuring)
     }
 
+    /// Returns whether time alone can give the group work.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        !self.is_idle() || self.is_leader() && self.applier.machine().is_some_and(Ends::follow_time)
+    }
+
     /// See [`Machine::lacks_lease`].
     pub(crate) fn lacks_lease(&mut self, op: &Op, cx: &mut StepContext<'_>) -> Result<bool, Fault> {
         if self.applier.loan().is_some_and(|loan| loan.may_lack_lease(op)) {

@@ -66,6 +66,8 @@ pub(crate) struct Host {
     pub(super) groups: BTreeMap<EpochId, Slot>,
     /// Groups that have something to do in the next step.
     dirty: BTreeSet<EpochId>,
+    /// Groups that the next tick looks at: all that need ticks, and all that may have changed since the last tick.
+    ticking: BTreeSet<EpochId>,
     peers: Peers,
     /// Whether `peers` must learn of changed members.
     members_changed: bool,
@@ -111,6 +113,7 @@ impl Host {
             board,
             groups: BTreeMap::new(),
             dirty: BTreeSet::new(),
+            ticking: BTreeSet::new(),
             members_changed: true,
             sends: Sends::default(),
             subscribers: BTreeMap::new(),
@@ -193,6 +196,7 @@ impl Host {
         work: impl FnOnce(&mut Group, &mut StepContext<'_>) -> Result<R, Fault>,
     ) -> Option<R> {
         let Some(Slot::Running(group)) = self.groups.get_mut(&id) else { return None };
+        self.ticking.insert(id);
         let (mut need_snapshot, mut changed) = (Vec::new(), Vec::new());
         let mut cx = StepContext {
             config: &self.config,
@@ -261,6 +265,7 @@ impl Host {
         };
         drop(board);
         self.members_changed = true;
+        self.ticking.insert(id);
     }
 
     fn wake_subscribers(&mut self, namespace: NamespaceId) {
@@ -270,14 +275,17 @@ impl Host {
     }
 
     fn running(&self) -> Vec<EpochId> {
-        self.running_if(|_| true)
+        self.groups.iter().filter(|(_, slot)| matches!(slot, Slot::Running(_))).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the running groups for which `filter` is true. Most of thousands of groups are idle, and each tick passes
-    /// them only here.
-    fn running_if(&self, filter: impl Fn(&Group) -> bool) -> Vec<EpochId> {
-        let running = self.groups.iter().filter(|(_, slot)| matches!(slot, Slot::Running(group) if filter(group)));
-        running.map(|(id, _)| *id).collect()
+    /// Returns the groups of this tick for which `filter` is true.
+    fn ticking_if(&self, filter: impl Fn(&Group) -> bool) -> Vec<EpochId> {
+        let selected = |id: &EpochId| matches!(self.groups.get(id), Some(Slot::Running(group)) if filter(group));
+        debug_assert!(
+            self.groups.keys().all(|id| self.ticking.contains(id) || !selected(id)),
+            "a tick misses a group"
+        );
+        self.ticking.iter().copied().filter(selected).collect()
     }
 
     // --- time
@@ -308,12 +316,12 @@ impl Host {
                 });
             }
         }
-        for id in self.running_if(|group| !group.is_idle()) {
+        for id in self.ticking_if(|group| !group.is_idle()) {
             if self.with(id, now, Group::tick).is_some() {
                 self.dirty.insert(id);
             }
         }
-        for id in self.running_if(|group| group.may_end(time_ms, now)) {
+        for id in self.ticking_if(|group| group.may_end(time_ms, now)) {
             for command in self.with(id, now, |group, cx| Ok(group.due_ends(time_ms, cx))).unwrap_or_default() {
                 // Nobody waits for the answer. The leader sees the effect, or proposes it again.
                 self.propose(id, &command, now + self.config.no_quorum_after, oneshot::channel().0, now);
@@ -332,6 +340,8 @@ impl Host {
         }
         self.bulk.extend(self.sends.repeat_offers(now));
         self.update_metrics();
+        let groups = &self.groups;
+        self.ticking.retain(|id| matches!(groups.get(id), Some(Slot::Running(group)) if group.needs_ticks()));
     }
 
     /// Tells `peers` which nodes share a group with this one.
@@ -352,7 +362,15 @@ impl Host {
     }
 
     fn update_metrics(&mut self) {
-        let mut metrics = self.metrics;
+        if !self.ticking.is_empty() || self.metrics.groups != self.groups.len() as u64 {
+            self.count_groups();
+        }
+        self.board.lock().unwrap_or_else(PoisonError::into_inner).metrics.insert(self.share.driver, self.metrics);
+    }
+
+    /// Counts the groups by their state, and gives each its part of the memory for entries.
+    fn count_groups(&mut self) {
+        let metrics = &mut self.metrics;
         (metrics.groups, metrics.leading, metrics.quiet, metrics.failed) = (0, 0, 0, 0);
         let tail = self
             .config
@@ -370,7 +388,6 @@ impl Host {
                 Slot::Removing => {}
             }
         }
-        self.board.lock().unwrap_or_else(PoisonError::into_inner).metrics.insert(self.share.driver, metrics);
     }
 
     /// Returns when to call [`Host::announce`], if that is necessary before the next tick.
