@@ -49,7 +49,7 @@ mod planted;
 pub mod snapshot;
 
 pub use config::{Config, Offload};
-pub use driver::{PeerLink, Sorter, StrongEngine};
+pub use driver::{FrameSink, PeerLink, Sorter, StrongEngine};
 pub use handle::{Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Recall};
 pub use machine::PastPage;
 pub use planted::Planted;

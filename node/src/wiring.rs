@@ -1,8 +1,8 @@
 //! Connects the channels of the engines and the router with the lanes of the transport.
 //!
-//! Received messages go directly from the transport's queues to their engine. Messages to peers
-//! pass through one task for each lane. No task waits for one peer while it has a message for
-//! another.
+//! Received messages go directly from the transport's queues to their engine. Raft's frames go directly
+//! to the transport's queues, and other messages to peers pass through a task. No task waits for one
+//! peer while it has a message for another.
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
@@ -11,15 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::{PeerLink as EventualLink, Sorter as EventualSorter};
-use duet_engine_strong::{PeerLink as StrongLink, Sorter as StrongSorter};
+use duet_engine_strong::{FrameSink, PeerLink as StrongLink, Sorter as StrongSorter};
 use duet_proto::NodeId;
 use duet_router::PeerLink as RouterLink;
 use duet_transport::{Lane, Peers};
 use futures::{FutureExt, StreamExt, future::join, stream::FuturesUnordered};
 use tokio::sync::mpsc;
 
-/// Raft frames of all drivers on their way to the transport, which has queues of its own.
-const RAFT_OUT: usize = 1024;
 /// Frames with pushes and anti-entropy.
 const SYNC_OUT: usize = 1024;
 /// Frames with gossip.
@@ -33,10 +31,14 @@ const ADMISSION_OUT: usize = 64;
 
 type Frames = mpsc::Receiver<(NodeId, Bytes)>;
 
-/// Connects the strong engine to its lanes. The future sends its messages, and ends with the
+/// Connects the strong engine to its lanes. The future sends its snapshots, and ends with the
 /// engine.
 pub(crate) fn strong(peers: &Peers, drivers: usize) -> (StrongLink, impl Future<Output = ()> + Send + 'static) {
-    let (raft_out, raft) = mpsc::channel(RAFT_OUT);
+    let to = peers.clone();
+    let raft_out = FrameSink::new(move |node, frame| {
+        // If the peer cannot be reached or its queue is full, Raft repeats the messages that still matter.
+        let _ = to.try_send(node, Lane::Raft, frame);
+    });
     let (bulk_out, bulk) = mpsc::channel(BULK_OUT);
     let sorter = StrongSorter::new(drivers);
     let (frames, pieces) = (sorter.clone(), sorter.clone());
@@ -52,7 +54,7 @@ pub(crate) fn strong(peers: &Peers, drivers: usize) -> (StrongLink, impl Future<
             let _ = to.send(node, Lane::Bulk, piece).await;
         }
     };
-    (link, join(send_or_drop(Lane::Raft, raft, peers.clone()), send_in_order(bulk, send)).map(drop))
+    (link, send_in_order(bulk, send))
 }
 
 /// Connects the eventual engine to its lanes. The future sends its messages, and ends with the

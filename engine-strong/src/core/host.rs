@@ -512,16 +512,6 @@ impl Host {
         self.dirty.insert(ended.group);
     }
 
-    /// The queue of frames to a node is full, so some are lost.
-    pub(crate) fn unreachable(&mut self, node: NodeId, now: Instant) {
-        for id in self.running() {
-            self.with(id, now, |group, _| {
-                group.unreachable(node);
-                Ok(())
-            });
-        }
-    }
-
     // --- requests
 
     /// Takes a read or a write. `stamp` is the time of a write according to the node's clock.

@@ -1,6 +1,7 @@
 //! The drivers: tasks that own the engine's input and output. Each has a part of the namespaces.
 
 mod applying;
+mod link;
 mod outlet;
 mod sorter;
 
@@ -13,18 +14,22 @@ use bytes::Bytes;
 use duet_proto::{EpochId, Error, Hlc, NamespaceId, NodeId, Op};
 use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError};
 use tokio::{
-    sync::{
-        mpsc::{self, error::TrySendError},
-        oneshot,
-    },
+    sync::{mpsc, oneshot},
     task::JoinSet,
     time::Instant,
 };
 use tracing::Instrument;
 
 pub(crate) use self::sorter::Share;
-pub use self::sorter::Sorter;
-use self::{applying::Applying, outlet::Outlet};
+use self::{
+    applying::Applying,
+    link::{Incoming, Outgoing},
+    outlet::Outlet,
+};
+pub use self::{
+    link::{FrameSink, PeerLink},
+    sorter::Sorter,
+};
 
 use crate::{
     Config, Handle,
@@ -44,37 +49,8 @@ const CHUNKS: usize = 4;
 /// Time limit for handing leaderships over before the end, in ticks.
 const RESIGN_TICKS: u32 = 30;
 
-type Incoming = mpsc::Receiver<(NodeId, Bytes)>;
-type Outgoing = mpsc::Sender<(NodeId, Bytes)>;
-
-/// The connection to the engines of other nodes. The transport may lose, delay or reorder messages,
-/// but it authenticates the sender.
-#[derive(Debug)]
-pub struct PeerLink {
-    /// Frames of the lane `raft` to peers. If the queue is full, frames are dropped and Raft
-    /// repeats them.
-    pub raft_out: Outgoing,
-    /// Frames of the lane `raft` from peers, for each driver.
-    pub raft_in: Vec<Incoming>,
-    /// Parts of snapshots to peers.
-    pub bulk_out: Outgoing,
-    /// Parts of snapshots from peers, for each driver.
-    pub bulk_in: Vec<Incoming>,
-    /// The sorter that has selected the drivers of the messages. It sets their number.
-    pub sorter: Sorter,
-}
-
-impl PeerLink {
-    /// Connects an engine with a single driver.
-    #[must_use]
-    pub fn single(raft_out: Outgoing, raft_in: Incoming, bulk_out: Outgoing, bulk_in: Incoming) -> PeerLink {
-        PeerLink { raft_out, raft_in: vec![raft_in], bulk_out, bulk_in: vec![bulk_in], sorter: Sorter::new(1) }
-    }
-}
-
 /// The connection of one driver.
 struct DriverLink {
-    raft_out: Outgoing,
     raft_in: Incoming,
     bulk_out: Outgoing,
     bulk_in: Incoming,
@@ -100,9 +76,9 @@ impl StrongEngine {
         link: PeerLink,
     ) -> Result<(Handle, impl Future<Output = ()> + Send + 'static), StoreError> {
         let board = Arc::new(Mutex::new(Board::default()));
-        let outlet = Arc::new(Outlet::new(committer.clone()));
         let (now, listed) = (Instant::now(), Row::list(&*store)?);
         let PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter } = link;
+        let outlet = Arc::new(Outlet::new(committer.clone(), raft_out));
         let (mut inboxes, mut appliers, mut drivers) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (raft_in, bulk_in)) in raft_in.into_iter().zip(bulk_in).enumerate() {
             let (to, inbox) = mpsc::unbounded_channel();
@@ -120,7 +96,7 @@ impl StrongEngine {
                 committer: committer.clone(),
                 clock: clock.clone(),
                 disk: disk.clone(),
-                link: DriverLink { raft_out: raft_out.clone(), raft_in, bulk_out: bulk_out.clone(), bulk_in },
+                link: DriverLink { raft_in, bulk_out: bulk_out.clone(), bulk_in },
                 inbox,
                 told,
                 durable,
@@ -375,19 +351,11 @@ impl Driver {
                 let _ = told.send(result.map(|()| held.durable()));
             })
         });
-        let mut frames = Vec::with_capacity(step.frames.len());
-        for (to, frame) in step.frames {
-            match self.link.raft_out.clone().try_reserve_owned() {
-                Ok(permit) => frames.push((permit, (to, frame))),
-                Err(TrySendError::Full(_)) => self.host.unreachable(to, now),
-                Err(TrySendError::Closed(_)) => {}
-            }
-        }
         for piece in step.bulk {
             // The receiver requests lost parts again.
             let _ = self.link.bulk_out.try_send(piece);
         }
-        self.outlet.add(self.index, write, frames, now)
+        self.outlet.add(self.index, write, step.frames, now)
     }
 
     /// Hands all leaderships over if the disk does not answer. The leader applies only entries that

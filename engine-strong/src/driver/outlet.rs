@@ -10,16 +10,19 @@ use bytes::Bytes;
 use duet_proto::NodeId;
 use duet_store::{Committer, Submission};
 use parking_lot::Mutex;
-use tokio::{sync::mpsc::OwnedPermit, time::Instant};
+use tokio::time::Instant;
+
+use super::FrameSink;
 
 /// Drivers wait for each other if more than one had output within this time.
 const BUSY_WITHIN: Duration = Duration::from_millis(10);
 
-/// A frame with its receiver, and its place in the queue of the transport.
-pub(super) type Frame = (OwnedPermit<(NodeId, Bytes)>, (NodeId, Bytes));
+/// A frame with its receiver.
+type Frame = (NodeId, Bytes);
 
 pub(super) struct Outlet {
     committer: Committer,
+    peers: FrameSink,
     pending: Mutex<Pending>,
 }
 
@@ -36,8 +39,8 @@ struct Pending {
 }
 
 impl Outlet {
-    pub(super) fn new(committer: Committer) -> Outlet {
-        Outlet { committer, pending: Mutex::default() }
+    pub(super) fn new(committer: Committer, peers: FrameSink) -> Outlet {
+        Outlet { committer, peers, pending: Mutex::default() }
     }
 
     /// Takes the output of a step. If this returns true, the driver must yield and then call [`Outlet::release`].
@@ -69,8 +72,8 @@ impl Outlet {
         pending.gathering = false;
         // Start the write first, so that the disk works while the frames travel.
         self.committer.submit_all(std::mem::take(&mut pending.writes));
-        for (permit, frame) in pending.frames.drain(..) {
-            permit.send(frame);
+        for (to, frame) in pending.frames.drain(..) {
+            self.peers.send(to, frame);
         }
     }
 }
@@ -84,7 +87,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn output_waits_only_if_several_drivers_are_busy() {
         let committer = Committer::start_task(MemoryStore::new(), || Duration::from_millis(1));
-        let outlet = Outlet::new(committer.clone());
+        let outlet = Outlet::new(committer.clone(), FrameSink::new(|_, _| {}));
         let add =
             |driver| outlet.add(driver, Some(committer.prepare(Batch::new(), drop)), Vec::new(), Instant::now());
         let queued = || committer.stats().queued;
