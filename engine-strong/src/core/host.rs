@@ -196,7 +196,9 @@ impl Host {
         work: impl FnOnce(&mut Group, &mut StepContext<'_>) -> Result<R, Fault>,
     ) -> Option<R> {
         let Some(Slot::Running(group)) = self.groups.get_mut(&id) else { return None };
-        self.ticking.insert(id);
+        if !std::mem::replace(&mut group.ticking, true) {
+            self.ticking.insert(id);
+        }
         let (mut need_snapshot, mut changed) = (Vec::new(), Vec::new());
         let mut cx = StepContext {
             config: &self.config,
@@ -340,8 +342,11 @@ impl Host {
         }
         self.bulk.extend(self.sends.repeat_offers(now));
         self.update_metrics();
-        let groups = &self.groups;
-        self.ticking.retain(|id| matches!(groups.get(id), Some(Slot::Running(group)) if group.needs_ticks()));
+        self.ticking.retain(|id| {
+            let Some(Slot::Running(group)) = self.groups.get_mut(id) else { return false };
+            group.ticking = group.needs_ticks();
+            group.ticking
+        });
     }
 
     /// Tells `peers` which nodes share a group with this one.
@@ -829,15 +834,15 @@ impl Host {
     /// Does everything that is possible now. `room` is the number of snapshot chunks that the lane
     /// `bulk` can take.
     pub(crate) fn step(&mut self, room: usize, now: Instant) -> Step {
-        let mut more = BTreeSet::new();
+        let mut more = Vec::new();
         while let Some(id) = self.dirty.pop_first() {
             self.with(id, now, Group::process);
             if matches!(self.groups.get(&id), Some(Slot::Running(group)) if group.has_more()) {
-                more.insert(id);
+                more.push(id);
             }
         }
         // These groups continue in the next step, so that the others need not wait for them.
-        self.dirty = more;
+        self.dirty.extend(more);
         let (chunks, broken) = self.sends.chunks(room);
         for ended in broken {
             self.snapshot_ended(ended, now);

@@ -77,7 +77,8 @@ impl Peers {
     /// Learns what the other drivers and the transport know.
     pub(crate) fn look(&mut self) {
         let known = self.neighbours.known();
-        self.heard.clone_from(&known.heard);
+        // No node is ever removed, and a copy of the map would need new memory in each turn.
+        self.heard.extend(&known.heard);
         self.full.clone_from(&known.full);
     }
 

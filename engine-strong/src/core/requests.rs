@@ -288,7 +288,7 @@ impl Reads {
     pub(crate) fn confirm(&mut self, number: u64, index: u64) {
         if let Some(round) = self.rounds.remove(&number) {
             self.losses = self.losses.saturating_sub(1);
-            self.confirmed.entry(index).or_default().extend(round.reads);
+            append(self.confirmed.entry(index).or_default(), round.reads);
         }
     }
 
@@ -315,8 +315,11 @@ impl Reads {
 
     /// Removes and returns the reads that can be served when `applied` is applied.
     pub(crate) fn ready(&mut self, applied: u64) -> Vec<Read> {
-        let later = self.confirmed.split_off(&(applied + 1));
-        std::mem::replace(&mut self.confirmed, later).into_values().flatten().collect()
+        let mut ready = Vec::new();
+        while let Some(first) = self.confirmed.first_entry().filter(|first| *first.key() <= applied) {
+            append(&mut ready, first.remove());
+        }
+        ready
     }
 
     /// Removes and returns the reads for which `over` is true.
@@ -331,6 +334,15 @@ impl Reads {
         self.rounds.retain(|_, round| !round.reads.is_empty());
         self.confirmed.retain(|_, reads| !reads.is_empty());
         taken
+    }
+}
+
+/// Appends reads to a list. Usually that is empty, and none of them needs to be copied.
+fn append(list: &mut Vec<Read>, reads: Vec<Read>) {
+    if list.is_empty() {
+        *list = reads;
+    } else {
+        list.extend(reads);
     }
 }
 
@@ -412,6 +424,22 @@ mod tests {
             now += Duration::from_secs(1);
         }
         assert_eq!(after, [0, 1, 3, 7, 15, 31]);
+    }
+
+    #[test]
+    fn reads_are_ready_when_the_index_of_their_round_is_applied() {
+        let (mut reads, now) = (Reads::default(), Instant::now());
+        let get = |number: u64| Op::Get { key: number.to_string().into() };
+        for (number, index) in [(1, 7), (2, 7), (3, 8), (4, 9)] {
+            reads.push(Read { op: get(number), arrived: now, deadline: now, reply: oneshot::channel().0 });
+            reads.begin(number, now);
+            reads.confirm(number, index);
+        }
+        let mut ready = |applied| reads.ready(applied).into_iter().map(|read| read.op).collect::<Vec<_>>();
+        assert_eq!(ready(6), []);
+        assert_eq!(ready(8), [1, 2, 3].map(get));
+        assert_eq!(ready(u64::MAX), [get(4)]);
+        assert!(reads.is_empty());
     }
 
     /// Each answer takes three times as long as the first timeout.

@@ -12,8 +12,6 @@
 //!
 //! Each message of the lane `bulk` is a version byte and a [`Bulk`] in postcard.
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use duet_proto::{Epoch, EpochId, Error, NamespaceId, NodeId};
 use duet_store::DiskFull;
@@ -34,6 +32,9 @@ const FULL: u8 = 5;
 /// Bytes of a frame, and of the entries in a message. A single item or entry may be larger.
 const FRAME_BYTES: usize = 4 << 20;
 
+/// Bytes that a new frame has room for. Most have one short item.
+const FRAME_START: usize = 128;
+
 /// One item of a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Item {
@@ -50,7 +51,8 @@ pub(crate) enum Item {
 /// Messages to peers, packed into as few frames as possible.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    open: BTreeMap<NodeId, BytesMut>,
+    /// The last frame to each node, ordered by id. There are few, and each step begins without any.
+    open: Vec<(NodeId, BytesMut)>,
     closed: Vec<(NodeId, Bytes)>,
 }
 
@@ -65,7 +67,6 @@ impl Outbox {
         let frame = self.begin(to, group, kind, length);
         match item {
             Item::Raft(message) => {
-                frame.reserve(length);
                 // Encoding fails only if the buffer is full, and this one grows.
                 let _ = message.encode(frame);
             }
@@ -79,19 +80,37 @@ impl Outbox {
 
     /// Returns the frame for the next item, with the item's header.
     fn begin(&mut self, to: NodeId, group: EpochId, kind: u8, length: usize) -> &mut BytesMut {
-        let frame = self.open.entry(to).or_default();
-        if !frame.is_empty() && frame.len() + length > FRAME_BYTES {
-            let full = std::mem::take(frame).freeze();
-            self.closed.push((to, full));
+        let place = self.place(to);
+        if self.open[place].1.len() + length > FRAME_BYTES {
+            self.close(place);
         }
+        let frame = &mut self.open[place].1;
         if frame.is_empty() {
+            *frame = BytesMut::with_capacity(FRAME_START.max(1 + HEADER + length));
             frame.put_u8(VERSION);
         }
+        frame.reserve(HEADER + length);
         frame.put_u64_le(group.namespace.0);
         frame.put_u32_le(group.epoch.0);
         frame.put_u8(kind);
         frame.put_u32_le(length as u32);
         frame
+    }
+
+    /// Returns the place of the last frame to a node. A new one is empty.
+    fn place(&mut self, to: NodeId) -> usize {
+        self.open.binary_search_by_key(&to, |(node, _)| *node).unwrap_or_else(|place| {
+            self.open.insert(place, (to, BytesMut::new()));
+            place
+        })
+    }
+
+    /// Lets the next item begin a new frame.
+    fn close(&mut self, place: usize) {
+        let (to, frame) = &mut self.open[place];
+        if !frame.is_empty() {
+            self.closed.push((*to, std::mem::take(frame).freeze()));
+        }
     }
 
     /// Reports that the disk of this node has reached its reserve. Peers forget the report after a
@@ -105,7 +124,8 @@ impl Outbox {
 
     /// Shows that this node is alive, unless another message to that node does.
     pub(crate) fn beat(&mut self, to: NodeId) {
-        let frame = self.open.entry(to).or_default();
+        let place = self.place(to);
+        let frame = &mut self.open[place].1;
         if frame.is_empty() {
             frame.put_u8(VERSION);
         }
@@ -114,16 +134,14 @@ impl Outbox {
     /// Returns the bytes of all messages to a node.
     pub(crate) fn bytes(&self, to: NodeId) -> u64 {
         let closed = self.closed.iter().filter(|(node, _)| *node == to).map(|(_, frame)| frame.len());
-        (closed.sum::<usize>() + self.open.get(&to).map_or(0, BytesMut::len)) as u64
+        let open = self.open.iter().filter(|(node, _)| *node == to).map(|(_, frame)| frame.len());
+        closed.chain(open).sum::<usize>() as u64
     }
 
     pub(crate) fn append(&mut self, other: Outbox) {
         for (to, frame) in other.into_frames() {
-            let open = self.open.entry(to).or_default();
-            if !open.is_empty() {
-                let before = std::mem::take(open).freeze();
-                self.closed.push((to, before));
-            }
+            let place = self.place(to);
+            self.close(place);
             self.closed.push((to, frame));
         }
     }
@@ -303,6 +321,23 @@ mod tests {
             }));
         }
         assert_eq!(found, items);
+    }
+
+    #[test]
+    fn appended_frames_keep_their_place_among_the_items_for_a_node() {
+        let item = |index| Item::Replicated { term: 1, index };
+        let (mut outbox, mut held) = (Outbox::default(), Outbox::default());
+        outbox.push(NodeId(3), ID, &item(1));
+        outbox.push(NodeId(2), ID, &item(2));
+        held.push(NodeId(3), ID, &item(3));
+        outbox.append(held);
+        outbox.push(NodeId(3), ID, &item(4));
+        outbox.push(NodeId(2), ID, &item(5));
+        assert_eq!([2, 3, 4].map(|node| outbox.bytes(NodeId(node))), [1 + 2 * 33, 3 * (1 + 33), 0]);
+        let items = |frame| read(frame, |_| true).unwrap().items.into_iter().map(|(_, item)| item).collect();
+        let frames: Vec<(_, Vec<_>)> =
+            outbox.into_frames().into_iter().map(|(to, frame)| (to.0, items(frame))).collect();
+        assert_eq!(frames, [(3, vec![item(1)]), (3, vec![item(3)]), (2, vec![item(2), item(5)]), (3, vec![item(4)])]);
     }
 
     #[test]
