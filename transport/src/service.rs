@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst},
@@ -22,7 +23,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, Sleep, sleep, sleep_until, timeout},
 };
 
 use crate::{
@@ -153,6 +154,8 @@ pub struct ClientConnection {
     /// When the client is asked to leave. `None` afterwards.
     goodbye: Option<Instant>,
     ends: Instant,
+    /// Stays set between requests, because its time seldom changes.
+    timer: Pin<Box<Sleep>>,
     /// Whether the client has ended the shared stream. Large frames may still arrive.
     stream_ended: bool,
     /// Closed when the node stops.
@@ -347,6 +350,9 @@ impl ClientConnection {
             // This runs for each batch of requests, so it also ends the connection of a client that
             // never pauses or never reads.
             let Some(wake) = self.age() else { return Ok(None) };
+            if self.timer.deadline() != wake {
+                self.timer.as_mut().reset(wake);
+            }
             tokio::select! {
                 biased;
                 _ = &mut self.stay, if !self.stay.is_terminated() => self.ask_to_leave(),
@@ -360,7 +366,7 @@ impl ClientConnection {
                 },
                 Some(large) = self.large.recv(), if room => return Ok(Some(large)),
                 _ = self.queue.connection.closed(), if !room || self.stream_ended => return Ok(None),
-                () = sleep_until(wake) => (),
+                () = &mut self.timer => (),
             }
         }
     }
@@ -465,6 +471,7 @@ pub(crate) async fn admit(
         large,
         goodbye: Some(service.goodbye_time(began)),
         ends: began + service.limits.max_age,
+        timer: Box::pin(sleep_until(began)),
         stream_ended: false,
         stay: told,
         sign_of_life: None,

@@ -264,6 +264,8 @@ impl Outbox {
 pub(crate) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
+    /// Room for the chunks of one call. All are empty between calls.
+    chunks: Box<[Bytes; CHUNKS]>,
     limit: usize,
     on_position: Option<Box<dyn Fn(u64) + Send + Sync>>,
 }
@@ -276,7 +278,13 @@ impl fmt::Debug for FrameReader {
 
 impl FrameReader {
     pub(crate) fn new(stream: RecvStream, limit: usize) -> FrameReader {
-        FrameReader { stream, buffer: BytesMut::with_capacity(64 << 10), limit, on_position: None }
+        FrameReader {
+            stream,
+            buffer: BytesMut::with_capacity(64 << 10),
+            chunks: Box::default(),
+            limit,
+            on_position: None,
+        }
     }
 
     /// Passes the positions of the sender's disk to a function. Without it, a position is an error.
@@ -309,9 +317,12 @@ impl FrameReader {
             if let Some(body) = self.ready()? {
                 return Ok(Some(body));
             }
-            let mut chunks: [Bytes; CHUNKS] = Default::default();
-            match self.stream.read_chunks(&mut chunks).await {
-                Ok(Some(count)) => chunks[..count].iter().for_each(|chunk| self.buffer.extend_from_slice(chunk)),
+            match self.stream.read_chunks(&mut *self.chunks).await {
+                Ok(Some(count)) => {
+                    for chunk in &mut self.chunks[..count] {
+                        self.buffer.extend_from_slice(&std::mem::take(chunk));
+                    }
+                }
                 Ok(None) if self.buffer.is_empty() => return Ok(None),
                 Ok(None) => return Err(Refusal::Malformed),
                 Err(_) => return Ok(None),

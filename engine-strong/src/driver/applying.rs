@@ -2,25 +2,23 @@
 
 use std::time::Duration;
 
-use duet_proto::EpochId;
 use duet_store::Busy;
 use tokio::{sync::mpsc, task::JoinSet};
 
+use super::Done;
 use crate::core::Job;
 
 /// The driver's end of the task. A group has at most one open job, which limits the queues.
 pub(super) struct Applying {
     jobs: mpsc::UnboundedSender<Job>,
-    done: mpsc::UnboundedReceiver<EpochId>,
     /// Ends the task with the driver.
     _task: JoinSet<()>,
 }
 
 impl Applying {
     /// Starts the task. Each job waits for `delay` first.
-    pub(super) fn start(delay: Duration, mut busy: Busy) -> Applying {
+    pub(super) fn start(delay: Duration, mut busy: Busy, report: mpsc::UnboundedSender<Done>) -> Applying {
         let (jobs, mut queue) = mpsc::unbounded_channel::<Job>();
-        let (report, done) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
         task.spawn(async move {
             while let Some(job) = queue.recv().await {
@@ -29,21 +27,16 @@ impl Applying {
                 }
                 busy.begin();
                 if let Some(id) = job.run() {
-                    let _ = report.send(id);
+                    let _ = report.send(Done::Applied(id));
                 }
                 busy.end();
             }
         });
-        Applying { jobs, done, _task: task }
+        Applying { jobs, _task: task }
     }
 
     /// Queues a job. If the task has ended, the group runs the job at its next tick.
     pub(super) fn add(&self, job: Job) {
         let _ = self.jobs.send(job);
-    }
-
-    /// Waits for a group whose job is done.
-    pub(super) async fn done(&mut self) -> Option<EpochId> {
-        self.done.recv().await
     }
 }

@@ -7,6 +7,7 @@ mod sorter;
 
 use std::{
     future::Future,
+    pin::{Pin, pin},
     sync::{Arc, Mutex},
 };
 
@@ -16,7 +17,7 @@ use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreEr
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::Instant,
+    time::{Instant, Sleep, sleep_until},
 };
 use tracing::Instrument;
 
@@ -85,7 +86,7 @@ impl StrongEngine {
             let (busy, applier) = (Busy::default(), Busy::default());
             appliers.push(applier.time());
             inboxes.push((to, busy.time()));
-            let (told, durable) = mpsc::unbounded_channel();
+            let (told, done) = mpsc::unbounded_channel();
             let host = Host::open(config.clone(), sorter.share(index), &listed, store.clone(), board.clone(), now);
             clock.note_reached(host.last_time().millis());
             drivers.push(Driver {
@@ -98,12 +99,12 @@ impl StrongEngine {
                 disk: disk.clone(),
                 link: DriverLink { raft_in, bulk_out: bulk_out.clone(), bulk_in },
                 inbox,
-                told,
-                durable,
+                told: told.clone(),
+                done,
                 // All drivers wake at the same time, so an idle node wakes as seldom as with one.
                 next_tick: now + config.tick,
                 busy,
-                applying: Applying::start(config.offload.unwrap_or_default().delay, applier),
+                applying: Applying::start(config.offload.unwrap_or_default().delay, applier, told),
                 disk_hangs: false,
                 shutdown: None,
             });
@@ -140,7 +141,13 @@ async fn run_all(mut drivers: Vec<Driver>) {
     }
 }
 
-type Durable = Result<Persisted, StoreError>;
+/// Work that a driver has handed to others and that has ended.
+enum Done {
+    /// The committer has written a step, or has failed.
+    Written(Result<Persisted, StoreError>),
+    /// The other task has applied entries of a group.
+    Applied(EpochId),
+}
 
 struct Driver {
     index: usize,
@@ -152,8 +159,8 @@ struct Driver {
     disk: DiskGuard,
     link: DriverLink,
     inbox: mpsc::UnboundedReceiver<Command>,
-    told: mpsc::UnboundedSender<Durable>,
-    durable: mpsc::UnboundedReceiver<Durable>,
+    told: mpsc::UnboundedSender<Done>,
+    done: mpsc::UnboundedReceiver<Done>,
     next_tick: Instant,
     busy: Busy,
     applying: Applying,
@@ -171,9 +178,7 @@ struct Shutdown {
 /// An input of the driver.
 #[expect(clippy::large_enum_variant, reason = "only one event exists at a time, and most are requests")]
 enum Event {
-    Durable(Durable),
-    /// The other task has applied entries of a group.
-    Applied(EpochId),
+    Done(Done),
     Frame(NodeId, Bytes),
     Bulk(NodeId, Bytes),
     Command(Command),
@@ -187,8 +192,9 @@ enum Event {
 
 impl Driver {
     async fn run(mut self) {
+        let mut timer = pin!(sleep_until(self.next_tick));
         loop {
-            let event = self.next().await;
+            let event = self.next(timer.as_mut()).await;
             self.busy.begin();
             self.host.begin_turn();
             self.host.metrics.waiting = self.inbox.len() as u64;
@@ -229,17 +235,20 @@ impl Driver {
         }
     }
 
-    async fn next(&mut self) -> Event {
+    /// Waits for an input. The timer stays set between the turns, because its time seldom changes.
+    async fn next(&mut self, mut timer: Pin<&mut Sleep>) -> Event {
         let more = self.host.has_more(self.link.bulk_out.capacity());
         let due = self.host.next_notice().map_or(self.next_tick, |alarm| alarm.min(self.next_tick));
+        if timer.deadline() != due {
+            timer.as_mut().reset(due);
+        }
         tokio::select! {
             biased;
-            Some(durable) = self.durable.recv() => Event::Durable(durable),
-            Some(id) = self.applying.done() => Event::Applied(id),
+            Some(done) = self.done.recv() => Event::Done(done),
             Some((from, frame)) = self.link.raft_in.recv() => Event::Frame(from, frame),
             command = self.inbox.recv() => command.map_or(Event::Abandoned, Event::Command),
             Some((from, piece)) = self.link.bulk_in.recv() => Event::Bulk(from, piece),
-            () = tokio::time::sleep_until(due) => Event::Due,
+            () = timer => Event::Due,
             () = tokio::task::yield_now(), if more => Event::More,
         }
     }
@@ -247,12 +256,12 @@ impl Driver {
     /// Handles an event. Returns false if the driver must end.
     fn take(&mut self, event: Event, now: Instant) -> bool {
         match event {
-            Event::Durable(Ok(persisted)) => self.host.persisted(persisted, now),
-            Event::Durable(Err(error)) => {
+            Event::Done(Done::Written(Ok(persisted))) => self.host.persisted(persisted, now),
+            Event::Done(Done::Written(Err(error))) => {
                 tracing::error!(%error, "the store has failed, so the strong engine stops");
                 return false;
             }
-            Event::Applied(id) => self.host.job_done(id),
+            Event::Done(Done::Applied(id)) => self.host.job_done(id),
             Event::Frame(from, frame) => self.host.frame(from, frame, now),
             Event::Bulk(from, piece) => self.host.bulk(from, &piece, now),
             Event::Command(command) => self.command(command, now),
@@ -265,8 +274,8 @@ impl Driver {
     /// Handles everything else that has arrived, so that it shares a step.
     fn take_all(&mut self, now: Instant) -> bool {
         for _ in 0..BURST {
-            let Ok(durable) = self.durable.try_recv() else { break };
-            if !self.take(Event::Durable(durable), now) {
+            let Ok(done) = self.done.try_recv() else { break };
+            if !self.take(Event::Done(done), now) {
                 return false;
             }
         }
@@ -348,7 +357,7 @@ impl Driver {
             let (batch, held) = write.into_parts();
             let told = self.told.clone();
             self.committer.prepare(batch, move |result| {
-                let _ = told.send(result.map(|()| held.durable()));
+                let _ = told.send(Done::Written(result.map(|()| held.durable())));
             })
         });
         for piece in step.bulk {
