@@ -254,7 +254,8 @@ pub struct MemberProgress {
     pub matched: u64,
     /// The number of entries that it lacks.
     pub lag: u64,
-    /// Whether the leader has recently heard from it.
+    /// Whether the leader has recently heard from it. While it is receiving a snapshot: whether the transfer has
+    /// advanced within the last minute.
     pub active: bool,
     /// Whether it is receiving a snapshot.
     pub snapshot: bool,

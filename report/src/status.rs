@@ -417,6 +417,16 @@ fn namespace_row(
             row
         })
         .collect();
+    if let Some((node, leader)) = leader {
+        // A node that cannot be reached is a problem already.
+        let stalled = leader.members.iter().filter(|m| m.snapshot && !m.active && status(&m.node).is_some());
+        problems.extend(stalled.map(|member| {
+            format!(
+                "namespace {}, node {}: its copy from node {node} makes no progress; the logs of both nodes name the cause",
+                info.name, member.node
+            )
+        }));
+    }
     if let Some((node, follower)) = beyond
         && info.mode == Mode::Strong
         && let Some(leader) = follower.leader

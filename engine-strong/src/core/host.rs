@@ -782,7 +782,10 @@ impl Host {
                 self.with(id, now, Group::take_back);
                 self.job_done(id);
             }
-            if let Some(status) = self.with(id, now, |group, cx| Ok(status::status(group, cx))) {
+            if let Some(mut status) = self.with(id, now, |group, cx| Ok(status::status(group, cx))) {
+                for member in status.members.iter_mut().filter(|member| self.sends.is_stalled(id, member.node, now)) {
+                    (member.snapshot, member.active) = (true, false);
+                }
                 statuses.push(status);
             } else if let Some(Slot::Failed { name, .. }) = self.groups.get(&id) {
                 statuses.push(status::failed_status(id, name.clone()));

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::wire::Bulk;
 use crate::{
     log::{Row, stored_conf},
-    snapshot::{Capture, Point, SnapshotError, SnapshotId},
+    snapshot::{Capture, Part, Point, SnapshotError, SnapshotId},
 };
 
 /// Snapshots that are sent at the same time. Each one keeps a store snapshot open.
@@ -20,6 +20,9 @@ const MAX_SENDS: usize = 4;
 const GIVE_UP: Duration = Duration::from_secs(20);
 /// An offer without an answer for this long counts as lost and is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// If a receiver has come no further for this long, `status` reports it. A link of 35 kB/s delivers the chunks of one
+/// request in this time.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 struct Sending {
     capture: Capture,
@@ -28,6 +31,15 @@ struct Sending {
     /// Chunks that the receiver has requested.
     due: u32,
     heard: Instant,
+}
+
+/// How far a receiver has come. It outlasts a transfer, so that transfers that fail again and again are no progress.
+struct Progress {
+    furthest: Part,
+    /// When the receiver last passed `furthest`.
+    advanced: Instant,
+    /// When a transfer last began or was running.
+    tried: Instant,
 }
 
 /// The end of a transfer.
@@ -50,6 +62,7 @@ fn capture(snapshot: Arc<dyn Snapshot>, group: EpochId) -> Result<Capture, Snaps
 #[derive(Default)]
 pub(crate) struct Sends {
     active: BTreeMap<(EpochId, NodeId), Sending>,
+    progress: BTreeMap<(EpochId, NodeId), Progress>,
 }
 
 impl Sends {
@@ -66,6 +79,8 @@ impl Sends {
         if self.active.len() >= MAX_SENDS {
             return Err(failed);
         }
+        let new = Progress { furthest: Part::Header, advanced: now, tried: now };
+        self.progress.entry((group, to)).or_insert(new).tried = now;
         match capture(store.snapshot(), group) {
             Ok(capture) => {
                 let id = capture.header().id;
@@ -92,6 +107,14 @@ impl Sends {
         let sending = self.active.get_mut(&(group, from));
         match sending.filter(|s| s.capture.header().id == id) {
             Some(sending) => {
+                if let Some(progress) = self.progress.get_mut(&(group, from)) {
+                    if point.part.is_after(&progress.furthest) {
+                        (progress.furthest, progress.advanced) = (point.part.clone(), now);
+                    } else if chunks == 0 {
+                        // The receiver has all chunks, and installs them.
+                        progress.advanced = now;
+                    }
+                }
                 let _ = sending.capture.seek(id, point);
                 (sending.due, sending.heard, sending.offered) = (chunks.min(64), now, None);
                 None
@@ -105,11 +128,20 @@ impl Sends {
         let group = id.group();
         self.active.get(&(group, from)).filter(|s| s.capture.header().id == id)?;
         self.active.remove(&(group, from));
+        if done {
+            self.progress.remove(&(group, from));
+        }
         Some(Ended { group, to: from, done })
     }
 
     pub(crate) fn forget(&mut self, group: EpochId) {
         self.active.retain(|(of, _), _| *of != group);
+        self.progress.retain(|(of, _), _| *of != group);
+    }
+
+    /// Returns whether a node needs a snapshot, and has come no further for a long time.
+    pub(crate) fn is_stalled(&self, group: EpochId, to: NodeId, now: Instant) -> bool {
+        self.progress.get(&(group, to)).is_some_and(|progress| now - progress.advanced > STALLED_AFTER)
     }
 
     /// Repeats offers without an answer, for example to nodes that were still starting.
@@ -126,7 +158,18 @@ impl Sends {
 
     /// Ends transfers whose receivers are gone.
     pub(crate) fn tick(&mut self, now: Instant) -> Vec<Ended> {
-        let gone = self.active.extract_if(.., |_, sending| now - sending.heard > GIVE_UP);
+        let is_gone = |sending: &Sending| now - sending.heard > GIVE_UP;
+        self.progress.retain(|transfer, progress| {
+            if let Some(sending) = self.active.get(transfer) {
+                progress.tried = now;
+                if is_gone(sending) {
+                    // A receiver that has restarted begins again, and that is progress.
+                    progress.furthest = Part::Header;
+                }
+            }
+            now - progress.tried <= GIVE_UP
+        });
+        let gone = self.active.extract_if(.., |_, sending| is_gone(sending));
         gone.map(|((group, to), _)| Ended { group, to, done: false }).collect()
     }
 

@@ -106,12 +106,13 @@ fn progress(group: &Group, cx: &StepContext<'_>) -> Vec<MemberProgress> {
     let mut members: Vec<MemberProgress> = others
         .map(|(id, progress)| {
             let node = NodeId(*id as u32);
+            let snapshot = progress.state == ProgressState::Snapshot;
             MemberProgress {
                 node,
                 matched: progress.matched,
                 lag: last.saturating_sub(progress.matched),
-                active: cx.peers.heard(node, cx.now).is_some_and(|h| cx.now - h <= cx.config.doubt_after),
-                snapshot: progress.state == ProgressState::Snapshot,
+                active: snapshot || cx.peers.heard(node, cx.now).is_some_and(|h| cx.now - h <= cx.config.doubt_after),
+                snapshot,
                 learner: learners.contains(id),
             }
         })

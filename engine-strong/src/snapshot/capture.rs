@@ -14,8 +14,9 @@ pub struct Capture {
     snapshot: Arc<dyn Snapshot>,
     header: Header,
     next: Point,
-    /// Whether the extra rows have been sent. A receiver that continues at the end gets them again.
-    extra_sent: bool,
+    /// The number of the chunk that follows the extra rows, once their last chunk has been cut. A released
+    /// receiver asks for [`Part::End`] both before and after these rows, so only the number tells the two apart.
+    after_extra: Option<u32>,
 }
 
 impl Capture {
@@ -34,7 +35,7 @@ impl Capture {
             return Err(SnapshotError::Nothing);
         }
         let id = SnapshotId { namespace, epoch, index: state.applied.index, term: state.term };
-        Ok(Capture { snapshot, header: Header { id, state, host }, next: Point::START, extra_sent: false })
+        Ok(Capture { snapshot, header: Header { id, state, host }, next: Point::START, after_extra: None })
     }
 
     /// Returns the header.
@@ -51,7 +52,7 @@ impl Capture {
         if id != self.header.id {
             return Err(SnapshotError::Other { expected: self.header.id, found: id });
         }
-        (self.next, self.extra_sent) = (point, false);
+        self.next = point;
         Ok(())
     }
 
@@ -61,17 +62,18 @@ impl Capture {
     /// If the store cannot be read or a record is damaged. Snapshots must then come from another
     /// replica.
     pub fn next_chunk(&mut self) -> Result<Option<(u32, Bytes)>, SnapshotError> {
+        let number = self.next.number;
         let (body, part) = match self.next.part.clone() {
             Part::Header => (Body::Header(self.header.clone()), Part::first(Section::Records)),
             Part::Rows { section, after } => self.rows(section, after)?,
-            Part::End if !std::mem::replace(&mut self.extra_sent, true) && self.has_extra()? => {
-                self.rows(Section::Extra, None)?
-            }
+            Part::End if self.after_extra != Some(number) && self.has_extra()? => self.rows(Section::Extra, None)?,
             Part::End => (Body::End, Part::Done),
             Part::Done => return Ok(None),
         };
-        let number = self.next.number;
-        self.next = Point { number: number + 1, part };
+        self.next = Point { number: number.saturating_add(1), part };
+        if let Body::Rows { section: Section::Extra, more: false, .. } = body {
+            self.after_extra = Some(self.next.number);
+        }
         Ok(Some((number, Chunk { id: self.header.id, number, body }.encode())))
     }
 
@@ -109,6 +111,22 @@ impl Part {
     /// Returns the beginning of a section.
     pub(super) fn first(section: Section) -> Part {
         Part::Rows { section, after: None }
+    }
+
+    /// Returns whether this part comes later in a snapshot than `other`.
+    pub(crate) fn is_after(&self, other: &Part) -> bool {
+        self.order() > other.order()
+    }
+
+    fn order(&self) -> (u8, Option<&Bytes>) {
+        match self {
+            Part::Header => (0, None),
+            Part::Rows { section: Section::Records, after } => (1, after.as_ref()),
+            Part::Rows { section: Section::Answers, after } => (2, after.as_ref()),
+            Part::End => (3, None),
+            Part::Rows { section: Section::Extra, after } => (4, after.as_ref()),
+            Part::Done => (5, None),
+        }
     }
 }
 

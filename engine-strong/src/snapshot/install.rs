@@ -120,22 +120,18 @@ impl Installer {
             return Err(SnapshotError::OutOfOrder { expected: wanted.number, found: number });
         }
         let (phase, tally, rows) = match (body, &wanted.part) {
-            (Body::Rows { section, more, rows }, Part::Rows { section: expected, after })
-                if section == *expected && (!more || !rows.is_empty()) =>
-            {
-                let tally = self.check(section, after.as_ref(), &rows)?;
-                let part = match rows.last().filter(|_| more) {
-                    Some((last, _)) => Part::Rows { section, after: Some(last.clone()) },
-                    None => section.end(),
+            (Body::Rows { section, more, rows }, part) if part.continues(section) && (!more || !rows.is_empty()) => {
+                let after = if let Part::Rows { after, .. } = part { after.as_ref() } else { None };
+                let tally = self.check(section, after, &rows)?;
+                let receiving = |part| Phase::Receiving(Point { number: number + 1, part });
+                let phase = match rows.last().filter(|_| more) {
+                    Some((last, _)) => receiving(Part::Rows { section, after: Some(last.clone()) }),
+                    // No rows follow the extra rows, so the end is not needed. If a released sender were asked
+                    // for the end, it would begin the extra rows again.
+                    None if section == Section::Extra => self.adds_up().map(|()| Phase::Staged)?,
+                    None => receiving(section.end()),
                 };
-                (Phase::Receiving(Point { number: number + 1, part }), tally, Some((section, rows)))
-            }
-            // Only the sender knows whether there are extra rows.
-            (Body::Rows { section: Section::Extra, more, rows }, Part::End) if !more || !rows.is_empty() => {
-                let tally = self.check(Section::Extra, None, &rows)?;
-                let last = rows.last().filter(|_| more).map(|(last, _)| last.clone());
-                let part = last.map_or(Part::End, |last| Part::Rows { section: Section::Extra, after: Some(last) });
-                (Phase::Receiving(Point { number: number + 1, part }), tally, Some((Section::Extra, rows)))
+                (phase, tally, Some((section, rows)))
             }
             (Body::End, Part::End) => {
                 self.adds_up()?;
@@ -300,6 +296,18 @@ fn put_row(batch: &mut Batch, namespace: NamespaceId, section: Section, key: &[u
             let row = layout::data_key(namespace, key);
             let value = layout::guard(&row, &value);
             batch.put(Family::Namespace, row, value);
+        }
+    }
+}
+
+impl Part {
+    /// Returns whether rows of `section` may arrive at this part.
+    fn continues(&self, section: Section) -> bool {
+        match self {
+            Part::Rows { section: expected, .. } => section == *expected,
+            // Only the sender knows whether there are extra rows.
+            Part::End => section == Section::Extra,
+            Part::Header | Part::Done => false,
         }
     }
 }

@@ -104,7 +104,7 @@ pub enum Part {
         /// The previous row, or `None` at the beginning of the section.
         after: Option<Bytes>,
     },
-    /// The end.
+    /// The extra rows if the snapshot has any, otherwise the end.
     End,
     /// The snapshot is complete.
     Done,
@@ -117,7 +117,7 @@ pub enum Section {
     Records,
     /// Positions and answers.
     Answers,
-    /// The revisions and leases, which are missing in snapshots of the first release. The keys are
+    /// The revisions, leases and history, which are missing in snapshots of the first release. The keys are
     /// those of the rows without the namespace.
     Extra,
 }

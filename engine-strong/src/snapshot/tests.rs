@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use duet_proto::{NodeId, Record};
+use duet_proto::{Boot, History, Hlc, Mutation, NodeId, Op, Record, Retention};
 use duet_store::{Batch, Store, View, memory::MemoryStore};
 use proptest::prelude::*;
 
 use super::*;
 use crate::machine::{
-    Machine, MachineError,
+    Command, Committed, Machine, MachineError, RequestId, Write,
     tests::{Step, apply, create, dump, entries, group, open, steps},
 };
 
@@ -41,6 +41,22 @@ fn holding(steps: &[Step]) -> Arc<MemoryStore> {
     apply(&mut machine, &store, &entries(steps));
     store.sync().unwrap();
     store
+}
+
+/// Adds a history with this many earlier values of one key. Each value fills a chunk.
+fn add_history(store: &MemoryStore, values: u8) {
+    let mut machine = open(store);
+    let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
+    let history = Some(History { keep: Retention::Revisions(1000), compact_to: 0 });
+    let put = |value| {
+        let op = Op::Write { mutation: Mutation::put("config", vec![value; CHUNK_BYTES]) };
+        Command::Write(Write { request, proposed: Hlc(0), attempt: None, op })
+    };
+    let commands = std::iter::once(Command::Configure { request, history }).chain((0..=values).map(put));
+    let entries = commands.zip(machine.applied() + 1..);
+    let entries = entries.map(|(command, index)| Committed { index, term: 99, commands: vec![command] });
+    apply(&mut machine, store, &entries.collect::<Vec<_>>());
+    store.sync().unwrap();
 }
 
 fn capture(store: &MemoryStore) -> Capture {
@@ -111,8 +127,12 @@ proptest! {
     #[test]
     fn whatever_happens_on_the_way_the_end_is_equal(
         source in steps(120), behind in steps(40), other in steps(5), events in events(),
+        history in prop::option::of(0u8..20),
     ) {
         let source = holding(&source);
+        if let Some(values) = history {
+            add_history(&source, values);
+        }
         let expected = dump(&*source);
         let foreign = { let s = holding(&other); capture(&s).next_chunk().unwrap().unwrap().1 };
         let mut sender = capture(&source);
@@ -121,7 +141,8 @@ proptest! {
         let mut receiver = Receiver { old: dump(&*store), store, installer: None };
         let mut events = events.into_iter();
         let mut previous = None;
-        loop {
+        for turn in 0.. {
+            prop_assert!(turn < 10_000, "the transfer does not end");
             let point = match receiver.installer.as_ref().map(Installer::phase) {
                 None => Some(Point::START),
                 Some(Phase::Receiving(point)) => Some(point.clone()),
@@ -204,6 +225,35 @@ fn the_cut_depends_on_the_content_alone() {
     let all = chunks(capture(&store));
     assert!(all.len() > 5, "{} chunks", all.len());
     assert_eq!(all, chunks(capture(&store)));
+}
+
+/// A released sender answers a request for the end with the first extra rows.
+#[test]
+fn a_receiver_needs_no_end_after_the_extra_rows() {
+    let (store, target) = (holding(&some_steps()), holding(&[]));
+    add_history(&store, 20);
+    let mut receiver = Receiver { old: dump(&*target), store: target, installer: None };
+    let chunks = chunks(capture(&store));
+    chunks[..chunks.len() - 1].iter().for_each(|chunk| receiver.take(chunk).unwrap());
+    assert_eq!(receiver.installer.unwrap().phase(), &Phase::Staged);
+}
+
+/// A released receiver requests the end before the extra rows and after them, and may repeat either request.
+#[test]
+fn a_sender_gives_a_released_receiver_the_end_after_the_extra_rows() {
+    let store = holding(&some_steps());
+    add_history(&store, 20);
+    let all = chunks(capture(&store));
+    let is_extra =
+        |chunk: &Bytes| matches!(Chunk::decode(chunk).unwrap().body, Body::Rows { section: Section::Extra, .. });
+    let (first, end) = (all.iter().position(is_extra).unwrap(), all.len() - 1);
+    assert!(end - first > 20 && Chunk::decode(&all[end]).unwrap().body == Body::End);
+    let mut sender = capture(&store);
+    while sender.next_chunk().unwrap().is_some() {}
+    for number in [end, first, end, end] {
+        sender.seek(sender.header().id, Point { number: number as u32, part: Part::End }).unwrap();
+        assert_eq!(sender.next_chunk().unwrap().unwrap().1, all[number], "chunk {number}");
+    }
 }
 
 #[test]

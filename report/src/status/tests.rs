@@ -1,4 +1,4 @@
-use duet_proto::{Epoch, SwitchProgress, SwitchStep};
+use duet_proto::{Epoch, MemberProgress, SwitchProgress, SwitchStep};
 
 use super::*;
 use crate::samples::*;
@@ -123,4 +123,17 @@ fn a_change_that_waits_for_a_dead_member_is_noted() {
     topology.namespaces[0].phase = Phase::Moving;
     let notes = Report::new(&topology, &answers).notes;
     assert!(notes[0].contains("orders") && notes[0].ends_with(": 3"), "{notes:?}");
+}
+
+#[test]
+fn a_copy_without_progress_is_a_problem() {
+    let problems = |active| {
+        let member = MemberProgress { node: NodeId(3), matched: 0, lag: 9, active, snapshot: true, learner: true };
+        let leader = NamespaceStatus { members: vec![member], ..replica(1, 9, 5) };
+        cluster(Mode::Strong, [Some(leader), Some(replica(2, 9, 5)), Some(replica(3, 0, 0))]).problems
+    };
+    assert_eq!(problems(true), [""; 0]);
+    let stalled =
+        "namespace orders, node 3: its copy from node 1 makes no progress; the logs of both nodes name the cause";
+    assert_eq!(problems(false), [stalled]);
 }

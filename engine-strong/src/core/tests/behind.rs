@@ -2,7 +2,7 @@
 
 use duet_proto::limits::PEER_FRAME;
 
-use super::*;
+use super::{super::wire::Bulk, *};
 
 /// The capacity of the transport's queue for a peer.
 const LANE: usize = 8 << 20;
@@ -15,6 +15,13 @@ impl Script {
             let mutation = Mutation::put(format!("k{n}"), vec![b'x'; size]);
             self.call("put", 1, Op::Write { mutation });
         }
+    }
+
+    /// Adds a node to the group, whose only member is node 1.
+    fn join(&mut self, id: u32) {
+        self.create(id, &[]);
+        let voters: BTreeSet<_> = [1, id].map(NodeId).into();
+        self.command(1, |reply| Command::SetMembers { id: ID, voters, reply });
     }
 
     /// Lets every node take two steps without any delivery.
@@ -96,9 +103,7 @@ fn joined_by_two(values: usize) -> Script {
         script.fill(10, MIB);
         script.run_all(&mut String::new());
     }
-    script.create(2, &[]);
-    let voters: BTreeSet<_> = [1, 2].map(NodeId).into();
-    script.command(1, |reply| Command::SetMembers { id: ID, voters, reply });
+    script.join(2);
     script
 }
 
@@ -189,4 +194,42 @@ fn the_sender_waits_for_the_installation_of_a_large_snapshot() {
     script.run_all(&mut String::new());
     let sent = script.nodes[&1].host.metrics.snapshots_sent;
     assert_eq!((script.applied(2), sent), (script.applied(1), 1));
+}
+
+/// Runs for a time, and returns what node 1 then reports of node 2: whether it receives a snapshot, and whether the
+/// transfer advances. `link` may replace or drop each message about a snapshot.
+fn transfer_after(script: &mut Script, seconds: u64, mut link: impl FnMut(Bulk) -> Option<Bulk>) -> (bool, bool) {
+    let end = script.now + Duration::from_secs(seconds);
+    while script.now < end {
+        script.turn();
+        script.bulk.retain_mut(|(_, _, message)| {
+            link(Bulk::decode(message).unwrap()).map(|other| *message = other.encode()).is_some()
+        });
+        while script.deliver() {}
+        script.tick();
+    }
+    let member = script.nodes.get_mut(&1).unwrap().host.statuses(script.now)[0].members[0];
+    (member.snapshot, member.active)
+}
+
+#[test]
+fn a_transfer_without_progress_is_reported_until_it_advances() {
+    let lose_chunks = |message| Some(message).filter(|message| !matches!(message, Bulk::Chunk { .. }));
+    // Each transfer gets beyond its first request, and fails at the same place.
+    let refuse_later_chunks = |message| match message {
+        Bulk::Want { id, point, .. } if point.number > 8 => Some(Bulk::Stop { id }),
+        other => Some(other),
+    };
+    for link in [lose_chunks, refuse_later_chunks] {
+        let mut script = Script::new();
+        script.create(1, &[1]);
+        script.run_all(&mut String::new());
+        script.fill(40, 100);
+        script.run_all(&mut String::new());
+        script.join(2);
+        assert!(transfer_after(&mut script, 50, link).1, "it is too early for an alarm");
+        assert_eq!(transfer_after(&mut script, 20, link), (true, false));
+        assert_eq!(transfer_after(&mut script, 30, Some), (false, true));
+        assert_eq!(script.applied(2), script.applied(1));
+    }
 }
