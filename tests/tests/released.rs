@@ -11,8 +11,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_proto::ClusterName;
-use duet_tests::process::{Cluster, Layout, PATIENCE, Port};
+use duet_proto::{ClusterName, Role};
+use duet_tests::process::{Cluster, Layout, PATIENCE, Port, post};
+use duet_transport::Validity;
 use serde_json::Value;
 
 /// The records of an export. Each has its key, and an object with its other fields.
@@ -82,10 +83,6 @@ fn continues(cluster: &Cluster, release: &Path) -> Result<()> {
 /// release has shown.
 fn etcd(client: &Port, release: &Path) -> Result<()> {
     let Ok(expected) = fs::read_to_string(release.join("etcd.json")) else { return Ok(()) };
-    if Command::new("curl").arg("--version").output().is_err() {
-        println!("SKIPPED: curl is not installed, so the entries of etcd clients are not compared");
-        return Ok(());
-    }
     // JSON has 64-bit numbers as text.
     let entries = |answer: &str| -> Result<Vec<BTreeMap<String, String>>> {
         let answer: Value = serde_json::from_str(answer)?;
@@ -93,11 +90,42 @@ fn etcd(client: &Port, release: &Path) -> Result<()> {
         let entry = |entry: &Value| Some(entry.as_object()?.iter().map(|(k, v)| (k.clone(), text(v))).collect());
         answer["kvs"].as_array().context("entries")?.iter().map(|of| entry(of).context("an entry")).collect()
     };
-    let url = format!("http://127.0.0.1:{}/v3/kv/range", client.number());
-    let all = r#"{"key":"AA==","range_end":"AA=="}"#;
-    let asked = ["--silent", "--show-error", "--noproxy", "*", "--max-time", "30", "--data", all, &url];
-    let answer = String::from_utf8(Command::new("curl").args(asked).output()?.stdout)?;
+    let (_, answer) = post(client, "/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#)?;
     ensure!(entries(&answer)? == entries(&expected)?, "etcd clients see {answer} instead of {expected}");
+    Ok(())
+}
+
+/// Checks the rights, the quota and the audit log of a release that has them. etcd clients reach the team's namespace at `port`.
+fn teams(cluster: &mut Cluster, port: &Port, release: &Path) -> Result<()> {
+    let Ok(grants) = fs::read_to_string(release.join("grants.json")) else { return Ok(()) };
+    let found = ask(cluster, &["grant", "list"])?;
+    ensure!(
+        serde_json::from_str::<Value>(&found)? == serde_json::from_str::<Value>(&grants)?,
+        "the grants are {found}"
+    );
+    let audit = ask(cluster, &["audit", "--from", "1"])?;
+    ensure!(audit.starts_with(&fs::read_to_string(release.join("audit.jsonl"))?), "the audit log is {audit}");
+    ask(cluster, &["audit", "--verify"])?;
+    for (user, arguments, said) in [
+        ("app-a", &["get", "team-a.orders", "team-a.orders/01"][..], "v01 of team-a.orders"),
+        ("app-b", &["get", "team-a.orders", "team-a.orders/01"], "permission denied"),
+        ("app-a", &["put", "team-a.orders", "new", "value"], "quota of 58 keys"),
+    ] {
+        let (issued, files) = (
+            cluster.issue(user, Role::Client, Validity::days(1))?,
+            ["pem", "key"].map(|kind| cluster.path(&format!("user.{kind}"))),
+        );
+        fs::write(&files[0], issued.cert)?;
+        fs::write(&files[1], issued.key)?;
+        let output =
+            cluster.duet(None, arguments)?.env("DUET_CERT", &files[0]).env("DUET_KEY", &files[1]).output()?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(text.contains(said), "{user}, {arguments:?}: {text}");
+    }
+    for (password, status) in [("a password", 200), ("another", 400)] {
+        let answer = post(port, "/v3/auth/authenticate", &format!(r#"{{"name":"report","password":"{password}"}}"#))?;
+        ensure!(answer.0 == status, "with the password {password:?}: {answer:?}");
+    }
     Ok(())
 }
 
@@ -119,9 +147,13 @@ fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
 }
 
 fn open(release: &Path) -> Result<()> {
-    let client = Port::claim()?;
+    let (client, team) = (Port::claim()?, Port::claim()?);
     let mut layout = Layout::local(3);
-    layout.hosts[0].settings = format!("etcd.listeners = {{ \"127.0.0.1:{}\" = \"default\" }}", client.number());
+    layout.hosts[0].settings = format!(
+        r#"etcd.listeners = {{ "127.0.0.1:{}" = "default", "127.0.0.1:{}" = "team-a.orders" }}"#,
+        client.number(),
+        team.number()
+    );
     let mut cluster = Cluster::prepare_as(&ClusterName::new("playground")?, layout)?;
     let unpacked = cluster.path("released");
     fs::create_dir(&unpacked)?;
@@ -138,7 +170,7 @@ fn open(release: &Path) -> Result<()> {
     let mut expected = BTreeMap::new();
     for file in fs::read_dir(release)? {
         let file = file?.path();
-        if file.extension().is_some_and(|extension| extension == "jsonl") {
+        if file.extension().is_some_and(|extension| extension == "jsonl") && !file.ends_with("audit.jsonl") {
             let name = file.file_stem().and_then(|name| name.to_str()).context("a name")?.to_owned();
             expected.insert(name, records(&fs::read_to_string(&file)?)?);
         }
@@ -157,6 +189,7 @@ fn open(release: &Path) -> Result<()> {
     }
     continues(&cluster, release)?;
     etcd(&client, release)?;
+    teams(&mut cluster, &team, release)?;
     // Start all nodes once more, with the data that this build has written.
     for id in cluster.ids() {
         cluster.stop(id)?;
@@ -167,6 +200,11 @@ fn open(release: &Path) -> Result<()> {
     }
     continues(&cluster, release)?;
     etcd(&client, release)?;
+    teams(&mut cluster, &team, release)?;
+    for namespace in expected.keys().filter(|name| name.starts_with("typed-")) {
+        let sum = cluster.duet(None, &["add", namespace, "visits", "1"])?.output()?;
+        ensure!(sum.stdout == b"19\n", "an addition in {namespace}: {sum:?}");
+    }
     println!("{}: {} namespaces", release.display(), expected.len());
     Ok(())
 }

@@ -228,7 +228,10 @@ impl Drop for Reference {
 }
 
 /// Sends a JSON document to a port of loopback, and returns the status and the body.
-fn post(port: &Port, path: &str, body: &str) -> Result<(u16, String)> {
+///
+/// # Errors
+/// If the server does not answer.
+pub fn post(port: &Port, path: &str, body: &str) -> Result<(u16, String)> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.number()));
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;

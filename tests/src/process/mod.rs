@@ -34,7 +34,7 @@ use std::time::Duration;
 pub use cluster::{Cluster, Host, Layout, binary};
 pub use direct::{Answered, Direct};
 pub use disk::Disk;
-pub use etcd::{EtcdApi, etcd_program, etcd_tools, go_program};
+pub use etcd::{EtcdApi, etcd_program, etcd_tools, go_program, post};
 pub use eventual::{LocalWriters, settled, shown, status_of};
 pub use leader::{converged, leader};
 pub use ledger::{Ledger, Tally, Writers, retry_until_answered};
