@@ -23,10 +23,10 @@ TRAIN := $(CARGO_TARGET_DIR)/train
 # Releases are compiled with a profile of the running programs (specs/performance.md). PROFILE= disables it. All release
 # builds need the same flags, otherwise cargo compiles everything again.
 # If BOLT is installed, it then arranges the code of duetd with a second profile. LAYOUT= disables this.
-PROFILE ?= packaging/profile/duet.profdata.gz
+PROFILE ?= tools/profile/duet.profdata.gz
 X86 := $(filter x86_64,$(shell uname -m))
 BOLT ?= $(lastword $(wildcard /usr/lib/llvm-*/bin/llvm-bolt))
-LAYOUT ?= $(if $(and $(X86),$(BOLT)),packaging/profile/duetd.yaml.gz)
+LAYOUT ?= $(if $(and $(X86),$(BOLT)),tools/profile/duetd.yaml.gz)
 ifneq ($(PROFILE),)
 # The name contains a checksum, and the file is written only once. Cargo compiles everything again if the file is newer.
 PROFDATA := $(CARGO_TARGET_DIR)/profile/$(shell cksum <$(PROFILE) | cut -d' ' -f1).profdata
@@ -38,7 +38,7 @@ TUNED = DUET_RELOCS=$(if $(LAYOUT),duet-node) RUSTFLAGS="$(strip $(RUSTFLAGS) $(
 RELEASE = $(call TUNED,$(BY_PROFILE))
 DUETD := $(CARGO_TARGET_DIR)/release/duetd
 DUET := $(CARGO_TARGET_DIR)/release/duet
-LAY := BOLT=$(BOLT) packaging/profile/layout
+LAY := BOLT=$(BOLT) tools/profile/layout
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man static dist image manifests deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor soak clean-playground
@@ -47,7 +47,7 @@ help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
 
 deps: ## installs the tools that the build needs, or names them
-	@sh packaging/deps
+	@sh tools/deps
 
 build: deps ## builds duetd and duet
 	cargo build -p duet-node -p duet-cli --bins
@@ -57,7 +57,7 @@ release: linked ## builds optimized duetd and duet
 
 linked: deps $(PROFDATA)
 ifneq ($(PROFILE),)
-	@packaging/profile/fit || true
+	@tools/profile/fit || true
 endif
 	$(RELEASE) -p duet-node -p duet-cli
 
@@ -73,23 +73,23 @@ PRUNE := -Clink-arg=-Wl,--gc-sections
 profile: test-programs ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
 	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw $(PRUNE)) -p duet-node -p duet-cli
-	packaging/profile/train $(TRAIN)/release $(BIN)
-	packaging/profile/counts $(TRAIN)/raw packaging/profile
+	tools/profile/train $(TRAIN)/release $(BIN)
+	tools/profile/counts $(TRAIN)/raw tools/profile
 	$(if $(LAYOUT),$(MAKE) layout)
 
 profile-check: ## fails if the profiles for release builds no longer fit the code
-	@packaging/profile/fit
+	@tools/profile/fit
 
 layout: linked test-programs ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
 	rm -rf $(TRAIN)/layout
 	$(LAY) count $(DUETD) $(TRAIN)/layout/bin/duetd $(TRAIN)/layout/raw
 	cp $(DUET) $(TRAIN)/layout/bin
-	packaging/profile/train $(TRAIN)/layout/bin $(BIN)
+	tools/profile/train $(TRAIN)/layout/bin $(BIN)
 	$(LAY) keep $(DUETD) $(TRAIN)/layout/raw $(LAYOUT)
-	packaging/profile/fit layout
+	tools/profile/fit layout
 
 demo: build ## shows both modes on three nodes: a killed leader, a partition, and mode switches under load
-	$(BIN)/duet demo --data data/UnicodeData.txt
+	$(BIN)/duet demo --data cli/data/UnicodeData.txt
 
 playground: build ## runs a three-node cluster on this machine until Ctrl-C (DIR=…)
 	$(BIN)/duet playground --dir $(DIR)
@@ -105,7 +105,7 @@ check: deps ## checks formatting, lints, documentation and licences; changes no 
 	 else echo "promtool is not installed: the alerts are not tested"; fi
 	@if command -v nix-instantiate >/dev/null 2>&1; then nix-instantiate --parse flake.nix packaging/module.nix >/dev/null && echo "the flake parses"; \
 	 else echo "nix-instantiate is not installed: the flake is not parsed"; fi
-	@packaging/profile/fit || true
+	@tools/profile/fit || true
 
 fix: ## formats, and applies the lints that clippy can apply itself
 	cargo fmt --all
@@ -140,7 +140,7 @@ upgrade-test: test-programs $(RELEASED_BUILD)/target/debug/duet ## upgrades a ru
 $(RELEASED_BUILD)/target/debug/duet:
 	rm -rf $(RELEASED_BUILD)/source && mkdir -p $(RELEASED_BUILD)/source
 	git archive $(RELEASED) | tar x -C $(RELEASED_BUILD)/source
-	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/packaging/rocksdb-c++ DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target \
+	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target \
 	 cargo build --locked -p duet-node -p duet-cli --bins --config profile.dev.package.librocksdb-sys.opt-level=1
 
 # From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
@@ -189,7 +189,7 @@ deb: release ## builds a Debian package in debian/ of the target folder; needs c
 	cargo deb --no-build --no-strip -p duet-package -o $(CARGO_TARGET_DIR)/debian/
 
 deb-test: deb ## installs, runs, upgrades, removes and purges the package in a container; needs root
-	packaging/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
+	tests/containers/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
 
 figures: test-programs ## measures failovers, restarts and idle load (several minutes)
 	DUET_BIN_DIR=$(BIN) $(BIN)/figures

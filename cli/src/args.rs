@@ -653,7 +653,7 @@ pub(crate) struct Playground {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Demo {
-    /// File with records of the form KEY;VALUE [default: data/UnicodeData.txt, else the installed
+    /// File with records of the form KEY;VALUE [default: cli/data/UnicodeData.txt, else the installed
     /// copy]
     #[arg(long, value_name = "FILE")]
     pub(crate) data: Option<PathBuf>,

@@ -40,7 +40,7 @@ impl Machine {
 
     fn deps(&self) -> Output {
         Command::new("/bin/sh")
-            .arg(packaging("deps"))
+            .arg(packaging("../tools/deps"))
             .env_clear()
             .env("PATH", self.0.path())
             .env("DUET_LLVM", self.0.path().join("llvm"))
@@ -191,7 +191,7 @@ fn the_user_reads_the_key_and_nobody_else_does() {
 
 #[test]
 fn the_scripts_are_sound() {
-    for script in ["deps", "install-test", "profile/train", "debian/postinst", "debian/postrm", "dist/libraries"] {
+    for script in ["../tools/deps", "../tests/containers/install-test", "../tools/profile/train", "debian/postinst", "debian/postrm", "dist/libraries"] {
         let output = Command::new("/bin/sh").arg("-n").arg(packaging(script)).output().unwrap();
         assert!(output.status.success(), "{script}: {}", stderr(&output));
     }
@@ -202,7 +202,7 @@ const PROFILE: &[u8] = b"\xfflprofi\x81";
 
 #[test]
 fn the_profile_of_releases_has_the_format_of_llvm() {
-    let output = Command::new("gzip").arg("-dc").arg(packaging("profile/duet.profdata.gz")).output().unwrap();
+    let output = Command::new("gzip").arg("-dc").arg(packaging("../tools/profile/duet.profdata.gz")).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
     assert!(output.stdout.starts_with(PROFILE), "{:x?}", &output.stdout[..8]);
 }
@@ -217,13 +217,13 @@ fn changed_code_and_dependencies_outdate_the_profile_but_comments_do_not() {
     };
     let fit = |argument| {
         let output =
-            Command::new("sh").arg(root.path().join("packaging/profile/fit")).arg(argument).output().unwrap();
+            Command::new("sh").arg(root.path().join("tools/profile/fit")).arg(argument).output().unwrap();
         (output.status.success(), String::from_utf8(output.stdout).unwrap())
     };
-    write("packaging/profile/fit", &fs::read_to_string(packaging("profile/fit")).unwrap());
+    write("tools/profile/fit", &fs::read_to_string(packaging("../tools/profile/fit")).unwrap());
     write("Cargo.lock", "1");
     write("store/src/lib.rs", "fn one() {}\n");
-    write("packaging/profile/duet.profdata.gz", "1");
+    write("tools/profile/duet.profdata.gz", "1");
     assert!(fit("note").0 && fit("layout").0);
     write("store/src/lib.rs", "// A comment.\nfn one() {}\n");
     assert!(fit("").0);
@@ -232,7 +232,7 @@ fn changed_code_and_dependencies_outdate_the_profile_but_comments_do_not() {
     assert!(fit("note").0);
     write("Cargo.lock", "2");
     assert!(matches!(fit(""), (false, why) if why.contains("Cargo.lock has changed")));
-    write("packaging/profile/duet.profdata.gz", "2");
+    write("tools/profile/duet.profdata.gz", "2");
     assert!(fit("note").0);
     assert!(matches!(fit(""), (false, why) if why.contains("make layout")));
     assert!(fit("layout").0 && fit("").0);

@@ -7,7 +7,7 @@ use duet_tests::process::binary;
 
 #[test]
 fn the_demo_keeps_its_promises() -> Result<()> {
-    let data = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/UnicodeData.txt");
+    let data = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/data/UnicodeData.txt");
     let output = Command::new(binary("duet")?)
         .args(["demo", "--data", data])
         .env("DUETD", binary("duetd")?)

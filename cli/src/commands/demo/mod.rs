@@ -41,8 +41,9 @@ use crate::{
 
 /// The time limit for each step of the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The data file, in the source tree and in the installed package.
-const DATA: &str = "data/UnicodeData.txt";
+/// The data file: seen from the root of the source tree, from `cli/`, and in the installed package.
+const DATA: &str = "cli/data/UnicodeData.txt";
+const DATA_IN_CLI: &str = "data/UnicodeData.txt";
 const INSTALLED: &str = "share/duet/UnicodeData.txt";
 
 /// Runs the demonstration, and stops its cluster in every case.
@@ -80,7 +81,7 @@ fn data(asked: Option<&Path>) -> Result<PathBuf, Failure> {
     let here = std::env::current_exe().and_then(std::fs::canonicalize).unwrap_or_default();
     // For /usr/bin/duet, this is /usr.
     let installed = here.ancestors().nth(2).unwrap_or(Path::new("/usr")).join(INSTALLED);
-    let found = [Path::new(DATA), &installed].into_iter().find(|path| File::open(path).is_ok());
+    let found = [Path::new(DATA), Path::new(DATA_IN_CLI), &installed].into_iter().find(|path| File::open(path).is_ok());
     found.map(Path::to_owned).ok_or_else(|| {
         Failure::failed(format!(
             "neither {DATA} nor {} can be read; name a data file with --data",

@@ -4,7 +4,7 @@
 //! | variable | meaning |
 //! | --- | --- |
 //! | `DUET_COMMIT` | the commit, for packagers who build without a repository; otherwise git names it |
-//! | `DUET_RELOCS` | the package whose programs keep their relocations, which `packaging/profile/layout` needs |
+//! | `DUET_RELOCS` | the package whose programs keep their relocations, which `tools/profile/layout` needs |
 //! | `DUET_STATIC` | a folder that `packaging/dist/libraries` has written; the programs then need no shared library |
 //!
 //! Development builds have the commit `unknown`. Otherwise each commit would compile both programs and all
