@@ -38,7 +38,6 @@ pub struct Config {
     /// 256.
     pub few_rows: usize,
     /// The bug that the simulation has planted.
-    #[cfg(feature = "planted")]
     pub planted: Option<crate::Planted>,
 }
 
@@ -59,7 +58,6 @@ impl Config {
             count_rows: 8192,
             clear_rows: 16_384,
             few_rows: 256,
-            #[cfg(feature = "planted")]
             planted: None,
         }
     }

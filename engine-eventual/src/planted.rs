@@ -6,7 +6,7 @@
 
 use crate::Config;
 
-/// A bug that a test can plant. Only the feature `planted` makes `Config::planted` available. The
+/// A bug that a test can plant. It has an effect only with the feature `planted`. The
 /// rules are those of `specs/eventual-engine.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
@@ -65,29 +65,12 @@ pub enum Planted {
 }
 
 impl Config {
-    #[cfg(feature = "planted")]
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        self.planted == Some(bug)
+        cfg!(feature = "planted") && self.planted == Some(bug)
     }
 
     /// Returns the bug for typed values, if one is planted.
     pub(crate) fn typed_bug(&self) -> Option<duet_typed::Planted> {
         duet_typed::Planted::ALL.into_iter().find(|bug| self.has_planted(Planted::Typed(*bug)))
     }
-
-    #[cfg(not(feature = "planted"))]
-    #[allow(clippy::unused_self, reason = "the feature adds the field")]
-    pub(crate) fn has_planted(&self, _: Planted) -> bool {
-        false
-    }
 }
-
-/// Runs the statement only if a test has planted this bug.
-macro_rules! planted_bug {
-    ($config:expr, $bug:ident, $statement:expr) => {
-        if $config.has_planted($crate::planted::Planted::$bug) {
-            $statement;
-        }
-    };
-}
-pub(crate) use planted_bug;

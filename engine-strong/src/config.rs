@@ -56,7 +56,6 @@ pub struct Config {
     /// The seed of the election timeouts.
     pub seed: u64,
     /// The bug that the simulation has planted.
-    #[cfg(feature = "planted")]
     pub planted: Option<crate::Planted>,
 }
 
@@ -100,7 +99,6 @@ impl Config {
             offload: None,
             feeds: Arc::default(),
             seed: u64::from(node.0) << 32 ^ boot.0,
-            #[cfg(feature = "planted")]
             planted: None,
         }
     }

@@ -5,8 +5,7 @@
 
 use crate::Config;
 
-/// A bug that the simulation can plant. Only the feature `planted` makes `Config::planted`
-/// available.
+/// A bug that the simulation can plant. It has an effect only with the feature `planted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// Confirms entries and votes to peers before they are durable.
@@ -24,24 +23,7 @@ pub enum Planted {
 }
 
 impl Config {
-    #[cfg(feature = "planted")]
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        self.planted == Some(bug)
-    }
-
-    #[cfg(not(feature = "planted"))]
-    #[allow(clippy::unused_self, reason = "the feature adds the field")]
-    pub(crate) fn has_planted(&self, _: Planted) -> bool {
-        false
+        cfg!(feature = "planted") && self.planted == Some(bug)
     }
 }
-
-/// Runs the statement only if the simulation has planted this bug.
-macro_rules! planted_bug {
-    ($config:expr, $bug:ident, $statement:expr) => {
-        if $config.has_planted($crate::planted::Planted::$bug) {
-            $statement;
-        }
-    };
-}
-pub(crate) use planted_bug;

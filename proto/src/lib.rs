@@ -22,6 +22,7 @@ mod into_bytes;
 mod level;
 pub mod limits;
 mod op;
+mod planted;
 mod range;
 pub mod readable;
 mod record;

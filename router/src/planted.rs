@@ -4,8 +4,7 @@
 
 use crate::{catalog::plan::ReportTime, service::Inner};
 
-/// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. Only the
-/// feature `planted` makes `Config::planted` available.
+/// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. It has an effect only with the feature `planted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// Answers reads of an epoch with data that the next epoch has written.
@@ -50,31 +49,13 @@ pub enum Planted {
 }
 
 impl Inner {
-    #[cfg(feature = "planted")]
-    pub(crate) fn planted(&self) -> Option<Planted> {
-        self.config.planted
-    }
-
-    #[cfg(not(feature = "planted"))]
-    #[allow(clippy::unused_self, reason = "the feature adds a field to the configuration")]
-    pub(crate) fn planted(&self) -> Option<Planted> {
-        None
+    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+        cfg!(feature = "planted") && self.config.planted == Some(bug)
     }
 }
 
 impl ReportTime {
-    pub(crate) fn planted(&self) -> Option<Planted> {
-        self.planted
+    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+        cfg!(feature = "planted") && self.planted == Some(bug)
     }
 }
-
-/// Runs the statement only if the simulation has planted this bug. `$at` knows which one is
-/// planted.
-macro_rules! planted_bug {
-    ($at:expr, $bug:ident, $statement:expr) => {
-        if $at.planted() == Some($crate::Planted::$bug) {
-            $statement;
-        }
-    };
-}
-pub(crate) use planted_bug;

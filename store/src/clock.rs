@@ -145,7 +145,6 @@ impl NodeClock {
     }
 
     /// Lets the time follow each jump of the wall clock. Only a planted bug does this.
-    #[cfg(feature = "planted")]
     pub fn follow_jumps(&self) {
         self.time().follow_jumps();
     }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use duet_proto::NodeId;
+use duet_proto::{NodeId, planted_bug};
 
 use super::{Refused, Step, fence::refused};
-use crate::{planted::planted_bug, rows::CopyState};
+use crate::rows::CopyState;
 
 /// The sessions with the members of the base, once they were ordered.
 #[derive(Debug, Default)]

@@ -13,14 +13,11 @@
 //! Writes raise the frontier. If there are none, a member whose clock has reached the next deadline
 //! raises its own part: it has made no write up to then.
 
-use duet_proto::{HlcState, row};
+use duet_proto::{HlcState, planted_bug, row};
 use duet_store::{ReadError, Standing, StoreError, Table, layout};
 
 use super::Step;
-use crate::{
-    planted::planted_bug,
-    rows::{CopyState, Meta},
-};
+use crate::rows::{CopyState, Meta};
 
 /// Returns whether values may have ended by the time of a frontier that are not deleted yet.
 pub(super) fn are_left(table: &Table, meta: &Meta) -> bool {

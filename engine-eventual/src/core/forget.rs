@@ -2,11 +2,11 @@
 //! on a timer.
 
 use bytes::Bytes;
-use duet_proto::Stamp;
+use duet_proto::{Stamp, planted_bug};
 use duet_store::{ReadError, StoreError};
 
 use super::{Refused, Step, fence::refused};
-use crate::{Frontier, planted::planted_bug, rows::CopyState};
+use crate::{Frontier, rows::CopyState};
 
 /// The shortest time between two computations of the horizon for trimming, in milliseconds.
 const TRIM_MS: u64 = 10;

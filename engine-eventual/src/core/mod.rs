@@ -356,7 +356,6 @@ impl Unpersisted {
 
     /// Returns the effects that a planted bug performs too early. They are performed again when the
     /// step is durable.
-    #[cfg(feature = "planted")]
     #[must_use]
     pub fn early_effects(&self, config: &Config) -> Option<Effects> {
         let pushes = config.has_planted(crate::Planted::PushBeforeSync);

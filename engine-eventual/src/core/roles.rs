@@ -3,7 +3,7 @@
 //! Each role owns its state, and gets the shared state with the [`Step`]. If an input concerns several
 //! roles, this file calls them in order.
 
-use duet_proto::NodeId;
+use duet_proto::{NodeId, planted_bug};
 use duet_store::StoreError;
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
     sweep::Sweeper,
     write::{OwnWrites, Writer},
 };
-use crate::{Envelope, Frontier, Members, message::Message, planted::planted_bug};
+use crate::{Envelope, Frontier, Members, message::Message};
 
 #[derive(Debug)]
 pub(super) struct Roles {

@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{NodeId, Record, Stamp};
+use duet_proto::{NodeId, Record, Stamp, planted_bug};
 use duet_store::StoreError;
 
 use super::{Step, converge::Convergence};
 use crate::{
     Frontier, Members,
     message::{Chunk, Copied, Message, Nonce, Push, Refusal},
-    planted::planted_bug,
     rows::CopyState,
 };
 

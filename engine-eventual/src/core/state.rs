@@ -3,14 +3,13 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId};
+use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, planted_bug};
 use duet_store::{StoreError, View};
 
 use super::{Clock, heal::Damage, peers::Peer};
 use crate::{
     Config,
     message::Nonce,
-    planted::planted_bug,
     rows::{CopyState, Meta, next_beyond},
 };
 

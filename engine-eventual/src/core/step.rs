@@ -1,14 +1,14 @@
 //! A step in progress: the context in which each role of a replica does its work.
 
 use bytes::Bytes;
-use duet_proto::{Hlc, HlcState, NodeId, Record};
+use duet_proto::{Hlc, HlcState, NodeId, Record, planted_bug};
 use duet_store::StoreError;
 
 use super::{
     Cx, Effects, State,
     registers::{Merge, Registers},
 };
-use crate::{Envelope, Frontier, message::Message, planted::planted_bug, rows::CopyState};
+use crate::{Envelope, Frontier, message::Message, rows::CopyState};
 
 /// The shared state of a replica, and the output of the current step.
 pub(super) struct Step<'a> {

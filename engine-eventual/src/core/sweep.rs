@@ -9,7 +9,7 @@
 //! All state is in memory. After a restart, or on another member, the list leads to the same rows again.
 
 use bytes::Bytes;
-use duet_proto::{Hlc, StampWindow};
+use duet_proto::{Hlc, StampWindow, planted_bug};
 use duet_store::{StoreError, Table};
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
     session::Sessions,
     write::{Writer, admit},
 };
-use crate::{Frontier, planted::planted_bug};
+use crate::Frontier;
 
 /// The rows that share two agreements, for each row that one step may forget.
 const TAKEN: usize = 16;

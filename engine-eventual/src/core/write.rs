@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
-    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, row,
+    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, planted_bug, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
@@ -21,7 +21,6 @@ use super::{
 use crate::{
     core::registers::Merge,
     message::{Message, Push, Written},
-    planted::planted_bug,
     rows::CopyState,
 };
 

@@ -7,14 +7,14 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, readable};
+use duet_proto::{Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, planted_bug, readable};
 use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::lag::Lag;
 use crate::{
     Clock, Cx, Effects, EngineConfig, Envelope, EventualReplicaError, Input, Members, Message, Order, Persisting,
-    Refused, Replica, Ticket, handle::Reply, planted::planted_bug, window::Window,
+    Refused, Replica, Ticket, handle::Reply, window::Window,
 };
 
 /// A write that waits for copies is answered at most this long before its deadline.
@@ -248,10 +248,7 @@ impl Running {
             let why = why.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
             Err(StoreError::Io { what: format!("the replica panicked: {why}") })
         })?;
-        #[cfg(feature = "planted")]
         let early = step.early_effects(&context.config.replica);
-        #[cfg(not(feature = "planted"))]
-        let early = None;
         let (batch, mut persisting) = step.take_batch();
         self.in_flight = true;
         self.unpublished = self.feed.prepare(persisting.take_changed());

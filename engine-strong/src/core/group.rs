@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use duet_proto::{Answer, Boot, EpochId, Error, Meta, NamespaceId, NamespaceName, NodeId, Op};
+use duet_proto::{Answer, Boot, EpochId, Error, Meta, NamespaceId, NamespaceName, NodeId, Op, planted_bug};
 use duet_store::{Batch, Feed, Store, StoreError, prefetch_soon};
 use raft::{
     RawNode, StateRole,
@@ -42,7 +42,6 @@ use crate::{
     Config, Metrics,
     log::Log,
     machine::{self, Command, Machine, MachineError, RequestIds},
-    planted::planted_bug,
 };
 
 /// The reason why a replica stops. Other groups of the node continue.

@@ -242,7 +242,7 @@ pub(crate) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]
         view.replicas().into_iter().filter(|(node, _)| view.is_active(*node) && started(node)).collect();
     nodes.sort_by_key(|(node, count)| (away.contains(node), *count, *node));
     let founders = view.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
-    let starting = founders.iter().filter(|node| !view.nodes.contains_key(node)).count();
+    let starting = founders.iter().filter(|node| !view.nodes.contains_key(*node)).count();
     let wanted = replicas.map_or(DEFAULT_REPLICAS.min(nodes.len() + starting), |n| n as usize);
     check(Resource::Members, wanted, limits::MEMBERS)?;
     if wanted == 0 {

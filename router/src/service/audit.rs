@@ -7,14 +7,12 @@ use duet_gate::{describe, escaped, lines};
 use duet_proto::{
     Admin, Error, Level, Mutation, Op, Requester,
     audit::{self, AuditEvent},
+    planted_bug,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{Inner, reconcile::PLAN_TIMEOUT};
-use crate::{
-    catalog::{Key, View, plan::Plan},
-    planted::planted_bug,
-};
+use crate::catalog::{Key, View, plan::Plan};
 
 /// The pause between two transactions with refusals.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -13,15 +13,12 @@ use std::{sync::Arc, time::Duration};
 use duet_engine_strong::Recall;
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op, StampWindow,
-    Token, Try, TypedAction,
+    Token, Try, TypedAction, planted_bug,
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::{Inner, reconcile::has_current_replica};
-use crate::{
-    catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode},
-    planted::planted_bug,
-};
+use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode};
 
 /// A held request is tried again after this time, even without a notification.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

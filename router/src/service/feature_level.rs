@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Epoch, Error, Level, NamespaceId};
+use duet_proto::{Epoch, Error, Level, NamespaceId, planted_bug};
 use duet_store::{NodeIdentity, StoreError, level_batch};
 use tokio::time::{Instant, timeout};
 
@@ -11,12 +11,9 @@ use super::{
     reconcile::{LATER, execute},
     system_group::refuse,
 };
-use crate::{
-    catalog::{
-        BuildRecord, ClusterLevel, View,
-        plan::{self, Registration},
-    },
-    planted::planted_bug,
+use crate::catalog::{
+    BuildRecord, ClusterLevel, View,
+    plan::{self, Registration},
 };
 
 /// Pause before the level is compared again without a change of the catalog.

@@ -15,7 +15,7 @@ use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy, Refresh};
 use duet_proto::{
     Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Requester,
-    Response, Try,
+    Response, Try, planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{
@@ -27,12 +27,9 @@ use super::{
     Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, space::Space,
     timestamps::TimestampRequest, write_ids::WriteIds,
 };
-use crate::{
-    catalog::{
-        Key, NodeState, View, namespace_info,
-        plan::{self, Goal, Plan, Started},
-    },
-    planted::planted_bug,
+use crate::catalog::{
+    Key, NodeState, View, namespace_info,
+    plan::{self, Goal, Plan, Started},
 };
 
 /// Pause before a write of unknown outcome is repeated.
@@ -89,9 +86,6 @@ impl Inner {
             let inner = me.upgrade().ok_or_else(|| Error::Unavailable { node, why: "it has stopped".into() });
             Box::pin(async move { inner?.refresh(deadline).await })
         });
-        #[cfg(not(feature = "planted"))]
-        let planted = None;
-        #[cfg(feature = "planted")]
         let planted = if let Some(crate::Planted::Gate(bug)) = config.planted { Some(bug) } else { None };
         let gate = duet_gate::Config { planted, ..config.gate.clone() };
         Inner {

@@ -13,7 +13,7 @@ use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, Build, ClusterName, DataRequest, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
     NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, StampWindow, Topology, UpgradeInfo, Usage,
-    limits,
+    limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -22,10 +22,7 @@ use tokio::{
 };
 
 use super::{Inner, Metrics, PeerLink, dispatch::Conditions};
-use crate::{
-    catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan},
-    planted::planted_bug,
-};
+use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
 /// One of the nodes with which the cluster begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +57,6 @@ pub struct Config {
     /// The settings of the gate for clients.
     pub gate: duet_gate::Config,
     /// The bug that the simulation has planted.
-    #[cfg(feature = "planted")]
     pub planted: Option<crate::Planted>,
 }
 

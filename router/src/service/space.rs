@@ -13,12 +13,12 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Amount, Change, Consistency, DataRequest, Error, KeyRange, Mutation, NamespaceId,
-    NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts,
+    NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
 };
 use tokio::time::Instant;
 
 use super::Inner;
-use crate::{catalog::NamespaceRecord, planted::planted_bug};
+use crate::catalog::NamespaceRecord;
 
 /// The size of an element's row beside its key, its name and its value, in bytes.
 const ROW_BYTES: i64 = 32;

@@ -18,14 +18,14 @@ use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NamespaceId,
     NamespaceName, NodeId, Op, Outcome, Place, StampWindow, Token, Watch, WatchCursor, WatchEvent, WatchPage,
-    WatchStart, limits,
+    WatchStart, limits, planted_bug,
 };
 use duet_store::{Commit, Feed};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Inner, router::Router};
-use crate::{catalog::NamespaceRecord, planted::planted_bug};
+use crate::catalog::NamespaceRecord;
 
 /// While a request waits, the node checks this often whether it still gets all changes.
 const CHECK: Duration = Duration::from_secs(3);

@@ -120,7 +120,6 @@ pub struct SharedTime {
     told: BTreeMap<NodeId, Sample>,
     /// Whether the time began with this node's clock, because no node had told another one.
     guessed: bool,
-    #[cfg(feature = "planted")]
     follows_jumps: bool,
 }
 
@@ -175,13 +174,11 @@ impl SharedTime {
             peers: BTreeMap::new(),
             told: BTreeMap::new(),
             guessed: false,
-            #[cfg(feature = "planted")]
             follows_jumps: false,
         }
     }
 
     /// Lets the time follow each jump of the wall clock. Only a planted bug does this.
-    #[cfg(feature = "planted")]
     pub fn follow_jumps(&mut self) {
         self.follows_jumps = true;
     }
@@ -215,8 +212,7 @@ impl SharedTime {
 
     /// Returns the shared time.
     pub fn now_ms(&mut self, wall_ms: u64, steady_ms: u64) -> u64 {
-        #[cfg(feature = "planted")]
-        if self.follows_jumps {
+        if cfg!(feature = "planted") && self.follows_jumps {
             (self.known, self.dispute) = (true, None);
             return wall_ms;
         }

@@ -105,7 +105,7 @@ fn current(view: &View, node: NodeId) -> Option<&BuildRecord> {
 /// Returns the nodes that prevent a level, each with the reason.
 fn blocked(view: &View, next: Level, raising: bool) -> impl Iterator<Item = (NodeId, String)> + '_ {
     let system = view.namespace(&NamespaceName::system()).map(|entry| &entry.record.members[..]);
-    let missing = system.unwrap_or_default().iter().filter(|node| !view.nodes.contains_key(node));
+    let missing = system.unwrap_or_default().iter().filter(|node| !view.nodes.contains_key(*node));
     let missing = missing.map(|node| (*node, "it has never started".to_owned()));
     let known = view.active().filter_map(move |(node, entry)| {
         let why = match current(view, node) {

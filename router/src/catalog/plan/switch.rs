@@ -23,13 +23,12 @@ use std::{
 };
 
 use duet_engine_eventual::Frontier;
-use duet_proto::{BaseInfo, Epoch, Error, Mode, NamespaceName, NodeId, SwitchPast};
+use duet_proto::{BaseInfo, Epoch, Error, Mode, NamespaceName, NodeId, SwitchPast, planted_bug};
 
 use super::{Goal, Plan, changing, copy, find, invalid, members, protect};
 use crate::{
     Planted,
     catalog::{Base, Entry, Held, Key, NamespaceRecord, NamespaceState, StepRecord, Switch, View},
-    planted::planted_bug,
 };
 
 /// If enough members have reported, a switch waits this long for the others before it stops writes.

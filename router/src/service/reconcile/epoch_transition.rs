@@ -17,13 +17,12 @@ use std::time::Duration;
 
 use duet_engine_eventual::{Base, EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Standing, Start};
 use duet_engine_strong::{GroupInfo, GroupSpec, machine::Base as GroupBase};
-use duet_proto::{BaseInfo, EpochId, Mode, NamespaceName, Summary};
+use duet_proto::{BaseInfo, EpochId, Mode, NamespaceName, Summary, planted_bug};
 
 use super::{EngineError, Pace, Track, strong_replicas::sealed};
 use crate::{
     catalog::{NamespaceRecord, View},
     failpoint::failpoint,
-    planted::planted_bug,
     service::Inner,
 };
 

@@ -161,7 +161,7 @@ pub(super) async fn report_switch(
     report: &ReplicaReport,
     track: &Track,
 ) {
-    let at = ReportTime { waited: track.in_attempt(), wall_ms: inner.clock.now_ms(), planted: inner.planted() };
+    let at = ReportTime { waited: track.in_attempt(), wall_ms: inner.clock.now_ms(), planted: inner.config.planted };
     let (id, view) = (entry.record.id, inner.view());
     let revision = match report {
         ReplicaReport::Strong(_) => inner.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),

@@ -7,7 +7,7 @@ use duet_engine_strong::{
     machine::Command,
     machine::{Base as GroupBase, State},
 };
-use duet_proto::{BaseInfo, Epoch, Level, NamespaceName, Stamp, Summary};
+use duet_proto::{BaseInfo, Epoch, Level, NamespaceName, Stamp, Summary, planted_bug};
 use duet_store::Batch;
 use tokio::time::Instant;
 
@@ -18,7 +18,6 @@ use crate::{
         plan::{self, ReplicaReport},
     },
     failpoint::failpoint,
-    planted::planted_bug,
     service::Inner,
 };
 

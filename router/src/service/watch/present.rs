@@ -7,13 +7,12 @@
 use bytes::Bytes;
 use duet_proto::{
     Cursor, EpochId, Error, ItemScan, KeyRange, Mode, Op, Outcome, Place, ScanLimit, WatchCursor, WatchEvent,
-    WatchPage, next_key, row,
+    WatchPage, next_key, planted_bug, row,
 };
 use duet_store::{Commit, Gap};
 use tokio::time::{Instant, sleep};
 
 use super::{DISK_WAIT, Run};
-use crate::planted::planted_bug;
 
 impl Run<'_> {
     /// Returns the next page of present entries, and the changes of those that were returned before. `scanned` is the last
