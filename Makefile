@@ -14,7 +14,7 @@ BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport client cli store typed gate engine-strong engine-eventual
 SEEDS ?= 200
 FROM ?= 0
-SIMS ?= simulation eventual_simulation switch_simulation watch_simulation typed_simulation team_simulation
+SIMS ?= strong eventual switches watches continued_watches typed teams
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
@@ -41,7 +41,10 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 LAY := BOLT=$(BOLT) tools/profile/layout
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build release linked profile profile-check test-programs layout demo playground test test-fast check fix man static dist image manifests deb deb-test run-tests kubernetes-test upgrade-test sim chaos model figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor soak clean-playground
+.PHONY: help deps test-deps build release linked profile profile-check layout demo playground clean-playground
+.PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test sim chaos model soak
+.PHONY: man static dist image manifests deb deb-test
+.PHONY: figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -94,70 +97,79 @@ demo: build ## shows both modes on three nodes: a killed leader, a partition, an
 playground: build ## runs a three-node cluster on this machine until Ctrl-C (DIR=…)
 	$(BIN)/duet playground --dir $(DIR)
 
-check: deps ## checks formatting, lints, documentation and licences; changes no file
+test-deps:
+	@sh tools/deps tests
+
+# Clippy, rustdoc and the tests select the same packages, features and development dependencies, so that each dependency is
+# checked once and compiled once. For rustdoc, it is `--examples` that adds the development dependencies.
+EVERYTHING := --workspace --all-features
+
+check: test-deps ## checks formatting, lints, documentation, licences, advisories and alerts; changes no file
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --all-features -- -D warnings
-	cargo clippy -p duet-node -p duet-cli -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
-	@if cargo deny --version >/dev/null 2>&1; then cargo deny check bans licenses sources; \
-	 else echo "cargo-deny is not installed: licences and sources are not checked"; fi
-	@if command -v promtool >/dev/null 2>&1; then cd packaging/prometheus && promtool check rules duet.rules.yml && promtool test rules duet.rules.test.yml; \
-	 else echo "promtool is not installed: the alerts are not tested"; fi
-	@if command -v nix-instantiate >/dev/null 2>&1; then nix-instantiate --parse flake.nix packaging/module.nix >/dev/null && echo "the flake parses"; \
-	 else echo "nix-instantiate is not installed: the flake is not parsed"; fi
-	@tools/profile/fit || true
+	cargo clippy $(EVERYTHING) --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(EVERYTHING) --lib --examples --no-deps --document-private-items
+	cargo deny check bans licenses sources
+	@sh tools/advisories
+	cd packaging/prometheus && promtool check rules duet.rules.yml && promtool test rules duet.rules.test.yml
+	nix-instantiate --parse flake.nix packaging/module.nix >/dev/null
 
 fix: ## formats, and applies the lints that clippy can apply itself
 	cargo fmt --all
-	cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
+	cargo clippy $(EVERYTHING) --all-targets --fix --allow-dirty --allow-staged
 
 test-fast: deps ## tests the crates that need no RocksDB, or some of them: CRATES="client cli"
 	cargo test $(addprefix -p duet-,$(CRATES)) --no-default-features --lib --bins --tests
 
-test: check run-tests ## runs all checks and tests, as continuous integration does
+test: check run-tests ## runs all checks, and tests of every kind; WITHOUT_ROOT=1 leaves out those that need root
 
-# This also builds the binaries, with the features that the tests need.
-run-tests: deps
-	@if cargo nextest --version >/dev/null 2>&1; then \
-	   DUET_BIN_DIR=$(BIN) cargo nextest run --workspace --all-features --no-fail-fast; \
-	 else DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --lib --bins --tests; fi
-	DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --doc
+# Process tests run the programs of `make build`. The second build replaces them by programs with features for tests.
+test-programs: build
+	mkdir -p $(BIN)/plain && ln -f $(BIN)/duet $(BIN)/duetd $(BIN)/plain
+	cargo build $(EVERYTHING) --bins --tests --examples
 
-# With a test among the targets, Cargo chooses the features of `make test`, so that nothing is compiled again.
-test-programs: deps
-	cargo build --workspace --all-features --bins --test kubernetes
+# .config/nextest.toml says which tests are left to `make test-all`.
+NEXTEST := cargo nextest run $(EVERYTHING) --tests
+NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|only_root|the_user_reads_the_key/)
+run-tests: test-deps test-programs
+	$(NEXTEST) $(if $(WITHOUT_ROOT),-E 'not $(NEEDS_ROOT)')
+	cargo test $(EVERYTHING) --doc
 
-kubernetes-test: test-programs ## runs Kubernetes' tests of its storage and kubeadm's check of the version against etcd and Duet, and checks the manifests; needs Go
-	RUST_BACKTRACE=0 DUET_BIN_DIR=$(BIN) cargo test --workspace --all-features --test kubernetes --test shipped -- --ignored --nocapture
-
-# Builds the last release from the repository's history, with the RocksDB objects of this build.
-RELEASED ?= f683ca4
+# The last release, from the repository's history. It shares the compiled dependencies of `make build`. Its own crates get
+# another profile, so that Cargo tells them from the present ones; they also compile faster without the optimizer.
+RELEASED ?= d9fd985
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
-upgrade-test: test-programs $(RELEASED_BUILD)/target/debug/duet ## upgrades a running cluster of the last release to this build, under load
-	DUET_BIN_DIR=$(BIN) DUET_RELEASED_BIN_DIR=$(RELEASED_BUILD)/target/debug \
-	 cargo test --workspace --all-features --test upgrade -- --nocapture
+export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
+$(RELEASED_BUILD)/debug/duet:
+	rm -rf $(RELEASED_BUILD) && mkdir -p $(RELEASED_BUILD)/source
+	git archive $(RELEASED) | tar x -m -C $(RELEASED_BUILD)/source
+	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
+	 CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(RELEASED_BUILD) \
+	 cargo build --locked -p duet-node -p duet-cli --bins \
+	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.opt-level=0 --config profile.dev.package.\1.debug=false/p' Cargo.lock)
 
-$(RELEASED_BUILD)/target/debug/duet:
-	rm -rf $(RELEASED_BUILD)/source && mkdir -p $(RELEASED_BUILD)/source
-	git archive $(RELEASED) | tar x -C $(RELEASED_BUILD)/source
-	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ DUET_COMMIT=$(RELEASED) CARGO_TARGET_DIR=$(RELEASED_BUILD)/target \
-	 cargo build --locked -p duet-node -p duet-cli --bins --config profile.dev.package.librocksdb-sys.opt-level=1
+test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, other languages' clients, the browser, Kubernetes, the benchmarks and an upgrade
+	@sh tools/deps all
+	tools/go-programs
+	DUET_EVENTUAL_FROM=30 DUET_EVENTUAL_SEEDS=170 $(NEXTEST) --ignore-default-filter -E 'not default() | test(/^seeded::/)'
+
+upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
+	$(NEXTEST) --ignore-default-filter --no-capture -E 'binary(processes) & test(/^upgrade::/)'
 
 # From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
-SIMULATED = $(shell [ $(SEEDS) -ge 500 ] && echo --profile soak -p duet-tests || echo --workspace)
-sim: deps ## simulates whole clusters with any number of seeds: SEEDS=1000 FROM=0 SIMS=lifetime_simulation
-	DUET_SIM_SEEDS=$(SEEDS) DUET_SIM_FROM=$(FROM) cargo test $(SIMULATED) --all-features --no-fail-fast $(addprefix --test ,$(SIMS)) -- --nocapture
+SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) cargo nextest run --lib --no-capture --profile unlimited -E 'test(the_selected_seeds_pass)'
+sim: test-deps ## simulates whole clusters with any seeds: SIMS="typed teams" FROM=0 SEEDS=1000 BUG=name
+	DUET_SIM_SIMS="$(SIMS)" DUET_SIM_SEEDS=$(SEEDS) $(SIMULATE) \
+	 $(shell [ $(SEEDS) -ge 500 ] && echo --cargo-profile soak -p duet-tests --all-features || echo $(EVERYTHING))
 
-chaos: test-programs ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
-	$(BIN)/chaos $(MINUTES) $(FROM)
+chaos: test-deps ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
+	DUET_SIM_SIMS="watches strong_lifetimes eventual_lifetimes typed" DUET_SIM_MINUTES=$(MINUTES) $(SIMULATE) $(EVERYTHING)
 
 model: ## explores the models of the mode switch exhaustively (several minutes)
 	cargo run -p duet-model
 
-soak: deps ## runs the simulations and the model of anti-entropy with many seeds, and tests with a million records
+soak: deps ## runs the simulations and the model of anti-entropy with many seeds
 	$(MAKE) sim SEEDS=2000
-	DUET_EVENTUAL_SEEDS=5000 cargo test -p duet-engine-eventual --all-features --test model -- --include-ignored
-	DUET_BIN_DIR=$(BIN) cargo test -p duet-tests --all-features --test disk -- --ignored
+	DUET_EVENTUAL_SEEDS=5000 cargo test -p duet-engine-eventual --all-features --test model seeded::
 
 man: deps ## writes the manual pages and completions to pages/ in the target folder
 	cargo run -q -p duet-package -- $(CARGO_TARGET_DIR)/pages
@@ -191,15 +203,15 @@ deb: release ## builds a Debian package in debian/ of the target folder; needs c
 deb-test: deb ## installs, runs, upgrades, removes and purges the package in a container; needs root
 	tests/containers/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
 
-figures: test-programs ## measures failovers, restarts and idle load (several minutes)
-	DUET_BIN_DIR=$(BIN) $(BIN)/figures
+figures: test-programs ## measures failovers, restarts and idle load (several minutes): ONLY="failover restart"
+	$(BIN)/duet-benchmark figures $(ONLY)
 
 bench-switch: release test-programs ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
-	DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release $(BIN)/bench-switch $(BENCH) $(if $(SHORT),short)
+	DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release $(BIN)/duet-benchmark switch $(BENCH) $(if $(SHORT),--short)
 
-# The benchmarks are built apart from the measured programs. Together, both would get features of tokio that only tests need.
+# The benchmarks are built apart from the measured programs. Together, these would get features that only the benchmarks need.
 bench-build: release
-	$(RELEASE) -p duet-bench --features peers --bins
+	$(RELEASE) -p duet-benchmarks
 
 # Options: ROUNDS=5, SECONDS=5 for each measurement, CONNECTIONS=1 of Duet's clients, RECORDS=10000000 for bench-scale, and
 # SHORT=1 for a quick run whose results have no meaning. The load shares the machine with the measured system, so it always
@@ -210,25 +222,25 @@ ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(
         $(if $(ONLY),--only "$(ONLY)")
 
 bench-etcd: bench-build ## compares Duet with etcd under the same load: ROUNDS=5 SECONDS=5 BENCH=folder SHORT=1
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-etcd $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark etcd $(ASKED)
 
 bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same client: ETCD=program ONLY=load
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-etcd-api $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark etcd-api $(ASKED)
 
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-redis $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark redis $(ASKED)
 
 bench-tenants: bench-build ## measures a quiet tenant beside one that sends all it can, in Duet and in etcd: ONLY=load
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-tenants $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark tenants $(ASKED)
 
 bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000 ONLY=load
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-scale $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark scale $(ASKED)
 
 bench-shares: bench-build ## shows the busiest driver and thread while 1, 4 and 16 namespaces are written
-	$(BESIDE) $(CARGO_TARGET_DIR)/release/bench-shares $(ASKED)
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark shares $(ASKED)
 
 bench-floor: bench-build ## measures the messages and syncs of one request alone, the lower limit for its latency: BENCH=folder
-	$(CARGO_TARGET_DIR)/release/bench-floor $(BENCH)
+	$(CARGO_TARGET_DIR)/release/duet-benchmark floor $(BENCH)
 
 clean-playground: ## removes the folder of the playground
 	rm -rf $(DIR)

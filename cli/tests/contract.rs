@@ -1,8 +1,6 @@
 //! The contract with scripts, as far as it holds without a cluster: usage, exit codes, documents,
 //! certificates.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{
     fs,
     os::unix::fs::PermissionsExt,

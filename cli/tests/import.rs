@@ -1,8 +1,6 @@
 //! Files that people bring to `duet import`, in the forms of the tools that write them: each gives
 //! the right records, or a refusal that stores nothing and names the way.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{fs, io::Write, path::Path, process::Stdio};
 
 use assert_cmd::Command;

@@ -1,18 +1,14 @@
 //! Writes to eventual namespaces whose callers did not wait for the answer, and the writes that
 //! follow them.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{
     sync::atomic::{AtomicU32, Ordering::SeqCst},
     time::Duration,
 };
 
+use crate::fake::{Act, Fake, cluster, fails, written};
 use duet_client::{Namespace, SessionToken};
 use duet_proto::{Error, Hlc, Mode, Response};
-use fake::{Act, Fake, cluster, fails, written};
 use tokio::time::timeout;
 
 /// Three members of an eventual namespace. `first` answers the first write, and they accept the
@@ -71,7 +67,7 @@ async fn a_late_answer_says_what_became_of_a_write() {
     let soon = Duration::from_millis(100);
     let Act::Answer(done) = written(800) else { unreachable!() };
     let refused = Response::Error(Error::Overloaded { why: "test".into() });
-    for (answer, after) in [(done, fake::stamp(800).hlc), (refused, Hlc::ZERO)] {
+    for (answer, after) in [(done, crate::fake::stamp(800).hlc), (refused, Hlc::ZERO)] {
         let mut fake = members(move || Act::Late(soon, answer.clone()));
         let orders = fake.orders().await;
         abandon(&orders, vec![1]).await;

@@ -1,13 +1,9 @@
 //! The first contact of a client with its cluster.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::time::Duration;
 
+use crate::fake::{Fake, address, ip, usual};
 use duet_client::{ClientError, Options};
-use fake::{Fake, address, ip, usual};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 

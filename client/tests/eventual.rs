@@ -1,22 +1,18 @@
 //! A client of an eventual namespace: the guarantees of a session across members, and retries of
 //! writes.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use crate::fake::{Act, Fake, address, cluster, data, fails};
 use duet_client::{Change, Expect, KeyRange, Options};
 use duet_proto::{
     Change as Changed, ClockFault, DataRequest, Entry, Epoch, Error, Hlc, Meta, Mode, NodeId, Op, Outcome, Stamp,
     Token,
 };
-use fake::{Act, Fake, address, cluster, data, fails};
 use tokio::time::Instant;
 
 /// Three members that store writes, and exchange them only when the test says so.
@@ -111,7 +107,7 @@ impl World {
 }
 
 fn meta(seen: Vec<(NodeId, Hlc)>) -> Meta {
-    Meta { token: Some(Token { epoch: Epoch(1), seen }), ..fake::meta(0) }
+    Meta { token: Some(Token { epoch: Epoch(1), seen }), ..crate::fake::meta(0) }
 }
 
 /// The default of `Options::patience`.
@@ -254,7 +250,8 @@ async fn a_write_that_certainly_was_not_done_is_tried_elsewhere() {
         Error::DiskFull { node, free: 1, reserve: 2 },
     ] {
         let refuses = refusal.clone();
-        let mut fake = Fake::new(3, move |node, _| if node == 1 { fails(refuses.clone()) } else { fake::written(1) });
+        let mut fake =
+            Fake::new(3, move |node, _| if node == 1 { fails(refuses.clone()) } else { crate::fake::written(1) });
         fake.stage(|stage| stage.modes[0].1 = Mode::Eventual);
         fake.orders().await.put("k", "v").await.unwrap_or_else(|e| panic!("{refusal}: {e}"));
         let asked = fake.asked();

@@ -1,18 +1,14 @@
 //! A client whose nodes fail: which requests it retries, and which errors it returns.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
+use crate::fake::{Act, Fake, address, cluster, data, fails, ip, meta, name, no_quorum, stamp, usual, written};
 use duet_client::{ClientError, Options, limits};
 use duet_proto::{ClusterName, Epoch, Error, Meta, Mode, NodeId, Op, Outcome, Role};
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity, sim::Link};
-use fake::{Act, Fake, address, cluster, data, fails, ip, meta, name, no_quorum, stamp, usual, written};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -400,7 +396,7 @@ async fn a_namespace_that_is_gone_does_not_hide_the_one_that_has_its_name_now() 
 /// One of two members is down, the other one lacks the data, and the third node only names them.
 #[tokio::test(start_paused = true)]
 async fn the_answer_of_a_member_says_more_than_that_of_another_node() {
-    let members = [1, 2].map(|node| (NodeId(node), fake::address(node)));
+    let members = [1, 2].map(|node| (NodeId(node), crate::fake::address(node)));
     let mut fake = Fake::new(3, move |node, _| match node {
         1 => fails(Error::TokenNotCovered { why: "it is behind".into() }),
         _ => fails(Error::NotHere { members: members.to_vec() }),

@@ -1,16 +1,12 @@
 //! Programs as newcomers write them: this file mainly has to compile, without other crates of Duet.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use crate::fake::{Fake, data, fails, meta, stamp, written};
 use duet_client::{
     Bytes, CallOptions, Change, Client, ClientError, Consistency, Error, Expect, Hlc, Identity, IntoBytes, KeyRange,
     Limits, Namespace, Options, Phase, Resource, Role, ScanLimit, Udp, Value,
 };
-use fake::{Fake, data, fails, meta, stamp, written};
 
 /// A key with a lifetime of its own, in a future that runs in another task.
 async fn read(users: &Namespace, user: &str) -> Result<Option<Value>, ClientError> {
@@ -117,9 +113,11 @@ async fn only_the_last_page_is_empty() {
         asked += 1;
         let epoch = Epoch(if asked == 1 { 1 } else { 2 });
         match cursor {
-            Some(_) => {
-                fails(Error::EpochChanged { namespace: fake::name(), epoch, mode: duet_client::Mode::Eventual })
-            }
+            Some(_) => fails(Error::EpochChanged {
+                namespace: crate::fake::name(),
+                epoch,
+                mode: duet_client::Mode::Eventual,
+            }),
             None if asked == 1 => {
                 let next = Some(Cursor { epoch, last: vec![1].into() });
                 data(Outcome::Page { entries: vec![], next }, meta(1))

@@ -1,15 +1,11 @@
 //! Locks of a client whose nodes answer late.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::time::Duration;
 
+use crate::fake::{Act, Fake, meta, stamp, written};
 use bytes::Bytes;
 use duet_client::ClientError;
 use duet_proto::{Action, ActionResult, Answer, BatchResult, Entry, Error, LeaseChange, Op, Outcome, Response};
-use fake::{Act, Fake, meta, stamp, written};
 
 /// Answers for a namespace in which only this client wants locks. The first answer with the queue of a lock is late,
 /// and until then no lease is renewed.

@@ -1,14 +1,12 @@
 //! A client with healthy nodes: routing, sessions, pipelining, scans, limits.
 
-mod fake;
-
 use std::{collections::BTreeSet, time::Duration};
 
+use crate::fake::{Act, Fake, cluster, data, fails, meta, name, stamp, usual, written};
 use duet_client::{Change, ClientError, Expect, KeyRange, Options};
 use duet_proto::{
     Cursor, Entry, Epoch, Error, Hlc, Meta, Mode, NodeId, Op, Outcome, Resource, Token, TxnResult, limits,
 };
-use fake::{Act, Fake, cluster, data, fails, meta, name, stamp, usual, written};
 use futures::{StreamExt, future::join_all, stream};
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +51,7 @@ async fn values_end_by_the_time_of_the_cluster() {
 async fn a_node_without_a_replica_says_who_has_one() {
     let mut fake = Fake::new(3, |node, _| match node {
         3 => written(1),
-        _ => fails(Error::NotHere { members: vec![(NodeId(3), fake::address(3))] }),
+        _ => fails(Error::NotHere { members: vec![(NodeId(3), crate::fake::address(3))] }),
     });
     fake.stage(|stage| stage.modes[0].2 = vec![1]);
     let orders = fake.orders().await;
@@ -65,12 +63,12 @@ async fn a_node_without_a_replica_says_who_has_one() {
 /// A node without the namespace answers and names its members, but all of them are dead.
 #[tokio::test(start_paused = true)]
 async fn members_that_are_dead_are_unreachable_whoever_else_answers() {
-    let mut fake = Fake::new(2, |_, _| fails(Error::NotHere { members: vec![(NodeId(3), fake::address(3))] }));
+    let mut fake = Fake::new(2, |_, _| fails(Error::NotHere { members: vec![(NodeId(3), crate::fake::address(3))] }));
     fake.stage(|stage| stage.modes[0].2 = vec![3]);
     let orders = fake.orders().await;
     let error = orders.get("k").await.unwrap_err();
     let (ClientError::Unreachable { tried } | ClientError::Refused { tried }) = &error else { panic!("{error}") };
-    assert!(tried.iter().any(|(address, _)| *address == fake::address(3)), "{tried:?}");
+    assert!(tried.iter().any(|(address, _)| *address == crate::fake::address(3)), "{tried:?}");
     assert!(orders.put("k", "v").await.unwrap_err().cluster().is_none());
 }
 

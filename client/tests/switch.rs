@@ -2,22 +2,18 @@
 //! nodes can give, and with lost connections. No write runs twice, and the client never reports
 //! that nothing was done if something may have been.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use crate::fake::{Act, Fake, cluster, data, fails, name, stamp};
 use duet_client::{Change, ClientError, Consistency, Expect, KeyRange, Namespace};
 use duet_proto::{
     Admin, Class, Cursor, DataRequest, Entry, Epoch, Error, Hlc, LateState, LateWrite, Meta, Mode, NodeId, Op,
     Outcome, Response, SessionId, Token,
 };
-use fake::{Act, Fake, cluster, data, fails, name, stamp};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
@@ -255,7 +251,7 @@ async fn a_client_that_has_missed_several_switches_writes_again() {
         Some(attempt) if attempt.epoch < Epoch(5) => {
             fails(Error::OutcomeUnknown { why: "it is too long ago".into() })
         }
-        _ => data(Outcome::Written(stamp(1)), Meta { epoch: Epoch(5), ..fake::meta(1) }),
+        _ => data(Outcome::Written(stamp(1)), Meta { epoch: Epoch(5), ..crate::fake::meta(1) }),
     });
     let orders = fake.orders().await.timeout(Duration::from_secs(2));
     fake.stage(|stage| (stage.epoch, stage.version) = (5, 2));
@@ -336,11 +332,11 @@ async fn a_read_of_an_earlier_epoch_is_not_taken() {
         fake.script(|node, request| {
             let epoch = Epoch(if node == 3 { 2 } else { 1 });
             assert_eq!(request.epoch, Epoch(2), "a request says what the session has seen");
-            data(Outcome::Value(Some((stamp(1), node.to_string().into()))), Meta { epoch, ..fake::meta(1) })
+            data(Outcome::Value(Some((stamp(1), node.to_string().into()))), Meta { epoch, ..crate::fake::meta(1) })
         });
         assert_eq!(orders.get("a").await.unwrap().unwrap().value, "3");
         assert_eq!(orders.get_with_epoch("a").await.unwrap().1, Epoch(2));
-        fake.script(|_, _| data(Outcome::Value(None), fake::meta(1)));
+        fake.script(|_, _| data(Outcome::Value(None), crate::fake::meta(1)));
         let stale = orders.timeout(Duration::from_secs(1)).get("a").await.unwrap_err();
         assert!(matches!(stale, ClientError::TimedOut { .. }), "{stale}");
     }
@@ -351,8 +347,8 @@ async fn a_read_that_is_tried_again_says_what_the_session_has_seen_by_then() {
     // Another request learns of epoch 2 while this one waits.
     let mut fake = Fake::new(1, |_, request| match (&request.op, request.epoch) {
         (Op::Get { .. }, Epoch(1)) => fails(Error::Changing { namespace: name(), why: "in a moment".into() }),
-        (Op::Get { .. }, epoch) => data(Outcome::Value(None), Meta { epoch, ..fake::meta(0) }),
-        _ => data(Outcome::Written(stamp(1)), Meta { epoch: Epoch(2), ..fake::meta(0) }),
+        (Op::Get { .. }, epoch) => data(Outcome::Value(None), Meta { epoch, ..crate::fake::meta(0) }),
+        _ => data(Outcome::Written(stamp(1)), Meta { epoch: Epoch(2), ..crate::fake::meta(0) }),
     });
     let orders = fake.orders().await;
     let read = tokio::spawn({
@@ -385,7 +381,7 @@ async fn a_write_of_an_earlier_epoch_is_acknowledged_and_comes_in_late() {
     let late = Token { epoch: Epoch(1), seen: vec![(NodeId(3), Hlc(9))] };
     let mut fake = Fake::new(3, {
         let late = late.clone();
-        move |_, _| data(Outcome::Written(stamp(9)), Meta { token: Some(late.clone()), ..fake::meta(0) })
+        move |_, _| data(Outcome::Written(stamp(9)), Meta { token: Some(late.clone()), ..crate::fake::meta(0) })
     });
     fake.stage(|stage| (stage.modes[0].1, stage.epoch) = (Mode::Strong, 2));
     let orders = fake.orders().await;
@@ -401,7 +397,7 @@ async fn a_write_of_an_earlier_epoch_is_acknowledged_and_comes_in_late() {
         if asked < 5 {
             return fails(Error::TokenNotCovered { why: "a write that has not come in yet".into() });
         }
-        data(Outcome::Value(None), Meta { epoch: Epoch(2), ..fake::meta(7) })
+        data(Outcome::Value(None), Meta { epoch: Epoch(2), ..crate::fake::meta(7) })
     });
     orders.get("a").await.unwrap();
     assert_eq!(orders.tokens(), [], "the strong answer stands for it");
@@ -452,7 +448,7 @@ async fn copies_that_still_wait_are_let_go_once_a_member_knows_what_became_of_th
 async fn a_namespace_created_anew_begins_with_its_first_epoch_again() {
     // The deleted namespace was in epoch 3, which the members of the new one do not know.
     let mut fake = Fake::new(3, |_, request| match request.epoch {
-        Epoch(0 | 1) => fake::written(1),
+        Epoch(0 | 1) => crate::fake::written(1),
         _ => fails(Error::Changing { namespace: name(), why: "it has no epoch 3 yet".into() }),
     });
     fake.stage(|stage| stage.epoch = 3);
@@ -494,7 +490,7 @@ async fn a_member_that_has_not_heard_of_the_epoch_is_asked_again_in_a_while() {
     // The member lags behind: the session knows a later epoch than it.
     let mut fake = Fake::new(3, |node, request| match node {
         1 => fails(Error::EpochChanged { namespace: name(), epoch: Epoch(2), mode: Mode::Eventual }),
-        _ => data(Outcome::Written(stamp(1)), Meta { epoch: request.epoch, ..fake::meta(1) }),
+        _ => data(Outcome::Written(stamp(1)), Meta { epoch: request.epoch, ..crate::fake::meta(1) }),
     });
     fake.stage(|stage| stage.epoch = 3);
     fake.orders().await.put("a", "v").await.unwrap();
@@ -518,7 +514,7 @@ async fn a_scan_goes_on_behind_its_last_key_and_says_so() {
         let keys: Vec<u8> = (b'a'..=b'j').filter(after).take(2).collect();
         let next = keys.last().filter(|key| **key < b'j').map(|key| Cursor { epoch, last: vec![*key].into() });
         let entries = keys.into_iter().map(entry).collect();
-        data(Outcome::Page { entries, next }, Meta { epoch, ..fake::meta(1) })
+        data(Outcome::Page { entries, next }, Meta { epoch, ..crate::fake::meta(1) })
     });
     let mut scan = fake.orders().await.scan(KeyRange::all()).page(2);
     let (mut keys, mut crossed) = (Vec::new(), Vec::new());
@@ -535,7 +531,7 @@ async fn a_scan_goes_on_behind_its_last_key_and_says_so() {
 async fn one_replica_can_be_read_by_itself() {
     let mut fake = Fake::new(3, |_, request| {
         assert_eq!((request.consistency, &request.tokens), (Consistency::Local, &vec![]));
-        data(Outcome::Value(None), fake::meta(1))
+        data(Outcome::Value(None), crate::fake::meta(1))
     });
     let orders = fake.orders().await;
     for node in [2, 3, 1, 3] {
@@ -543,7 +539,7 @@ async fn one_replica_can_be_read_by_itself() {
     }
     assert_eq!(fake.asked(), [2, 3, 1, 3]);
     // A member without the namespace says so, and the client asks no other node.
-    fake.script(|_, _| fails(Error::NotHere { members: vec![(NodeId(1), fake::address(1))] }));
+    fake.script(|_, _| fails(Error::NotHere { members: vec![(NodeId(1), crate::fake::address(1))] }));
     assert!(matches!(cluster(orders.on(NodeId(2)).get("a").await), Error::NotHere { .. }));
     assert_eq!(fake.asked(), [2]);
 }

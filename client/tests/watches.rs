@@ -1,9 +1,5 @@
 //! What a client remembers: the positions of its watches when nodes fail, and a namespace that was replaced.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
-
 use std::{
     sync::{
         Arc,
@@ -12,13 +8,13 @@ use std::{
     time::Duration,
 };
 
+use crate::fake::{Act, Fake, data, fails, ip, meta, stamp, written};
 use bytes::Bytes;
 use duet_client::{Event, KeyRange};
 use duet_proto::{
     Boot, Epoch, Error, KeyChange, LocalPlace, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Place, Token,
     WatchCursor, WatchEvent, WatchPage, WatchStart,
 };
-use fake::{Act, Fake, data, fails, ip, meta, stamp, written};
 use tokio::time::{Instant, timeout};
 
 /// Members of an eventual namespace. Each knows only the positions that it has told, as members do that have forgotten

@@ -375,7 +375,6 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         drivers: (!parallel).then_some(1),
         offload: parallel.then(Offload::default),
         build: Build::new(format!("{VERSION} ({COMMIT})")),
-        #[cfg(feature = "planted")]
         planted: None,
     };
     let stop = config.timing.stop;

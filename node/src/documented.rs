@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
-    process::Command,
     sync::Arc,
     time::Duration,
 };
@@ -307,19 +306,5 @@ async fn alerts_use_existing_labels() {
         for label in block.split("$labels.").skip(1).filter_map(|rest| rest.split(' ').next()) {
             assert!(has.contains(label), "the alert has no label {label}: {block}");
         }
-    }
-}
-
-#[test]
-#[allow(clippy::print_stderr, reason = "a skipped test prints the reason")]
-fn promtool_accepts_the_alerts() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/prometheus");
-    for arguments in [["check", "rules", "duet.rules.yml"], ["test", "rules", "duet.rules.test.yml"]] {
-        let Ok(output) = Command::new("promtool").args(arguments).current_dir(&dir).output() else {
-            eprintln!("promtool is not installed: the alerts are not tested");
-            return;
-        };
-        let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-        assert!(output.status.success(), "promtool {arguments:?}: {text}");
     }
 }

@@ -48,5 +48,4 @@ mod web;
 mod wiring;
 
 pub use node::{Node, Parts, StartError};
-#[cfg(feature = "planted")]
 pub use settings::Planted;

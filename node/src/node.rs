@@ -80,8 +80,7 @@ pub struct Parts {
     pub offload: Option<Offload>,
     /// The build that the node reports to the cluster. Simulations also run earlier builds.
     pub build: Build,
-    /// A bug that the simulation must find.
-    #[cfg(feature = "planted")]
+    /// A bug that the simulation must find. It has an effect only with the feature `planted`.
     pub planted: Option<crate::Planted>,
 }
 
@@ -170,17 +169,14 @@ impl Node {
         let start = open_node(&*store, &identity, DiskId(seed.unwrap_or_else(rand::random)), &build)?;
         let boot = start.boot;
         let known_disk = settings::disk(start.disk, &store);
-        #[cfg(feature = "planted")]
         let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
         let mut settings = Settings::new(&config, start, &build, process, seed);
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
-        #[cfg(feature = "planted")]
-        let settings = settings.plant(parts.planted);
+        let settings = if cfg!(feature = "planted") { settings.plant(parts.planted) } else { settings };
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
-        #[cfg(feature = "planted")]
         settings::plant_clock(&clock, parts.planted);
         let disk = DiskGuard::new(store.clone(), config.disk.reserve_bytes);
         let certificates = Certificates::new(&tls, clock.clone());

@@ -199,7 +199,6 @@ mod tests {
                 drivers: None,
                 offload: None,
                 build: duet_proto::Build::new("test"),
-                #[cfg(feature = "planted")]
                 planted: None,
             };
             Node::start(self.config.clone(), parts).await.unwrap()

@@ -12,7 +12,6 @@ use duet_transport::{Config as Endpoint, Disk, Identity, Limits, Network, TimeSo
 use crate::config::Resolved;
 
 /// A bug in an engine or in the router that the simulation must find.
-#[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// A bug in the strong engine.
@@ -23,21 +22,18 @@ pub enum Planted {
     Router(duet_router::Planted),
 }
 
-#[cfg(feature = "planted")]
 impl From<duet_engine_strong::Planted> for Planted {
     fn from(bug: duet_engine_strong::Planted) -> Planted {
         Planted::Strong(bug)
     }
 }
 
-#[cfg(feature = "planted")]
 impl From<duet_engine_eventual::Planted> for Planted {
     fn from(bug: duet_engine_eventual::Planted) -> Planted {
         Planted::Eventual(bug)
     }
 }
 
-#[cfg(feature = "planted")]
 impl From<duet_router::Planted> for Planted {
     fn from(bug: duet_router::Planted) -> Planted {
         Planted::Router(bug)
@@ -69,7 +65,6 @@ impl Settings {
         }
     }
 
-    #[cfg(feature = "planted")]
     pub(crate) fn plant(mut self, bug: Option<Planted>) -> Settings {
         // Runs with planted bugs are short, so cleaning up and counting must begin after fewer
         // rows.
@@ -121,17 +116,17 @@ pub(crate) fn disk(id: DiskId, store: &Arc<dyn Store>) -> Disk {
 }
 
 /// Hides the disk from the peers if a planted bug lets copies run.
-#[cfg(feature = "planted")]
 pub(crate) fn plant_disk(disk: Disk, bug: Option<Planted>) -> Disk {
     use duet_router::Planted as Router;
     match bug {
-        Some(Planted::Router(Router::CopiesRun | Router::RestoredDisksRun)) => Disk::default(),
+        Some(Planted::Router(Router::CopiesRun | Router::RestoredDisksRun)) if cfg!(feature = "planted") => {
+            Disk::default()
+        }
         _ => disk,
     }
 }
 
 /// Lets the time jump with the wall clock if that bug is planted.
-#[cfg(feature = "planted")]
 pub(crate) fn plant_clock(clock: &duet_store::NodeClock, bug: Option<Planted>) {
     if bug == Some(Planted::Eventual(duet_engine_eventual::Planted::FollowJumps)) {
         clock.follow_jumps();
@@ -168,7 +163,6 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         build,
         process,
         gate: duet_gate::Config { fair: config.limits.fair, files: config.audit.clone(), planted: None },
-        #[cfg(feature = "planted")]
         planted: None,
     }
 }

@@ -1,6 +1,6 @@
 //! Tests that the manual pages and completions are complete, and that `man` accepts them.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test fails if a step of it does")]
+#![allow(clippy::unwrap_used, reason = "a test fails if a step of it does")]
 
 use std::{
     collections::BTreeSet,
@@ -66,7 +66,7 @@ fn man_accepts_the_pages() {
     }
     let mut man = Command::new("man");
     man.args(["--warnings", "-E", "UTF-8", "-Tutf8", "-Z", "-l"]).args(&all).stdout(Stdio::null());
-    let Ok(output) = man.output() else { return println!("SKIPPED: man is not installed") };
+    let output = man.output().expect("man");
     assert!(output.status.success() && output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

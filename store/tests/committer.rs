@@ -1,5 +1,4 @@
 //! Order, grouping and failures of the committer, and crashes of the in-memory twin.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::{
     sync::{Arc, Mutex},

@@ -2,7 +2,6 @@
 //!
 //! Each check takes a `Disk`, whose store can be closed and opened again. For RocksDB it is a
 //! temporary directory; the in-memory twin is killed.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::{collections::BTreeMap, sync::Arc};
 

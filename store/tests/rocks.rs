@@ -1,6 +1,4 @@
 //! Tests for RocksDB only: locks, damaged files and kills.
-#![cfg(feature = "rocks")]
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::{
     fs,

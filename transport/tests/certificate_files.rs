@@ -1,12 +1,8 @@
 //! Certificates and keys as companies' authorities, tools and editors make them.
 
-#![allow(clippy::print_stdout, clippy::unwrap_used)]
-
-mod company;
-
 use std::{fs, path::Path, process::Command, sync::LazyLock};
 
-use company::{Authority, BOTH, NODE, load, refused};
+use crate::company::{Authority, BOTH, NODE, load, refused};
 use duet_proto::{Certificate, ClusterName, NodeId};
 use duet_transport::{CertificateAuthority, Identity, Issued, Revoked, Tls, TlsError, Validity};
 use proptest::{prelude::*, sample::Index};
@@ -245,20 +241,15 @@ proptest! {
     }
 }
 
-/// Runs `openssl` in a folder. Returns `None`, and says so, if it is not installed.
-fn openssl(folder: &Path, arguments: &str) -> Option<()> {
-    let ran = Command::new("openssl").args(arguments.split(' ')).current_dir(folder).output();
-    let Ok(ran) = ran else {
-        println!("SKIPPED: openssl is not installed");
-        return None;
-    };
+/// Runs `openssl` in a folder.
+fn openssl(folder: &Path, arguments: &str) {
+    let ran = Command::new("openssl").args(arguments.split(' ')).current_dir(folder).output().expect("openssl");
     assert!(ran.status.success(), "openssl {arguments}: {}", String::from_utf8_lossy(&ran.stderr));
-    Some(())
 }
 
 /// Signs a node's certificate for the key in `node.key`.
-fn sign(folder: &Path) -> Option<()> {
-    openssl(folder, "req -new -key node.key -subj /CN=node -out node.csr")?;
+fn sign(folder: &Path) {
+    openssl(folder, "req -new -key node.key -subj /CN=node -out node.csr");
     openssl(folder, "x509 -req -in node.csr -CA ca.pem -CAkey ca.key -days 9 -extfile ext -out node.pem")
 }
 
@@ -274,38 +265,37 @@ fn keys_of_openssl_are_read() {
     let all = || {
         run(
             "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes -subj /CN=Root -days 99 -keyout ca.key -out ca.pem",
-        )?;
+        );
         for (algorithm, old) in [
             ("genpkey -algorithm ed25519", None),
             ("genpkey -algorithm ec -pkeyopt ec_paramgen_curve:P-256", Some("ec")),
             ("ecparam -genkey -name secp384r1", Some("ec")),
             ("genpkey -algorithm rsa -pkeyopt rsa_keygen_bits:2048", Some("rsa -traditional")),
         ] {
-            run(&format!("{algorithm} -out node.key"))?;
-            sign(at)?;
+            run(&format!("{algorithm} -out node.key"));
+            sign(at);
             load("node.key").unwrap_or_else(|e| panic!("{algorithm}: {e}"));
             if let Some(old) = old {
-                run(&format!("{old} -in node.key -out old.key"))?;
+                run(&format!("{old} -in node.key -out old.key"));
                 load("old.key").unwrap_or_else(|e| panic!("{algorithm}, PKCS #1 or SEC 1: {e}"));
-                run(&format!("{old} -in node.key -outform DER -out old.der"))?;
+                run(&format!("{old} -in node.key -outform DER -out old.der"));
                 load("old.der").unwrap_or_else(|e| panic!("{algorithm}, PKCS #1 or SEC 1 in DER: {e}"));
             }
             for (form, name) in [("PEM", "locked.key"), ("DER", "locked.der")] {
-                run(&format!("pkcs8 -topk8 -in node.key -passout pass:secret -outform {form} -out {name}"))?;
+                run(&format!("pkcs8 -topk8 -in node.key -passout pass:secret -outform {form} -out {name}"));
                 let error = refused(load(name));
                 assert!(error.contains("the key is encrypted. Decrypt it: openssl pkey -in "), "{error}");
             }
         }
-        run("pkcs12 -export -inkey node.key -in node.pem -passout pass:secret -out node.p12")?;
+        run("pkcs12 -export -inkey node.key -in node.pem -passout pass:secret -out node.p12");
         assert!(refused(load("node.p12")).contains("openssl pkcs12 -in "));
-        run("crl2pkcs7 -nocrl -certfile node.pem -outform DER -out node.p7b")?;
+        run("crl2pkcs7 -nocrl -certfile node.pem -outform DER -out node.p7b");
         let error = refused(Tls::load(&path("ca.pem"), &path("node.p7b"), &path("node.key")));
         assert!(error.contains("openssl pkcs7 -print_certs -inform DER -in "), "{error}");
-        run("x509 -in node.pem -trustout -addtrust clientAuth -out trusted.pem")?;
+        run("x509 -in node.pem -trustout -addtrust clientAuth -out trusted.pem");
         Tls::load(&path("ca.pem"), &path("trusted.pem"), &path("node.key")).unwrap();
-        run("x509 -in node.pem -text -out text.pem")?;
+        run("x509 -in node.pem -text -out text.pem");
         Tls::load(&path("ca.pem"), &path("text.pem"), &path("node.key")).unwrap();
-        Some(())
     };
     all();
 }

@@ -1,14 +1,9 @@
 //! Lists of revoked certificates as people and authorities write them.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-mod company;
-
 use std::sync::Arc;
 
-use common::{World, address, ip, until};
-use company::{Authority, BOTH, NODE, load, refused};
+use crate::common::{World, address, ip, until};
+use crate::company::{Authority, BOTH, NODE, load, refused};
 use duet_transport::{ConnectError, Connector, Issued, Refusal, Revoked, Tls, TlsError, Validity};
 
 const LATE: i64 = 4_000_000_000;

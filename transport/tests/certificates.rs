@@ -1,13 +1,9 @@
 //! Certificates that change while connections last: renewed, issued by another authority, revoked.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use crate::common::{World, address, cluster, echo, soon, until};
 use bytes::Bytes;
-use common::{World, address, cluster, echo, soon, until};
 use duet_proto::{NodeId, Role};
 use duet_transport::{
     CertificateAuthority, ConnectError, Connection, Endpoint, Identity, Issued, Lane, Refusal, Revoked, StartError,
@@ -241,7 +237,7 @@ async fn who_is_revoked_is_cut_off_and_nobody_else() {
     let lost = issue(&mut world.ca, &app());
     let bad = world.client(8);
     assert!(matches!(bad.renew(set(&pem, &lost)), Err(TlsError::WrongClient { .. })));
-    let bad = duet_transport::Connector::new(set(&pem, &lost), Arc::new(world.net.host(common::ip(9))));
+    let bad = duet_transport::Connector::new(set(&pem, &lost), Arc::new(world.net.host(crate::common::ip(9))));
     let cut = bad.connect(&address(1).to_string(), None).await.unwrap();
     assert!(all_connected(&nodes));
 
@@ -263,7 +259,7 @@ async fn who_is_revoked_is_cut_off_and_nobody_else() {
     // A client with the list refuses the node as well.
     let wary = issue(&mut world.ca, &app());
     let wary = set(&pem, &wary).revoking(revoked).unwrap();
-    let wary = duet_transport::Connector::new(wary, Arc::new(world.net.host(common::ip(10))));
+    let wary = duet_transport::Connector::new(wary, Arc::new(world.net.host(crate::common::ip(10))));
     let third = wary.connect(&address(3).to_string(), None).await;
     assert!(matches!(third, Err(ConnectError::Refused { refusal: Refusal::Revoked, .. })), "{third:?}");
     wary.connect(&address(1).to_string(), None).await.unwrap();

@@ -1,9 +1,5 @@
 //! Requests and answers: many at once, large ones, slow readers, and the end of connections.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr},
@@ -11,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use crate::common::{Intruder, PORT, World, address, cluster, echo, framed, ip, soon, until};
 use bytes::Bytes;
-use common::{Intruder, PORT, World, address, cluster, echo, framed, ip, soon, until};
 use duet_proto::{
     Build, NodeId, Process, Role,
     frame::{ALPN_CLIENT, Hello, VERSION, encode},

@@ -1,9 +1,5 @@
 //! Disks that go back in time.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::{
     sync::{
         Arc,
@@ -12,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use common::{World, address, introduce, ip, soon, until};
+use crate::common::{World, address, introduce, ip, soon, until};
 use duet_proto::{DiskId, NodeId};
 use duet_transport::{Disk, Endpoint};
 

@@ -1,13 +1,9 @@
 //! Peers: lanes, backpressure, broken connections, and the same packets for the same seed.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::{sync::Arc, time::Duration};
 
+use crate::common::{PORT, World, address, cluster, echo, introduce, ip, soon, until};
 use bytes::Bytes;
-use common::{PORT, World, address, cluster, echo, introduce, ip, soon, until};
 use duet_proto::{Build, Level, NodeId};
 use duet_transport::{
     Endpoint, Identity, Lane, Refusal, SendError,

@@ -1,13 +1,9 @@
 //! A new process of a node: a restart is accepted, and a copy beside the original is refused.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::time::Duration;
 
+use crate::common::{World, address, ip, soon, until};
 use bytes::Bytes;
-use common::{World, address, ip, soon, until};
 use duet_proto::NodeId;
 use duet_transport::{Endpoint, Lane, sim::Link};
 use tokio::time::{sleep, timeout};

@@ -1,13 +1,9 @@
 //! Refused connections, and the reasons that the other side gets. After each refusal, the endpoint
 //! still serves others.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::{sync::Arc, time::Duration};
 
-use common::{Intruder, World, address, cluster, echo, framed, ip, soon};
+use crate::common::{Intruder, World, address, cluster, echo, framed, ip, soon};
 use duet_proto::{
     Build, Level, NodeId, Process,
     frame::{Hello, encode},
@@ -84,7 +80,7 @@ async fn each_intruder_is_told_why() {
         let intruder = Intruder::new(world.net.host(ip(66)), alpn, certificate.as_ref());
         let seen = soon(what, intruder.say(address(1), &first, &then)).await;
         assert_eq!(seen, Some(expected), "{what}");
-        common::until(what, || node.stats().refusals.get(&expected).copied().unwrap_or(0) == before + 1).await;
+        crate::common::until(what, || node.stats().refusals.get(&expected).copied().unwrap_or(0) == before + 1).await;
     }
     let connection = world.client(7).connect(&address(1).to_string(), Some(NodeId(1))).await.unwrap();
     let mut answers = connection.incoming().unwrap();
@@ -113,7 +109,7 @@ async fn who_is_revoked_before_the_greeting_is_not_let_in() {
         send.write_all(&greeting).await.unwrap();
         assert_eq!(Refusal::of(&soon(uri, connection.closed()).await), Some(Refusal::Revoked), "{uri}");
     }
-    common::until("nobody is left", || node.stats().clients == 0 && node.peers().connected().is_empty()).await;
+    crate::common::until("nobody is left", || node.stats().clients == 0 && node.peers().connected().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +175,7 @@ async fn a_build_that_is_too_old_is_kept_out_and_told_why() {
     };
     let (nodes, outdated) = ([start(1, 3), start(2, 3)], start(3, 2));
     for node in &nodes {
-        common::introduce(node, 2);
+        crate::common::introduce(node, 2);
         node.peers().require(Level(3));
     }
     outdated.peers().set(NodeId(1), address(1).to_string());
@@ -189,7 +185,7 @@ async fn a_build_that_is_too_old_is_kept_out_and_told_why() {
     // The same if the other node connects.
     nodes[1].peers().set(NodeId(3), address(3).to_string());
     let refused = || nodes[1].stats().refusals.get(&Refusal::Outdated).copied().unwrap_or(0) > 0;
-    common::until("the caller refuses it, too", refused).await;
+    crate::common::until("the caller refuses it, too", refused).await;
     // The greeting of the first release has no feature levels.
     let certificate = world.forge("duet://c1/node/4", Validity::CENTURY);
     let first = Intruder::new(world.net.host(ip(66)), ALPN_PEER, Some(&certificate));

@@ -17,9 +17,7 @@
 //! **The generator must be cheap**, because it runs on the same machine as the store. Each client
 //! is one task, values are slices of a pool, and clients share a few histograms.
 //!
-//! **Comparisons.** The feature `peers` adds binaries that run the same load against Duet and
-//! against etcd or redis in turns. They compare the results of each round, because only ratios
-//! within a run are reliable on a shared machine.
+//! `duet bench` and the benchmarks in `tests/benchmarks` use it.
 //!
 //! The generator does not support load from several machines, or values of different sizes.
 
@@ -28,8 +26,6 @@ mod duet;
 mod load;
 mod report;
 mod seen;
-#[cfg(feature = "clusters")]
-pub mod side;
 mod target;
 mod workload;
 

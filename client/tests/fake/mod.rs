@@ -1,6 +1,6 @@
 //! Nodes that follow a script, on a simulated network: real QUIC and TLS, but no engine.
 
-#![allow(clippy::unwrap_used, dead_code, unreachable_pub, missing_docs)]
+#![allow(unreachable_pub)]
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

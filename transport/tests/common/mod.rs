@@ -1,6 +1,6 @@
 //! A cluster of endpoints on a simulated network, and a raw QUIC client that can send any bytes.
 
-#![allow(clippy::unwrap_used, dead_code, missing_docs, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

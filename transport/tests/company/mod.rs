@@ -1,7 +1,7 @@
 //! A company's own authority: a root, intermediate authorities, and certificates with any names,
 //! usages and validity periods.
 
-#![allow(clippy::unwrap_used, dead_code, missing_docs, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use duet_transport::{Issued, Tls, TlsError, Validity};
 use rcgen::{

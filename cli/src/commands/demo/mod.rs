@@ -81,7 +81,8 @@ fn data(asked: Option<&Path>) -> Result<PathBuf, Failure> {
     let here = std::env::current_exe().and_then(std::fs::canonicalize).unwrap_or_default();
     // For /usr/bin/duet, this is /usr.
     let installed = here.ancestors().nth(2).unwrap_or(Path::new("/usr")).join(INSTALLED);
-    let found = [Path::new(DATA), Path::new(DATA_IN_CLI), &installed].into_iter().find(|path| File::open(path).is_ok());
+    let found =
+        [Path::new(DATA), Path::new(DATA_IN_CLI), &installed].into_iter().find(|path| File::open(path).is_ok());
     found.map(Path::to_owned).ok_or_else(|| {
         Failure::failed(format!(
             "neither {DATA} nor {} can be read; name a data file with --data",

@@ -1,7 +1,6 @@
 //! Restores snapshots with the tools of etcd and reads them from the restored server.
 //!
-//! The tools are looked up in `~/.cache/duet/tools/bin` (below `XDG_CACHE_HOME` if it is set) and in
-//! `PATH`. A test without its tool prints SKIPPED.
+//! `tools/go-programs` compiles the current tools into `~/.cache/duet/tools/bin`. The old ones are Debian's.
 
 use std::{
     env, fs,
@@ -25,25 +24,19 @@ const LEASES: [(i64, i64); 2] = [(0x7777, 3600), (0x8888, 7200)];
 /// Restores with etcd 3.5 or later.
 #[test]
 fn etcdutl_restores_snapshots() {
-    let Some((tool, etcd)) = tools("etcdutl") else { return };
-    restore_and_read(&tool, &etcd);
+    restore_and_read(&current("etcdutl"), &current("etcd"));
 }
 
 /// Restores with etcd 3.4, whose `etcdctl` does the work of `etcdutl`.
 #[test]
 fn etcdctl_restores_snapshots() {
-    let Some((tool, etcd)) = tools("etcdctl") else { return };
-    let help = run(Command::new(&tool).args(["snapshot", "--help"]));
-    if !String::from_utf8_lossy(&help.stdout).contains("restore") {
-        return println!("SKIPPED: {} leaves restores to etcdutl", tool.display());
-    }
-    restore_and_read(&tool, &etcd);
+    restore_and_read(Path::new("etcdctl"), Path::new("etcd"));
 }
 
 /// Starts new clusters whose first member already has the database. Unlike a restore, this needs only the server.
 #[test]
 fn etcd_starts_with_the_database() {
-    let Some(etcd) = find("etcd") else { return println!("SKIPPED: etcd is not installed") };
+    let etcd = current("etcd");
     for sample in Sample::all() {
         let folder = TempDir::new().unwrap();
         let data = folder.path().join("data");
@@ -55,7 +48,7 @@ fn etcd_starts_with_the_database() {
 
 #[test]
 fn bbolt_finds_no_damage() {
-    let Some(bbolt) = find("bbolt") else { return println!("SKIPPED: bbolt is not installed") };
+    let bbolt = current("bbolt");
     for sample in Sample::all() {
         let file = sample.save();
         let output = run(Command::new(&bbolt).arg("check").arg(file.path()));
@@ -218,26 +211,12 @@ fn key_value(json: &Value) -> KeyValue {
     }
 }
 
-/// Returns a tool and the server of its release, which is installed beside it.
-fn tools(name: &str) -> Option<(PathBuf, PathBuf)> {
-    let Some(tool) = find(name) else {
-        println!("SKIPPED: {name} is not installed");
-        return None;
-    };
-    let etcd = tool.with_file_name("etcd");
-    if !etcd.exists() {
-        println!("SKIPPED: there is no etcd beside {}", tool.display());
-        return None;
-    }
-    Some((tool, etcd))
-}
-
-fn find(name: &str) -> Option<PathBuf> {
-    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cache")));
-    let own = cache.map(|cache| cache.join("duet/tools/bin"));
-    let path = env::var_os("PATH").unwrap_or_default();
-    own.into_iter().chain(env::split_paths(&path)).map(|folder| folder.join(name)).find(|tool| tool.exists())
+/// Returns the current version of a tool.
+fn current(name: &str) -> PathBuf {
+    let cache = env::var_os("XDG_CACHE_HOME").map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
+    let tool = cache.join("duet/tools/bin").join(name);
+    assert!(tool.exists(), "{} does not exist: run sh tools/go-programs", tool.display());
+    tool
 }
 
 fn free_address() -> String {

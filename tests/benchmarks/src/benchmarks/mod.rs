@@ -1,0 +1,10 @@
+//! One module for each benchmark.
+
+pub(crate) mod etcd;
+pub(crate) mod etcd_api;
+pub(crate) mod figures;
+pub(crate) mod floor;
+pub(crate) mod redis;
+pub(crate) mod scale;
+pub(crate) mod switch;
+pub(crate) mod tenants;

@@ -1,0 +1,88 @@
+//! Three nodes of etcd.
+
+use std::{env, ffi::OsString, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use duet_etcd::wire::etcdserverpb::{StatusRequest, StatusResponse, maintenance_client::MaintenanceClient};
+use duet_processes::{Port, etcd_program};
+use tempfile::TempDir;
+
+use super::{api::Connection, server::Server};
+
+/// Three nodes of etcd on loopback. They stop when this value is dropped.
+pub(crate) struct Etcd {
+    _servers: Vec<Server>,
+    _folder: TempDir,
+    _ports: Vec<[Port; 2]>,
+    urls: Vec<String>,
+    leader: String,
+}
+
+impl Etcd {
+    /// Starts the nodes and finds their leader.
+    ///
+    /// # Errors
+    /// If etcd is not installed, or does not become ready.
+    pub(crate) async fn start() -> Result<Etcd> {
+        let program = program()?;
+        println!("starting three nodes of {} …", program.display());
+        let folder = TempDir::with_prefix("duet-bench-etcd-")?;
+        let ports = (0..3).map(|_| Ok([Port::claim()?, Port::claim()?])).collect::<Result<Vec<_>>>()?;
+        let url = |port: &Port| format!("http://127.0.0.1:{}", port.number());
+        let members = (1..).zip(&ports).map(|(id, [_, peers])| format!("n{id}={}", url(peers)));
+        let members = members.collect::<Vec<_>>().join(",");
+        let mut servers = Vec::new();
+        for (id, [clients, peers]) in (1..).zip(&ports) {
+            let (name, clients, peers) = (format!("n{id}"), url(clients), url(peers));
+            let mut command = Command::new(&program);
+            command.args(["--name", &name]).arg("--data-dir").arg(folder.path().join(&name));
+            command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
+            command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+            command.args(["--initial-cluster", &members, "--initial-cluster-state", "new"]);
+            command.args(["--logger", "zap", "--log-level", "warn", "--quota-backend-bytes", "8589934592"]);
+            let log = folder.path().join(format!("{name}.log"));
+            servers.push(Server::start("etcd", "etcd-server", command, log)?);
+        }
+        let urls: Vec<String> = ports.iter().map(|[clients, _]| url(clients)).collect();
+        let mut leader = None;
+        for (server, url) in servers.iter_mut().zip(&urls) {
+            if server.until(async || leads(url).await).await? {
+                leader = Some(url.clone());
+            }
+        }
+        let leader = leader.context("no etcd node is the leader")?;
+        println!("etcd has version {}", status(&leader).await?.version);
+        Ok(Etcd { _servers: servers, _folder: folder, _ports: ports, urls, leader })
+    }
+
+    /// Opens connections to the leader.
+    ///
+    /// # Errors
+    /// If a connection fails.
+    pub(crate) async fn connections(&self, number: usize) -> Result<Vec<Connection>> {
+        Connection::open_all(std::slice::from_ref(&self.leader), number).await
+    }
+
+    /// Returns the URL of each node.
+    #[must_use]
+    pub(crate) fn urls(&self) -> &[String] {
+        &self.urls
+    }
+}
+
+/// Returns the etcd that `ETCD` names, or a current one. Distributions have versions that are slower by far.
+fn program() -> Result<OsString> {
+    env::var_os("ETCD").map_or_else(|| Ok(etcd_program()?.into()), Ok)
+}
+
+async fn status(url: &str) -> Result<StatusResponse> {
+    let connection = Connection::open(url).await?;
+    Ok(MaintenanceClient::new(connection.channel()).status(StatusRequest {}).await?.into_inner())
+}
+
+/// Returns whether the node at `url` is the leader. Fails while there is none.
+async fn leads(url: &str) -> Result<bool> {
+    let status = status(url).await?;
+    ensure!(status.leader != 0, "etcd has no leader yet");
+    Ok(status.header.is_some_and(|header| header.member_id == status.leader))
+}

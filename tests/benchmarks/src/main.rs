@@ -1,0 +1,78 @@
+//! `duet-benchmark`: measures real clusters on this machine, also beside etcd and redis. `make bench-…` and
+//! `make figures` call it, and `specs/performance.md` has the results.
+//!
+//! This crate is internal to Duet: its interface may change with any commit.
+
+#![allow(clippy::print_stdout, reason = "the output is the purpose of this program")]
+
+mod benchmarks;
+mod comparison;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Parser;
+use duet_processes::unless_stopped;
+
+use crate::{
+    benchmarks::{etcd, etcd_api, figures, floor, redis, scale, switch, tenants},
+    comparison::Options,
+};
+
+/// The allocator of `duetd`. The load uses the same machine, so it must be cheap, too.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Measure clusters of the duetd in DUET_BIN_DIR
+#[derive(Parser)]
+#[command(name = "duet-benchmark")]
+enum Benchmark {
+    /// Compare strong namespaces with etcd
+    Etcd(Options),
+    /// Compare Duet's etcd API with etcd, with the same client
+    EtcdApi(Options),
+    /// Compare eventual namespaces with redis
+    Redis(Options),
+    /// Compare many records and namespaces with few
+    Scale(Options),
+    /// Show the busiest driver and thread of a node
+    Shares(Options),
+    /// Measure a quiet tenant beside one that sends all it can
+    Tenants(Options),
+    /// Measure the time that the messages and disk syncs of a request take by themselves
+    Floor(floor::Args),
+    /// Measure how long clients wait during a mode switch
+    Switch {
+        /// Directory for the results (JSON and SVG)
+        folder: PathBuf,
+        /// Run a quick check, with small sizes and few switches
+        #[arg(long)]
+        short: bool,
+    },
+    /// Measure failovers, restarts, idle load and watches
+    Figures {
+        /// Only these figures, such as failover or restart
+        names: Vec<String>,
+    },
+}
+
+fn main() -> Result<()> {
+    let benchmark = Benchmark::parse();
+    // It blocks its thread, and starts no process that a signal would have to end.
+    if let Benchmark::Floor(args) = &benchmark {
+        return floor::run(args);
+    }
+    tokio::runtime::Runtime::new()?.block_on(unless_stopped(async {
+        match benchmark {
+            Benchmark::Etcd(options) => etcd::run(options.resolved()).await,
+            Benchmark::EtcdApi(options) => etcd_api::run(options.resolved()).await,
+            Benchmark::Redis(options) => redis::run(options.resolved()).await,
+            Benchmark::Scale(options) => scale::run(options.resolved()).await,
+            Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,
+            Benchmark::Tenants(options) => tenants::run(options.resolved()).await,
+            Benchmark::Switch { folder, short } => switch::run(folder, short).await,
+            Benchmark::Figures { names } => figures::run(&names).await,
+            Benchmark::Floor(_) => Ok(()),
+        }
+    }))
+}

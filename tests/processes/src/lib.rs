@@ -1,0 +1,50 @@
+//! Real processes: `duetd` with real RocksDB, real sockets, and real signals.
+//!
+//! ```text
+//! Cluster   starts, kills, pauses, stops and revives daemons
+//! Link      network namespaces that a cluster's nodes run in, and cuts between them
+//! Disk      a small tmpfs for one node's data
+//! Ledger    the answers that clients got to their writes, and a check of them; Writers fill it
+//! Port      a reserved port of loopback
+//! EtcdApi   servers for programs with etcd clients: Duet, or etcd itself
+//! Direct    a connection to one node, for that node's own answers
+//! ```
+//!
+//! The programs under test are those of `make build`, without any feature for tests; see [`binary`]. Everything listens
+//! on loopback or on addresses of network namespaces that a test creates. Each of these types ends its own processes
+//! when it is dropped, and no others. If the machine lacks a tool or a permission, that is an error: no test is skipped.
+//!
+//! This crate is internal to Duet: its interface may change with any commit.
+
+mod cluster;
+mod direct;
+mod disk;
+mod etcd;
+mod eventual;
+mod leader;
+mod ledger;
+mod link;
+mod port;
+mod programs;
+mod stop;
+mod switch;
+mod wait;
+
+use std::time::Duration;
+
+pub use cluster::{Cluster, Host, Layout};
+pub use direct::{Answered, Direct};
+pub use disk::Disk;
+pub use etcd::{EtcdApi, etcd_program, post};
+pub use eventual::{LocalWriters, settled, shown, status_of};
+pub use leader::{converged, leader};
+pub use ledger::{Ledger, Tally, Writers, retry_until_answered};
+pub use link::Link;
+pub use port::Port;
+pub use programs::{binary, go_program, installed, libraries, node_script, root, test_binary, tools};
+pub use stop::unless_stopped;
+pub use switch::{SwitchInProgress, agreed};
+pub use wait::{until, until_some};
+
+/// The time after which a test gives up waiting for an event.
+pub const PATIENCE: Duration = Duration::from_secs(60);

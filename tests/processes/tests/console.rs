@@ -1,0 +1,52 @@
+//! Runs the scripts of `tests/console` in Chromium. They use the console of three real nodes, and say when one must die.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    process::Stdio,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use duet_processes::{Cluster, Layout, Port, binary, installed, node_script, root};
+
+#[test]
+fn each_task_works_with_the_mouse() -> Result<()> {
+    browse(Cluster::start(Layout::local(3))?, "tasks.js", "mouse")
+}
+
+#[test]
+fn each_task_works_with_the_keyboard_alone() -> Result<()> {
+    browse(Cluster::start(Layout::local(3))?, "tasks.js", "keyboard")
+}
+
+#[test]
+fn the_console_of_a_node_has_the_rights_of_its_user() -> Result<()> {
+    let (port, mut layout) = (Port::claim()?, Layout::local(3));
+    let address = format!("127.0.0.1:{}", port.number());
+    layout.hosts[0].settings = format!("web.listen = \"{address}\"\nweb.cert = \"web.pem\"\nweb.key = \"web.key\"");
+    let mut cluster = Cluster::prepare(layout)?;
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    fs::write(cluster.node_folder(1).join("web.pem"), issued.cert.pem())?;
+    fs::write(cluster.node_folder(1).join("web.key"), issued.signing_key.serialize_pem())?;
+    cluster.revive_all()?;
+    browse(cluster, "users.js", &format!("https://{address}"))
+}
+
+fn browse(mut cluster: Cluster, script: &str, argument: &str) -> Result<()> {
+    let (mut script, chromium) = (node_script(&root().join("tests/console").join(script))?, installed("chromium")?);
+    script.envs(cluster.duet(None, &[])?.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    script.env("DUET", binary("duet")?).env("CHROMIUM", chromium).arg(argument);
+    // If this function returns early, the script finds its standard input closed, and ends.
+    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut answers = child.stdin.take().context("standard input")?;
+    for line in BufReader::new(child.stdout.take().context("standard output")?).lines() {
+        match line?.split_once(' ') {
+            Some(("kill", node)) => cluster.kill(node.parse()?)?,
+            Some(("revive", node)) => cluster.revive(node.parse()?)?,
+            other => bail!("the script asks for {other:?}"),
+        }
+        writeln!(answers, "done")?;
+    }
+    ensure!(child.wait()?.success(), "the script has failed");
+    Ok(())
+}

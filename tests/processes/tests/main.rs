@@ -1,0 +1,30 @@
+//! Tests with real processes, and of the files that are shipped. `specs/testing.md` lists their content.
+
+#![allow(clippy::print_stdout, reason = "the output shows what a run has measured")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod bench_command;
+mod benchmarks;
+mod command_line;
+mod console;
+mod coordination;
+mod crashes;
+mod daemon;
+mod demo;
+mod disk;
+mod documents;
+mod etcd;
+mod etcd_clients;
+mod etcd_server;
+mod eventual;
+mod kubernetes;
+mod packaging;
+mod partitions;
+mod programs;
+mod refusals;
+mod released;
+mod shipped;
+mod switch;
+mod teams;
+mod types;
+mod upgrade;

@@ -1,0 +1,34 @@
+//! The programs under test are those that users get, and programs for earlier releases work with them.
+
+use std::{fs, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use duet_processes::{Cluster, Layout, binary, root, test_binary};
+
+#[test]
+fn only_the_daemon_for_failpoints_has_features_for_tests() -> Result<()> {
+    let has_failpoints = |program| -> Result<bool> {
+        Ok(Command::new("grep").args(["-qF", "DUETD_FAILPOINT"]).arg(program).status()?.success())
+    };
+    ensure!(has_failpoints(test_binary("duetd")?)?, "run make test-programs");
+    ensure!(!has_failpoints(binary("duetd")?)?, "the tests would not run the duetd of make build");
+    Ok(())
+}
+
+/// Each release whose data is in `tests/released` has a program in `tests/programs`.
+#[test]
+fn a_program_for_each_release_of_the_client_library_runs() -> Result<()> {
+    let cluster = Cluster::start(Layout::local(3))?;
+    let raised = cluster.duet(None, &["--timeout", "30s", "upgrade", "--raise"])?.output()?;
+    ensure!(raised.status.success(), "{raised:?}");
+    for release in fs::read_dir(root().join("tests/released"))? {
+        let release = release?.path();
+        if release.is_dir() {
+            let name = release.file_name().context("a name")?.display();
+            let program = test_binary(&format!("examples/release_{name}"))?;
+            let output = cluster.duet(Some(&program), &[])?.output()?;
+            ensure!(output.status.success(), "the program for {name}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+    Ok(())
+}

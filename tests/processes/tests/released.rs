@@ -1,0 +1,212 @@
+//! This build must open the data of all earlier releases: `tests/released/`.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use duet_processes::{Cluster, Layout, PATIENCE, Port, post};
+use duet_proto::{ClusterName, Role};
+use serde_json::Value;
+
+/// The records of an export. Each has its key, and an object with its other fields.
+type Records = BTreeMap<String, Value>;
+
+fn records(lines: &str) -> Result<Records> {
+    let record = |line: &str| {
+        let record: Value = serde_json::from_str(line)?;
+        let key = record.get("key").or_else(|| record.get("key_base64")).context("a record without a key")?;
+        Ok((key.to_string(), record))
+    };
+    lines.lines().map(record).collect()
+}
+
+fn export(cluster: &Cluster, namespace: &str) -> Result<Records> {
+    let output = cluster.duet(None, &["export", namespace, "-"])?.output()?;
+    ensure!(output.status.success(), "export {namespace}: {}", String::from_utf8_lossy(&output.stderr));
+    records(std::str::from_utf8(&output.stdout)?)
+}
+
+/// Waits until a namespace has these records. Members may still be catching up.
+fn expect(cluster: &Cluster, namespace: &str, expected: &Records) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let found = export(cluster, namespace)?;
+        if found == *expected {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            let odd = expected.iter().find(|(key, record)| found.get(*key) != Some(record));
+            let more = found.keys().find(|key| !expected.contains_key(*key));
+            anyhow::bail!("{namespace}: {} records of {}; {odd:?}, {more:?}", found.len(), expected.len());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Returns the output of `duet`, in JSON.
+fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let output = cluster.duet(None, &[&["-o", "json", "--timeout", "30s"], arguments].concat())?.output()?;
+    ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Checks that positions, revisions and timestamps of a release are still valid. The first release has
+/// none.
+fn continues(cluster: &Cluster, release: &Path) -> Result<()> {
+    if !release.join("watch.state").exists() {
+        return Ok(());
+    }
+    let state = cluster.path("watch.state");
+    fs::copy(release.join("watch.state"), &state)?;
+    let state = state.to_str().context("a path")?;
+    let next = ask(cluster, &["watch", "orders", "--prefix", "marked", "--state", state, "--events", "1"])?;
+    ensure!(serde_json::from_str::<Value>(&next)?["value"] == "third", "the watch continues with {next}");
+    let watched: Value = serde_json::from_str(&fs::read_to_string(release.join("watched.json"))?)?;
+    let past = ask(cluster, &["get", "orders", "marked", "--at", &watched["revision"].to_string()])?;
+    ensure!(serde_json::from_str::<Value>(&past)?["value"] == "second", "the value of that revision is {past}");
+    let earlier: u64 = fs::read_to_string(release.join("timestamp"))?.trim().parse()?;
+    let output = cluster.duet(None, &["--timeout", "30s", "timestamp"])?.output()?;
+    let later: u64 = String::from_utf8(output.stdout)?.trim().parse()?;
+    ensure!(later > earlier, "timestamp {later} after {earlier}");
+    Ok(())
+}
+
+/// Compares the entries that etcd clients see in the namespace `default` with those that the
+/// release has shown.
+fn etcd(client: &Port, release: &Path) -> Result<()> {
+    let Ok(expected) = fs::read_to_string(release.join("etcd.json")) else { return Ok(()) };
+    // JSON has 64-bit numbers as text.
+    let entries = |answer: &str| -> Result<Vec<BTreeMap<String, String>>> {
+        let answer: Value = serde_json::from_str(answer)?;
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let entry = |entry: &Value| Some(entry.as_object()?.iter().map(|(k, v)| (k.clone(), text(v))).collect());
+        answer["kvs"].as_array().context("entries")?.iter().map(|of| entry(of).context("an entry")).collect()
+    };
+    let (_, answer) = post(client, "/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#)?;
+    ensure!(entries(&answer)? == entries(&expected)?, "etcd clients see {answer} instead of {expected}");
+    Ok(())
+}
+
+/// Checks the rights, the quota and the audit log of a release that has them. etcd clients reach the team's namespace at `port`.
+fn teams(cluster: &mut Cluster, port: &Port, release: &Path) -> Result<()> {
+    let Ok(grants) = fs::read_to_string(release.join("grants.json")) else { return Ok(()) };
+    let found = ask(cluster, &["grant", "list"])?;
+    ensure!(
+        serde_json::from_str::<Value>(&found)? == serde_json::from_str::<Value>(&grants)?,
+        "the grants are {found}"
+    );
+    let audit = ask(cluster, &["audit", "--from", "1"])?;
+    ensure!(audit.starts_with(&fs::read_to_string(release.join("audit.jsonl"))?), "the audit log is {audit}");
+    ask(cluster, &["audit", "--verify"])?;
+    for (user, arguments, said) in [
+        ("app-a", &["get", "team-a.orders", "team-a.orders/01"][..], "v01 of team-a.orders"),
+        ("app-b", &["get", "team-a.orders", "team-a.orders/01"], "permission denied"),
+        ("app-a", &["put", "team-a.orders", "new", "value"], "quota of 58 keys"),
+    ] {
+        cluster.certify_client(user, Role::Client)?;
+        let files = ["pem", "key"].map(|kind| cluster.path(&format!("{user}.{kind}")));
+        let output =
+            cluster.duet(None, arguments)?.env("DUET_CERT", &files[0]).env("DUET_KEY", &files[1]).output()?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(text.contains(said), "{user}, {arguments:?}: {text}");
+    }
+    for (password, status) in [("a password", 200), ("another", 400)] {
+        let answer = post(port, "/v3/auth/authenticate", &format!(r#"{{"name":"report","password":"{password}"}}"#))?;
+        ensure!(answer.0 == status, "with the password {password:?}: {answer:?}");
+    }
+    Ok(())
+}
+
+/// Waits until each node has measured the size of a namespace, which the releases did not store.
+fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
+    let (metric, deadline) =
+        (format!("duet_namespace_bytes{{namespace=\"{namespace}\"}} "), Instant::now() + PATIENCE);
+    let size = |id| -> Option<u64> {
+        cluster.http(id, "/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&metric))?.parse().ok()
+    };
+    loop {
+        let sizes: Vec<_> = cluster.ids().into_iter().map(size).collect();
+        if sizes.iter().all(|size| *size > Some(0) && *size == sizes[0]) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the sizes of {namespace} are {sizes:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn open(release: &Path) -> Result<()> {
+    let (client, team) = (Port::claim()?, Port::claim()?);
+    let mut layout = Layout::local(3);
+    layout.hosts[0].settings = format!(
+        r#"etcd.listeners = {{ "127.0.0.1:{}" = "default", "127.0.0.1:{}" = "team-a.orders" }}"#,
+        client.number(),
+        team.number()
+    );
+    let mut cluster = Cluster::prepare_as(&ClusterName::new("playground")?, layout)?;
+    let unpacked = cluster.path("released");
+    fs::create_dir(&unpacked)?;
+    let status =
+        Command::new("tar").arg("xzf").arg(release.join("cluster.tar.gz")).current_dir(&unpacked).status()?;
+    ensure!(status.success(), "tar: {status}");
+    for id in cluster.ids() {
+        fs::rename(unpacked.join(format!("pg/node{id}/data")), cluster.node_folder(id).join("data"))?;
+        cluster.spawn(id)?;
+    }
+    for id in cluster.ids() {
+        cluster.wait_ready(id)?;
+    }
+    let mut expected = BTreeMap::new();
+    for file in fs::read_dir(release)? {
+        let file = file?.path();
+        if file.extension().is_some_and(|extension| extension == "jsonl") && !file.ends_with("audit.jsonl") {
+            let name = file.file_stem().and_then(|name| name.to_str()).context("a name")?.to_owned();
+            expected.insert(name, records(&fs::read_to_string(&file)?)?);
+        }
+    }
+    ensure!(expected.len() >= 6, "{} holds {} exports", release.display(), expected.len());
+    let (late, key) = (expected.get_mut("late").context("late.jsonl")?, "\"only-on-3\"");
+    let deadline = Instant::now() + PATIENCE;
+    while !late.contains_key(key) {
+        ensure!(Instant::now() < deadline, "the late write of node 3 does not arrive");
+        std::thread::sleep(Duration::from_millis(100));
+        late.extend(export(&cluster, "late")?.remove_entry(key));
+    }
+    for (namespace, records) in &expected {
+        expect(&cluster, namespace, records)?;
+        measured(&cluster, namespace)?;
+    }
+    continues(&cluster, release)?;
+    etcd(&client, release)?;
+    teams(&mut cluster, &team, release)?;
+    // Start all nodes once more, with the data that this build has written.
+    for id in cluster.ids() {
+        cluster.stop(id)?;
+        cluster.revive(id)?;
+    }
+    for (namespace, records) in &expected {
+        expect(&cluster, namespace, records)?;
+    }
+    continues(&cluster, release)?;
+    etcd(&client, release)?;
+    teams(&mut cluster, &team, release)?;
+    for namespace in expected.keys().filter(|name| name.starts_with("typed-")) {
+        let sum = cluster.duet(None, &["add", namespace, "visits", "1"])?.output()?;
+        ensure!(sum.stdout == b"19\n", "an addition in {namespace}: {sum:?}");
+    }
+    println!("{}: {} namespaces", release.display(), expected.len());
+    Ok(())
+}
+
+#[test]
+fn the_data_of_every_release_can_be_opened() -> Result<()> {
+    let folder = duet_processes::root().join("tests/released");
+    let mut releases: Vec<_> = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+    releases.retain(|path| path.is_dir());
+    ensure!(!releases.is_empty(), "tests/released contains no release");
+    releases.iter().try_for_each(|release| open(release).with_context(|| release.display().to_string()))
+}

@@ -1,0 +1,72 @@
+//! The archive, the image and the manifests, made by the scripts of `packaging` from the programs under test.
+
+use std::{fs, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use duet_processes::{Link, binary, installed, root};
+
+/// Debian's packages of libraries belong to this Python.
+const PYTHON: &str = "/usr/bin/python3 -B";
+
+#[test]
+fn the_archive_installs_and_uninstalls_itself() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let sh = |script: &str| sh(&format!("cd '{}' && {script}", folder.path().display()));
+    sh("for page in man1/duet.1 bash/duet zsh/_duet fish/duet.fish; do install -D /dev/null pages/$page; done")?;
+    sh("\"$ROOT/packaging/dist/archive\" \"$PROGRAMS\" pages . && sha256sum -c ./*.sha256 && tar xf ./*.tar.gz")?;
+
+    sh("mv duet-*-linux archive && archive/install.sh --prefix 'my tools'")?;
+    ensure!(sh("'my tools/bin/duetd' -V")?.starts_with("duetd "));
+    sh("DESTDIR=$PWD/system archive/install.sh --prefix /opt/duet --systemd")?;
+    ensure!(sh("cat system/etc/systemd/system/duetd.service")?.contains("ExecStart=/opt/duet/bin/duetd"));
+    sh("archive/install.sh --prefix 'my tools' --uninstall")?;
+    sh("DESTDIR=$PWD/system archive/install.sh --prefix /opt/duet --systemd --uninstall")?;
+    assert_eq!(sh("find 'my tools' system -type f")?, "");
+
+    let damaged = sh("echo >>archive/bin/duet && archive/install.sh --prefix other").err().context("no error")?;
+    ensure!(damaged.to_string().contains("the archive is damaged") && !folder.path().join("other").exists());
+    Ok(())
+}
+
+#[test]
+fn the_pods_of_the_manifests_survive_new_addresses() -> Result<()> {
+    let link = Link::make(7)?;
+    let hosts = link.layout().hosts.into_iter();
+    let places = hosts.map(|host| format!(" {}={}", host.namespace.unwrap_or_default(), host.address));
+    sh(&format!("{PYTHON} tests/containers/move.py \"$PROGRAMS\"{}", places.collect::<String>())).map(drop)
+}
+
+#[test]
+fn the_plain_manifests_are_those_of_the_chart() -> Result<()> {
+    sh("\"$HELM\" lint --strict --kube-version 1.31.0 packaging/kubernetes/chart")?;
+    let plain = fs::read_to_string(root().join("packaging/kubernetes/duet.yaml"))?;
+    ensure!(sh("packaging/kubernetes/plain")? == plain, "run make manifests");
+    Ok(())
+}
+
+#[test]
+fn the_manifests_fit_the_schemas_of_kubernetes() -> Result<()> {
+    let go = "go -C tests/etcd/kubernetes";
+    sh(&format!("{go} mod download k8s.io/kubernetes"))?;
+    let sources = sh(&format!("{go} list -m -f '{{{{.Dir}}}}' k8s.io/kubernetes"))?;
+    let schemas = format!("{PYTHON} tests/containers/schemas.py '{}/api/openapi-spec/swagger.json'", sources.trim());
+    let check = |manifests: &str| sh(&format!("({manifests}) | {schemas}"));
+    check("cat packaging/kubernetes/duet.yaml")?;
+    check(
+        "cd \"$(mktemp -d)\" && PATH=$PROGRAMS:$PATH \"$ROOT/packaging/kubernetes/certificates\" && rm -r \"$PWD\"",
+    )?;
+    ensure!(check("sed s/minReadySeconds/minReadySecond/ packaging/kubernetes/duet.yaml").is_err());
+    check("packaging/kubernetes/plain --values tests/containers/values.yaml")?;
+    Ok(())
+}
+
+/// Runs a script in the root of the repository, and returns its output.
+fn sh(script: &str) -> Result<String> {
+    let programs = binary("duetd")?.with_file_name("");
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).current_dir(root()).env("ROOT", root()).env("PROGRAMS", programs);
+    let output = command.env("HELM", installed("helm").unwrap_or_else(|_| "helm".into())).output()?;
+    let [text, messages] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    ensure!(output.status.success(), "{text}{messages}");
+    Ok(text)
+}

@@ -1,0 +1,143 @@
+//! Upgrades a cluster of the last release node by node, while clients write and namespaces are
+//! switched.
+//!
+//! `make upgrade-test` builds the release, and names the folder of its programs in
+//! `DUET_RELEASED_BIN_DIR`.
+
+use std::{path::PathBuf, process::Stdio, time::Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use duet_client::{ClientError, Error, Level, Mode, NewNamespace};
+use duet_processes::{Cluster, Layout, Ledger, PATIENCE, Writers, retry_until_answered};
+use tokio::time::{Duration, sleep};
+
+/// The programs of the release.
+struct Builds {
+    duetd: PathBuf,
+    duet: PathBuf,
+}
+
+impl Builds {
+    fn find() -> Option<Builds> {
+        let folder = PathBuf::from(std::env::var_os("DUET_RELEASED_BIN_DIR")?);
+        Some(Builds { duetd: folder.join("duetd"), duet: folder.join("duet") })
+    }
+
+    /// Returns the output of the released `duet`.
+    fn old(&self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+        let output = cluster.duet(Some(&self.duet), arguments)?.output()?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "the released duet {arguments:?}: {}: {said}", output.status);
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+/// Stops a node cleanly and starts it with another build.
+fn replace(cluster: &mut Cluster, id: u32, program: Option<&PathBuf>) -> Result<()> {
+    ensure!(cluster.stop(id)?.success(), "node {id} did not stop cleanly");
+    cluster.install(id, program.cloned())?;
+    cluster.revive(id)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_the_last_release_without_a_failed_request() -> Result<()> {
+    let Some(builds) = Builds::find() else {
+        println!("SKIPPED: DUET_RELEASED_BIN_DIR is not set; make upgrade-test sets it");
+        return Ok(());
+    };
+    let mut cluster = Cluster::prepare(Layout::local(3))?;
+    for id in cluster.ids() {
+        cluster.install(id, Some(builds.duetd.clone()))?;
+        cluster.spawn(id)?;
+    }
+    for id in cluster.ids() {
+        cluster.wait_ready(id)?;
+    }
+
+    // The client of this build must work with a cluster of the release.
+    let client = cluster.client().await?;
+    for (name, new) in [
+        ("strong", NewNamespace::strong()),
+        ("eventual", NewNamespace::eventual()),
+        ("switched", NewNamespace::eventual()),
+        ("old", NewNamespace::strong()),
+    ] {
+        client.admin().timeout(PATIENCE).create_namespace(name, new).await?;
+    }
+    // The first release has no feature levels.
+    let has_levels = builds.old(&cluster, &["--timeout", "30s", "upgrade", "--raise"]).is_ok();
+    match client.timestamps(1).await {
+        Ok(_) if has_levels => {}
+        Err(ClientError::Cluster(Error::NeedsUpgrade { needs: Level::TIMESTAMPS, has: Level::FIRST, .. }))
+            if !has_levels => {}
+        other => bail!("timestamps of a released cluster: {other:?}"),
+    }
+    let sessions: &[&str] = if has_levels { &["strong", "eventual"] } else { &[] };
+    for name in sessions {
+        builds.old(&cluster, &["put", name, "session", "x", "--ttl", "10m"])?;
+    }
+    let status = cluster.duet(None, &["status"])?.output()?;
+    ensure!(status.status.success(), "this build's status of a released cluster: {status:?}");
+
+    let mut loads = Vec::new();
+    for name in ["strong", "eventual", "switched"] {
+        let (namespace, ledger) = (client.namespace(name)?, Ledger::new());
+        let writers = Writers::start(&namespace, &ledger, 4);
+        ledger.progress(50).await?;
+        loads.push((name, namespace, ledger, writers));
+    }
+    let mut bench = cluster.duet(Some(&builds.duet), &["-o", "json", "bench", "old", "--duration", "30s"])?;
+    let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+
+    // Node 1 returns to the release once. A switch is in progress at each step.
+    let old = Some(&builds.duetd);
+    let steps = [(1, None), (1, old), (1, None), (2, None), (3, None)];
+    for ((id, program), to) in steps.into_iter().zip([Mode::Strong, Mode::Eventual].into_iter().cycle()) {
+        client.admin().timeout(PATIENCE).switch_mode("switched", to, Vec::new()).await?;
+        replace(&mut cluster, id, program)?;
+        let deadline = Instant::now() + PATIENCE;
+        while retry_until_answered(async || client.admin().switch("switched").await).await?.progress.is_some() {
+            ensure!(Instant::now() < deadline, "the switch to {to} does not end");
+            sleep(Duration::from_millis(50)).await;
+        }
+        for (name, _, ledger, _) in &loads {
+            ledger.progress(50).await.with_context(|| format!("{name}, after node {id}"))?;
+        }
+        println!("node {id} runs {}", if program.is_some() { "the release" } else { "this build" });
+    }
+    let bench = bench.wait_with_output()?;
+    ensure!(bench.status.success(), "the released bench: {}", String::from_utf8_lossy(&bench.stderr));
+
+    // All nodes support the next level, so the cluster rises to it.
+    let raised = cluster.duet(None, &["--timeout", "30s", "upgrade", "--raise"])?.output()?;
+    ensure!(raised.status.success(), "{raised:?}");
+    let first = client.timestamps(3).await?;
+    ensure!(client.timestamps(1).await?.start >= first.end, "timestamps rise");
+
+    for (name, namespace, ledger, writers) in loads {
+        let tally = writers.finish().await?;
+        let keys = ledger.verify(&namespace).await?;
+        println!("{name}: {tally}; {keys} keys verified");
+        ensure!(tally.refused == 0 && tally.unknown == 0, "{name}: {tally}");
+    }
+
+    for name in sessions {
+        ensure!(builds.old(&cluster, &["get", name, "session"])? == "x\n", "a value of {name} has ended early");
+    }
+
+    // The released programs must work with the new cluster.
+    builds.old(&cluster, &["put", "old", "k", "v"])?;
+    ensure!(builds.old(&cluster, &["get", "old", "k"])? == "v\n", "the released duet reads what it wrote");
+    builds.old(&cluster, &["status"])?;
+
+    // The release can no longer open the disk. It must refuse it, and change nothing.
+    cluster.stop(3)?;
+    cluster.install(3, Some(builds.duetd.clone()))?;
+    cluster.spawn(3)?;
+    let ended = cluster.wait_end(3)?;
+    ensure!(ended.code() == Some(2), "the release on a disk of a later level ended with {ended}");
+    let why = if has_levels { "feature level 3" } else { "layout version 7" };
+    ensure!(cluster.log(3).contains(why), "{}", cluster.log(3));
+    cluster.install(3, None)?;
+    cluster.revive(3)
+}

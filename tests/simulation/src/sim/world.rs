@@ -1,0 +1,531 @@
+//! The nodes of a simulation with their disks, clocks and network, and the faults that the plan
+//! causes.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use duet_client::Client;
+use duet_engine_strong::Offload;
+use duet_node::{Node, Parts, config::Resolved};
+use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role};
+use duet_store::{Committer, WallClock, memory::MemoryStore};
+use duet_transport::{
+    CertificateAuthority, Identity, Principal, Tls, Validity,
+    sim::{Link, SimNet},
+};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::time::{Instant, sleep, sleep_until};
+
+pub use duet_node::Planted as Bug;
+
+use super::{
+    audit::Disks,
+    plan::{Fault, Plan},
+    watch::Watch,
+};
+
+/// The port of all nodes.
+const PORT: u16 = 7400;
+/// The simulated Unix time at which a run begins, in milliseconds.
+const BEGIN_MS: i64 = 1_900_000_000_000;
+/// The longest duration of a clean stop.
+const STOP: Duration = Duration::from_secs(10);
+/// The time between two checks of the replicas.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// A running simulation.
+pub struct World {
+    /// The network.
+    pub net: SimNet,
+    began: Instant,
+    rng: ChaCha8Rng,
+    cluster: ClusterName,
+    authority: CertificateAuthority,
+    founders: BTreeMap<NodeId, String>,
+    pub(super) machines: BTreeMap<u32, Machine>,
+    pub(super) clients: u32,
+    watch: Watch,
+    pub(super) calm: Link,
+    sync: Duration,
+    planted: Option<Bug>,
+    disks: Disks,
+}
+
+/// A host: the parts that survive a crash, and its node while that runs.
+pub(super) struct Machine {
+    /// The identity of its node. A copy has that of another machine.
+    identity: NodeId,
+    disk: Arc<MemoryStore>,
+    tls: Tls,
+    pub(super) clock: Arc<Clock>,
+    pub(super) node: Option<Node>,
+    starts: u64,
+    build: Build,
+}
+
+/// A wall clock. It follows tokio's time with an offset that faults change, and with a small error
+/// in its rate.
+pub(super) struct Clock {
+    began: Instant,
+    pub(super) offset_ms: AtomicI64,
+    /// The offset that it gets when the machine starts again.
+    pub(super) ahead_at_start_ms: AtomicI64,
+    /// How much too fast it is, in millionths.
+    drift_ppm: AtomicI64,
+}
+
+impl WallClock for Clock {
+    fn now_ms(&self) -> u64 {
+        let elapsed = i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX);
+        let drift = elapsed.saturating_mul(self.drift_ppm.load(Ordering::Relaxed)) / 1_000_000;
+        u64::try_from(BEGIN_MS + elapsed + drift + self.offset_ms.load(Ordering::Relaxed)).unwrap_or_default()
+    }
+}
+
+/// The part of a fault that has to be undone later.
+#[derive(Debug)]
+pub(super) enum Undo {
+    Restart(u32),
+    Power(Vec<u32>),
+    Reopen { side: Vec<u32>, one_way: bool },
+    Calm,
+}
+
+impl World {
+    /// Starts all nodes of a plan.
+    ///
+    /// # Errors
+    /// If a node does not start.
+    pub async fn start(plan: &Plan, planted: Option<Bug>) -> Result<World, String> {
+        if planted.is_some() && !cfg!(feature = "planted") {
+            return Err("bugs are planted only with the feature `planted`".into());
+        }
+        let cluster = ClusterName::new("sim").map_err(|e| e.to_string())?;
+        let mut authority = CertificateAuthority::from_seed(&cluster, plan.seed).map_err(|e| e.to_string())?;
+        let net = SimNet::new(plan.seed);
+        let calm = Link {
+            delay: plan.delay.0..plan.delay.1,
+            loss: f64::from(plan.loss_permille) / 1000.0,
+            duplicate: f64::from(plan.duplicate_permille) / 1000.0,
+            reorder: f64::from(plan.reorder_permille) / 1000.0,
+        };
+        net.set_default(calm.clone());
+        let began = Instant::now();
+        let build = plan.build();
+        let (mut machines, disks) = (BTreeMap::new(), Disks::default());
+        for id in 1..=plan.nodes {
+            let tls = tls(&mut authority, &cluster, Principal::Node(NodeId(id)))?;
+            let clock = Arc::new(Clock {
+                began,
+                offset_ms: AtomicI64::new(0),
+                ahead_at_start_ms: AtomicI64::new(0),
+                drift_ppm: AtomicI64::new(0),
+            });
+            let disk = MemoryStore::new();
+            disks.put(NodeId(id), disk.clone());
+            let (identity, build) = (NodeId(id), build.clone());
+            machines.insert(id, Machine { identity, disk, tls, clock, node: None, starts: 0, build });
+        }
+        let founders = machines.keys().map(|id| (NodeId(*id), address(*id).to_string())).collect();
+        let rng = ChaCha8Rng::seed_from_u64(plan.seed ^ 0x5eed);
+        let sync = plan.sync;
+        let mut world = World {
+            net,
+            began,
+            rng,
+            cluster,
+            authority,
+            founders,
+            machines,
+            clients: plan.clients,
+            watch: Watch::default(),
+            calm,
+            sync,
+            planted,
+            disks,
+        };
+        for id in 1..=plan.nodes {
+            world.boot(id).await?;
+        }
+        Ok(world)
+    }
+
+    /// Returns a function that returns the simulated microseconds since the beginning of the run.
+    pub fn clock(&self) -> impl Fn() -> i64 + Send + Sync + Clone + 'static {
+        let began = self.began;
+        move || i64::try_from(began.elapsed().as_micros()).unwrap_or(i64::MAX)
+    }
+
+    /// Returns a client on a host of its own.
+    ///
+    /// # Errors
+    /// If it has no certificate, or its settings are refused.
+    pub async fn client(&mut self, number: u32, role: Role) -> Result<Client, String> {
+        let name = format!("client-{number}");
+        let tls = tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?;
+        let host = self.net.host(client_address(number));
+        Client::builder()
+            .endpoints(self.founders.values().cloned())
+            .tls(tls)
+            .network(Arc::new(host))
+            .seed(self.rng.random())
+            .timeout(Duration::from_secs(4))
+            .connect()
+            .await
+            .map_err(|error| format!("client {number} cannot connect: {error}"))
+    }
+
+    pub(super) async fn boot(&mut self, id: u32) -> Result<(), String> {
+        let seed: u64 = self.rng.random();
+        let founders = self.founders.clone();
+        let Some(machine) = self.machines.get_mut(&id) else { return Ok(()) };
+        let config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
+        if machine.starts > 0 {
+            // A machine asks a time server when it starts, but the answer can be wrong.
+            let ahead_ms = machine.clock.ahead_at_start_ms.load(Ordering::Relaxed);
+            machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+        }
+        machine.starts += 1;
+        let sync = self.sync;
+        // Half of the nodes work as if they had several threads.
+        let parallel = seed & 4 != 0;
+        let parts = Parts {
+            store: machine.disk.clone(),
+            committer: Committer::start_task(machine.disk.clone(), move || sync).submitters_write(parallel),
+            network: Arc::new(self.net.host(address(id).ip())),
+            wall: machine.clock.clone(),
+            tls: machine.tls.clone(),
+            seed: Some(seed),
+            log_piece_bytes: Some(1 << 10),
+            // Nodes with different numbers understand each other.
+            drivers: Some(1 + (seed % 4) as usize),
+            offload: parallel.then(|| Offload { bytes: 0, delay: Duration::from_millis(seed >> 3 & 7) }),
+            build: machine.build.clone(),
+            planted: self.planted,
+        };
+        let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
+        machine.node = Some(node);
+        Ok(())
+    }
+
+    /// Starts a machine from a snapshot of another one, which continues to run.
+    ///
+    /// # Errors
+    /// If its node does not start.
+    pub(super) async fn copy(&mut self, original: u32, to: u32) -> Result<(), String> {
+        let Some(machine) = self.machines.get(&original) else { return Err(format!("there is no node {original}")) };
+        let copy = Machine {
+            identity: machine.identity,
+            disk: machine.disk.copy(),
+            tls: machine.tls.clone(),
+            clock: machine.clock.clone(),
+            node: None,
+            starts: machine.starts,
+            build: machine.build.clone(),
+        };
+        self.machines.insert(to, copy);
+        self.boot(to).await
+    }
+
+    /// Returns a copy of the disk of a machine while its node runs, like a snapshot of a virtual
+    /// machine.
+    pub(super) fn copy_disk(&self, id: u32) -> Option<Arc<MemoryStore>> {
+        self.machines.get(&id).map(|machine| machine.disk.copy())
+    }
+
+    /// Replaces the disk of a machine. Its node must not be running.
+    pub(super) fn replace_disk(&mut self, id: u32, disk: Arc<MemoryStore>) {
+        if let Some(machine) = self.machines.get_mut(&id) {
+            self.disks.put(NodeId(id), disk.clone());
+            machine.disk = disk;
+        }
+    }
+
+    /// Cuts the link between two nodes, or connects them again.
+    pub(super) fn cut_link(&self, one: u32, other: u32, cut: bool) {
+        let (one, other) = (address(one).ip(), address(other).ip());
+        for (from, to) in [(one, other), (other, one)] {
+            if cut { self.net.block(from, to) } else { self.net.unblock(from, to) }
+        }
+    }
+
+    /// Returns the reason why the node of a machine has failed, if it has.
+    pub(super) fn failure(&self, id: u32) -> Option<String> {
+        self.machines.get(&id).and_then(|machine| machine.node.as_ref()?.healthy().err())
+    }
+
+    /// Removes a machine for good.
+    pub(super) fn remove(&mut self, id: u32) {
+        self.crash(id);
+        self.machines.remove(&id);
+    }
+
+    /// Sets the build that a node runs from its next start on.
+    pub(super) fn install(&mut self, id: u32, build: Build) {
+        if let Some(machine) = self.machines.get_mut(&id) {
+            machine.build = build;
+        }
+    }
+
+    pub(super) fn crash(&mut self, id: u32) -> bool {
+        let seed = self.rng.random();
+        let Some(machine) = self.machines.get_mut(&id) else { return false };
+        let Some(node) = machine.node.take() else { return false };
+        node.kill();
+        self.net.crash(address(id).ip());
+        machine.disk = machine.disk.crash(seed);
+        self.disks.put(NodeId(id), machine.disk.clone());
+        true
+    }
+
+    /// Stops a node cleanly, and then turns its machine off.
+    pub(super) async fn shut_down(&mut self, id: u32) {
+        if let Some(node) = self.machines.get(&id).and_then(|machine| machine.node.clone()) {
+            node.stop(Instant::now() + STOP).await;
+        }
+        self.crash(id);
+    }
+
+    /// Causes the faults of the plan until its end.
+    ///
+    /// # Errors
+    /// If a node fails by itself or does not start again.
+    pub async fn run_faults(&mut self, plan: &Plan) -> Result<(), String> {
+        let mut agenda: BTreeMap<(Duration, u64), Step> = BTreeMap::new();
+        let mut order = 0..;
+        let mut note = |agenda: &mut BTreeMap<_, _>, at: Duration, step: Step| {
+            agenda.insert((at, order.next().unwrap_or(u64::MAX)), step);
+        };
+        for (at, fault) in &plan.faults {
+            note(&mut agenda, *at, Step::Fault(fault.clone()));
+        }
+        let start = Instant::now();
+        while let Some(((at, _), step)) = agenda.pop_first() {
+            if at >= plan.work {
+                break;
+            }
+            self.run_until(start + at).await?;
+            match step {
+                Step::Fault(fault) => {
+                    if let Some((after, undo)) = self.cause(fault).await? {
+                        note(&mut agenda, at + after, Step::Undo(undo));
+                    }
+                }
+                Step::Undo(undo) => self.undo(undo).await?,
+            }
+        }
+        self.run_until(start + plan.work).await?;
+        self.failures()
+    }
+
+    /// Waits until a time, and checks the replicas meanwhile.
+    ///
+    /// # Errors
+    /// If the report of a replica contradicts an earlier one.
+    pub(super) async fn run_until(&mut self, until: Instant) -> Result<(), String> {
+        while Instant::now() < until {
+            sleep_until(until.min(Instant::now() + LOOK)).await;
+            self.look().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks all replicas once. Returns the terms and leaders of the user's namespaces.
+    pub(super) async fn look(&mut self) -> Result<Vec<(u64, u32)>, String> {
+        let mut leaders = Vec::new();
+        for (id, machine) in &self.machines {
+            let Some(node) = &machine.node else { continue };
+            for status in node.status().await.namespaces {
+                self.watch.note(*id, &status)?;
+                if status.role == GroupRole::Leader && !status.name.is_system() {
+                    leaders.push((status.term, *id));
+                }
+            }
+        }
+        leaders.sort_unstable();
+        Ok(leaders)
+    }
+
+    async fn undo(&mut self, undo: Undo) -> Result<(), String> {
+        match undo {
+            Undo::Restart(node) => self.boot(node).await,
+            Undo::Power(nodes) => {
+                for node in nodes {
+                    self.boot(node).await?;
+                    self.run_until(Instant::now() + LOOK).await?;
+                }
+                Ok(())
+            }
+            Undo::Reopen { side, one_way } => {
+                self.cut(&side, one_way, false);
+                Ok(())
+            }
+            Undo::Calm => {
+                self.net.set_default(self.calm.clone());
+                Ok(())
+            }
+        }
+    }
+
+    /// Cuts the nodes of `side` from the other nodes, or connects them again. Clients still reach
+    /// all nodes.
+    pub(super) fn cut(&mut self, side: &[u32], one_way: bool, cut: bool) {
+        for inner in side {
+            for outer in self.machines.keys().filter(|id| !side.contains(id)) {
+                let (inner, outer) = (address(*inner).ip(), address(*outer).ip());
+                let ways = [Some((inner, outer)), (!one_way).then_some((outer, inner))];
+                for (from, to) in ways.into_iter().flatten() {
+                    if cut { self.net.block(from, to) } else { self.net.unblock(from, to) }
+                }
+            }
+        }
+    }
+
+    /// Ends all faults: connects all links, starts all nodes and corrects all clocks.
+    ///
+    /// # Errors
+    /// If a node does not start, or has failed by itself.
+    pub async fn heal(&mut self) -> Result<(), String> {
+        self.net.heal();
+        self.net.set_default(Link::CALM);
+        for id in self.machines.keys().copied().collect::<Vec<_>>() {
+            if self.machines.get(&id).is_some_and(|machine| machine.node.is_none()) {
+                self.boot(id).await?;
+            }
+        }
+        self.failures()
+    }
+
+    /// Returns the disks of all nodes.
+    #[must_use]
+    pub fn disks(&self) -> Disks {
+        self.disks.clone()
+    }
+
+    /// Sets the error of a node's wall clock. A positive value makes it too fast, in millionths.
+    pub fn drift(&self, node: u32, ppm: i64) {
+        if let Some(machine) = self.machines.get(&node) {
+            machine.clock.drift_ppm.store(ppm, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets all wall clocks to the simulated time plus this number of milliseconds. From now on,
+    /// their rate is right.
+    pub fn set_clocks(&self, ahead_ms: i64) {
+        for machine in self.machines.values() {
+            machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+            machine.clock.drift_ppm.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the status of the replicas of each running node.
+    pub async fn statuses(&self) -> BTreeMap<NodeId, Vec<NamespaceStatus>> {
+        let mut statuses = BTreeMap::new();
+        for (id, machine) in &self.machines {
+            if let Some(node) = &machine.node {
+                statuses.insert(NodeId(*id), node.status().await.namespaces);
+            }
+        }
+        statuses
+    }
+
+    /// Waits until all members of each strong namespace have applied the same position and have the
+    /// same digest.
+    ///
+    /// # Errors
+    /// The difference, if it remains until the deadline. Different digests at the same position are
+    /// an error at once.
+    pub async fn agree(&mut self, deadline: Instant) -> Result<(), String> {
+        loop {
+            let disagreement = match self.disagreement().await {
+                Ok(()) => return self.failures(),
+                Err(what) => what,
+            };
+            if disagreement.starts_with("diverged") || Instant::now() >= deadline {
+                return Err(disagreement);
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    async fn disagreement(&self) -> Result<(), String> {
+        let mut replicas: BTreeMap<String, Vec<(u32, NamespaceStatus)>> = BTreeMap::new();
+        for (id, machine) in &self.machines {
+            let Some(node) = &machine.node else { return Err(format!("node {id} is down")) };
+            for status in node.status().await.namespaces.into_iter().filter(|s| s.mode == Mode::Strong) {
+                replicas.entry(status.name.to_string()).or_default().push((*id, status));
+            }
+        }
+        for (name, members) in &replicas {
+            for (id, status) in members {
+                if let Some((other, it)) =
+                    members.iter().find(|(_, it)| it.applied == status.applied && it.digest != status.digest)
+                {
+                    let position = status.applied;
+                    return Err(format!(
+                        "diverged: {name} at position {position} is {} on node {id} and {} on node {other}",
+                        status.digest, it.digest
+                    ));
+                }
+            }
+            let applied: Vec<_> = members.iter().map(|(id, status)| (*id, status.applied)).collect();
+            if applied.windows(2).any(|pair| pair[0].1 != pair[1].1) {
+                return Err(format!("{name}: members have applied (node, position) {applied:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no node has ended by itself.
+    fn failures(&self) -> Result<(), String> {
+        for (id, machine) in &self.machines {
+            if let Some(Err(why)) = machine.node.as_ref().map(Node::healthy) {
+                return Err(format!("node {id} has failed: {why}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a number that depends on all packets so far.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.net.fingerprint()
+    }
+
+    /// Ends all nodes at once.
+    pub fn stop(&mut self) {
+        for machine in self.machines.values_mut() {
+            if let Some(node) = machine.node.take() {
+                node.kill();
+            }
+        }
+    }
+}
+
+enum Step {
+    Fault(Fault),
+    Undo(Undo),
+}
+
+pub(super) fn client_address(number: u32) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::from([10, 0, 1, number as u8]))
+}
+
+pub(super) fn address(node: u32) -> SocketAddr {
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::from([10, 0, 0, node as u8])), PORT)
+}
+
+fn tls(authority: &mut CertificateAuthority, cluster: &ClusterName, principal: Principal) -> Result<Tls, String> {
+    let identity = Identity { cluster: cluster.clone(), principal };
+    let issued = authority.issue(&identity, Validity::days(3650), &[]).map_err(|e| e.to_string())?;
+    Tls::from_pem(authority.cert().as_bytes(), issued.cert.as_bytes(), issued.key.as_bytes())
+        .map_err(|e| e.to_string())
+}

@@ -1,0 +1,104 @@
+//! The tests of the simulations.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `simulations` | the list of simulations, with their seeds and the progress that they must make |
+//! | `planted` | the list of bugs, each with the simulation that must find it |
+//! | `selection` | `make sim` and `make chaos`: any simulations with any seeds |
+
+#![allow(clippy::print_stdout, reason = "the output shows the results of each seed")]
+
+mod planted;
+mod selection;
+mod simulations;
+
+use std::{collections::BTreeMap, fmt};
+
+use crate::sim::{Bug, Finding};
+
+/// One kind of run. A seed and a planted bug decide all of it.
+struct Simulation {
+    name: &'static str,
+    run: fn(u64, Option<Bug>) -> Result<Progress, Finding>,
+    /// The events that a seed must have on average. A cluster that refuses everything violates no rule.
+    least: &'static [(&'static str, f64)],
+}
+
+/// What some runs have checked.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Progress {
+    runs: u64,
+    events: BTreeMap<&'static str, u64>,
+    /// A number that depends on every packet and every answer, if the simulation computes one.
+    fingerprint: u64,
+}
+
+impl Simulation {
+    fn named(name: &str) -> &'static Simulation {
+        let all = simulations::ALL;
+        let names = || Vec::from_iter(all.iter().map(|simulation| simulation.name)).join(", ");
+        let found = all.iter().find(|simulation| simulation.name == name);
+        found.unwrap_or_else(|| panic!("there is no simulation {name:?}; there are {}", names()))
+    }
+
+    /// Runs one seed. The error describes the violation, and its last line is the command that repeats this run.
+    fn check(&self, seed: u64, bug: Option<Bug>) -> Result<Progress, String> {
+        (self.run)(seed, bug).map_err(|finding| {
+            let bug = bug.map(|bug| format!(" BUG={}", planted::name(bug))).unwrap_or_default();
+            format!("{finding}\nrun it again: make sim SIMS={} FROM={seed} SEEDS=1{bug}", self.name)
+        })
+    }
+
+    /// Runs seeds that must all pass, and must together make enough progress.
+    fn passes(&self, seeds: impl IntoIterator<Item = u64>) {
+        let mut total = Progress::default();
+        for seed in seeds {
+            let progress = self.check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
+            println!("seed {seed}: {progress}");
+            total.add(&progress);
+        }
+        println!("{}: {total}", self.name);
+        self.is_enough(&total).unwrap_or_else(|lack| panic!("{lack}"));
+    }
+
+    fn is_enough(&self, total: &Progress) -> Result<(), String> {
+        let lacks = |(event, least): &&(&str, f64)| (total.events[event] as f64) < least * total.runs as f64;
+        match self.least.iter().find(lacks) {
+            Some((event, least)) => {
+                Err(format!("{} needs {least} {event} for each seed, but has {total}", self.name))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the progress of one run.
+    fn of<const N: usize>(events: [(&'static str, usize); N]) -> Progress {
+        Progress { runs: 1, events: events.map(|(event, count)| (event, count as u64)).into(), fingerprint: 0 }
+    }
+
+    fn add(&mut self, other: &Progress) {
+        self.runs += other.runs;
+        other.events.iter().for_each(|(event, count)| *self.events.entry(event).or_default() += count);
+    }
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.runs, if self.runs == 1 { "run" } else { "runs" })?;
+        self.events.iter().try_for_each(|(event, count)| write!(f, ", {count} {event}"))
+    }
+}
+
+#[test]
+fn runs_without_progress_do_not_pass() {
+    let simulation = Simulation { least: &[("writes", 2.5)], ..*Simulation::named("strong") };
+    let mut total = Progress::of([("writes", 3)]);
+    assert_eq!(simulation.is_enough(&total), Ok(()));
+    total.add(&Progress::of([("writes", 1)]));
+    assert_eq!(
+        simulation.is_enough(&total),
+        Err("strong needs 2.5 writes for each seed, but has 2 runs, 4 writes".into())
+    );
+}

@@ -1,0 +1,128 @@
+//! The simulations must find the bugs that are planted in the engines, the router and the gate.
+//! `engine-eventual/tests/model` finds the other bugs of that engine.
+//!
+//! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches the
+//! following seeds, and writes the new one into the file.
+
+use duet_engine_eventual::Planted as Eventual;
+use duet_engine_strong::Planted as Strong;
+use duet_router::{GatePlanted as Gate, Planted as Router};
+use duet_typed::Planted as Typed;
+
+use crate::sim::Bug;
+
+/// Defines [`ALL`], and a test for each line: the simulation, the bug, and the violations as which it may show.
+macro_rules! planted {
+    ($($test:ident: $simulation:ident, $bug:expr, $about:expr;)*) => {
+        const ALL: &[fn() -> Bug] = &[$(|| $bug.into()),*];
+
+        $(#[cfg(feature = "planted")]
+        #[test]
+        fn $test() {
+            search::is_found(stringify!($test), stringify!($simulation), $bug.into(), &$about);
+        })*
+    };
+}
+
+planted! {
+    // A follower has lost an entry that it had acknowledged, and the leader relies on this entry.
+    a_strong_answer_before_the_sync: strong, Strong::AnswerBeforeSync, ["the replica of", "not linearizable"];
+    a_read_without_read_index: strong, Strong::ReadWithoutReadIndex, ["not linearizable"];
+    a_reused_read_context: late_leaders, Strong::ReuseReadContext, ["not linearizable"];
+    a_forgotten_vote: crashing_voters, Strong::ForgetVote, ["both led"];
+    a_leader_that_ends_leases_at_once: watches, Strong::LeasesEndEarly, ["the lock:"];
+    a_lock_that_ends_with_a_switch: watches, Strong::DeadlinesEndEarly, ["the lock:"];
+
+    an_eventual_answer_before_the_sync: eventual, Eventual::AcknowledgeBeforeSync, ["was acknowledged and is lost"];
+    // Either the other members refuse the writes of the node whose clock has jumped, or its writes win over newer ones.
+    a_time_that_follows_a_jumping_clock: eventual, Eventual::FollowJumps, ["the newer write", "does not converge"];
+    strong_values_that_end_by_a_wall_clock: strong_lifetimes, Eventual::FollowJumps, ["was written for"];
+    eventual_values_that_end_by_a_wall_clock: eventual_lifetimes, Eventual::FollowJumps, ["was written for"];
+    an_abandoned_write_that_is_stamped_late: abandoned_write, Eventual::StampTooLate, ["an abandoned write"];
+    a_token_without_the_stamps_returned: eventual, Eventual::TokenWithoutStamps, ["a session that had seen"];
+    an_event_before_the_sync: watches, Eventual::WatchBeforeSync, ["a watcher of"];
+    a_removal_of_unseen_additions: typed, Eventual::Typed(Typed::RemovesUnseen), ["is lost"];
+    a_removed_sum_that_counts_again: typed, Eventual::Typed(Typed::ForgetsRemovedSum), ["has come back"];
+
+    // The rules of `specs/switch-rules.md`. A value shows in which epoch it was written. A delete of the next epoch does
+    // not, but then no order of the strong epoch explains the missing value.
+    reads_of_data_of_the_next_epoch: hard_switches, Router::ReadsOfNextEpoch, ["was read in epoch", "is not linearizable"];
+    an_epoch_that_opens_before_the_seal: switches, Router::OpenBeforeSeal, ["diverged"];
+    a_majority_of_too_few_copies: hard_switches, Router::MajorityIsEnough, ["ended without enough"];
+    // A session does not wait for a write if no member is listed that could still bring it.
+    no_owed_member_is_listed: switches, Router::OwedForgotten, ["is lost", "was undone", "a session that had seen"];
+    no_tombstones_for_owed_members: switches, Router::TombstonesForgotten, ["a session that had seen", "was undone"];
+    a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
+    a_token_that_is_not_checked: switches, Router::TokenOfAnyEpoch, ["a session that had seen"];
+
+    a_late_delete_that_reaches_a_new_namespace: late_delete, Router::ChangesByName, ["after a late delete"];
+    a_strong_disk_that_goes_back_in_time: strong_old_disk, Router::RestoredDisksRun, ["is lost"];
+    an_eventual_disk_that_goes_back_in_time: eventual_old_disk, Router::RestoredDisksRun, ["gets no others"];
+    a_copy_that_runs_beside_the_original: copied_node, Router::CopiesRun, ["with the same identity has to end"];
+    a_command_that_comes_before_its_level: upgrades, Router::CommandsBeforeLevel, ["has failed"];
+    a_revision_from_before_a_switch: continued_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
+    a_revision_of_a_deleted_namespace: continued_watches, Router::RevisionsAgain, ["missed changes"];
+    an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
+    a_gap_between_two_pages: watches, Router::GapAfterSnapshot, ["a watcher of"];
+    a_change_without_an_entry: teams, Router::ChangesWithoutEntry, ["entries for"];
+    space_that_is_not_reserved: teams, Router::SpaceNotReserved, ["with a quota of"];
+    the_rights_of_the_first_request: teams, Router::Gate(Gate::RightsOfFirstRequest), ["outlives its right"];
+    a_watch_that_outlives_its_right: teams, Router::Gate(Gate::WatchesOutliveRights), ["outlives its right"];
+}
+
+/// Returns the name of a bug for `BUG=`, such as `ForgetVote`.
+pub(super) fn name(bug: Bug) -> String {
+    format!("{bug:?}").trim_end_matches(')').rsplit('(').next().unwrap_or_default().to_owned()
+}
+
+/// Returns the bug with a name.
+pub(super) fn named(wanted: &str) -> Bug {
+    let found = ALL.iter().map(|bug| bug()).find(|bug| name(*bug) == wanted);
+    found.unwrap_or_else(|| panic!("no simulation has a bug {wanted:?}"))
+}
+
+#[cfg(feature = "planted")]
+mod search {
+    use std::{
+        collections::BTreeMap,
+        fs::{self, File},
+    };
+
+    use crate::{sim::Bug, tests::Simulation};
+
+    /// The seeds that a search tries.
+    const SEARCHED: u64 = 400;
+    const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/planted-seeds.txt");
+
+    /// Checks that some seed shows the bug as one of the violations `about`, and passes without the bug. In other seeds,
+    /// the bug may do other harm.
+    pub(super) fn is_found(test: &str, simulation: &str, bug: Bug, about: &[&str]) {
+        let simulation = Simulation::named(simulation);
+        let stored = with_seeds(|seeds| seeds.get(test).copied());
+        let first = stored.unwrap_or(0);
+        let violations =
+            (first..first + SEARCHED).filter_map(|seed| Some((seed, simulation.check(seed, Some(bug)).err()?)));
+        let mut violations = violations.inspect(|(_, violation)| println!("{violation}"));
+        let found = violations.find(|(_, violation)| about.iter().any(|about| violation.contains(about)));
+        let (seed, _) = found.unwrap_or_else(|| panic!("{bug:?} was not found as {about:?} in {SEARCHED} seeds"));
+        simulation.check(seed, None).unwrap_or_else(|violation| panic!("without the bug: {violation}"));
+        if stored != Some(seed) {
+            with_seeds(|seeds| seeds.insert(test.to_owned(), seed));
+        }
+    }
+
+    /// Reads the stored seeds, and writes them again if `work` changes them. Tests in other processes wait meanwhile.
+    fn with_seeds<T>(work: impl FnOnce(&mut BTreeMap<String, u64>) -> T) -> T {
+        let lock = File::open(STORED).unwrap();
+        lock.lock().unwrap();
+        let entry = |line: &str| line.split_once(' ').map(|(test, seed)| (test.to_owned(), seed.parse().unwrap()));
+        let before: BTreeMap<String, u64> = fs::read_to_string(STORED).unwrap().lines().filter_map(entry).collect();
+        let mut seeds = before.clone();
+        let result = work(&mut seeds);
+        if seeds != before {
+            fs::write(STORED, String::from_iter(seeds.iter().map(|(test, seed)| format!("{test} {seed}\n"))))
+                .unwrap();
+        }
+        result
+    }
+}

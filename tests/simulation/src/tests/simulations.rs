@@ -1,0 +1,169 @@
+//! The simulations. `make test` runs the first seeds of each, and `make test-all` the further ones.
+
+use std::time::Duration;
+
+use duet_proto::Mode;
+use rand::Rng;
+
+use super::{Progress, Simulation};
+use crate::sim::{self, Bug, EventualPlan, Fault, Finding, Plan, SwitchPlan};
+
+type Checked = Result<Progress, Finding>;
+
+/// Defines [`ALL`], and two tests for each simulation that has seeds. `3 of 10` makes 0 to 2 the first seeds, and 3 to 9
+/// the further ones. A simulation without seeds serves only to find planted bugs.
+macro_rules! simulations {
+    ($($name:ident $(, $first:literal of $all:literal)?: $run:expr, [$($least:literal $event:literal),*];)*) => {
+        pub(super) const ALL: &[Simulation] =
+            &[$(Simulation { name: stringify!($name), run: $run, least: &[$(($event, $least as f64)),*] }),*];
+
+        $($(mod $name {
+            #[test]
+            fn first_seeds() {
+                super::Simulation::named(stringify!($name)).passes(0..$first);
+            }
+
+            #[test]
+            fn further_seeds() {
+                super::Simulation::named(stringify!($name)).passes($first..$all);
+            }
+        })?)*
+    };
+}
+
+simulations! {
+    strong, 20 of 200: |seed, bug| strong(&Plan::draw(seed), bug), [];
+    late_leaders: |seed, bug| strong(&Plan::ambush(seed, late_leader), bug), [];
+    crashing_voters: |seed, bug| strong(&Plan::ambush(seed, |_| Fault::CrashVoters), bug), [];
+    eventual, 12 of 100: eventual, [];
+    switches, 4 of 48: |seed, bug| switches(&SwitchPlan::draw(seed), bug), [];
+    hard_switches: |seed, bug| switches(&SwitchPlan::ambush(seed), bug), [];
+    watches, 3 of 24: watches, [];
+    continued_watches, 4 of 24: continued_watches, [];
+    typed, 4 of 24: typed, [];
+    teams, 4 of 16: teams, [];
+    clean_stops, 1 of 10: clean_stops, [];
+    upgrades, 3 of 12: upgrades, [];
+    strong_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Strong, bug), [];
+    eventual_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Eventual, bug), [];
+    // These follow a script, which waits for each of its events.
+    strong_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
+    eventual_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Eventual, bug).map(scripted), [];
+    copied_node, 2 of 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
+    clocks_set_right, 1 of 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
+    missed_end, 2 of 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
+    late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
+    late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
+    abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
+}
+
+fn scripted((): ()) -> Progress {
+    Progress::of([])
+}
+
+fn late_leader(rng: &mut rand_chacha::ChaCha8Rng) -> Fault {
+    Fault::LateLeader { delay: Duration::from_millis(rng.random_range(800..1400)) }
+}
+
+fn strong(plan: &Plan, bug: Option<Bug>) -> Checked {
+    let run = sim::run(plan, bug)?;
+    let events = [("acknowledged writes", run.acknowledged), ("unknown", run.unknown), ("refused", run.refused)];
+    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
+}
+
+fn eventual(seed: u64, bug: Option<Bug>) -> Checked {
+    let run = sim::run_eventual(&EventualPlan::draw(seed), bug)?;
+    let [sessions, gaps, forgotten, refused_stamps] = run.did.map(|count| count as usize);
+    let events = [
+        ("acknowledged writes", run.acknowledged),
+        ("unknown", run.sessions.unknown),
+        ("refused", run.sessions.refused),
+        ("anti-entropy sessions", sessions),
+        ("gaps", gaps),
+        ("forgotten tombstones", forgotten),
+        ("refused stamps", refused_stamps),
+    ];
+    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
+}
+
+fn switches(plan: &SwitchPlan, bug: Option<Bug>) -> Checked {
+    let run = sim::run_switching(plan, bug)?;
+    let events = [
+        ("acknowledged writes", run.acknowledged),
+        ("unknown", run.clients.unknown),
+        ("refused", run.clients.refused),
+        ("switches", run.switches.completed as usize),
+        ("switches without a member", run.switches.apart as usize),
+        ("aborted switches", run.switches.aborted as usize),
+        ("turns of locks", run.locks),
+        ("watched changes", run.changes),
+    ];
+    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
+}
+
+/// Clients watch namespaces and take turns with locks, while the namespaces are switched back and forth.
+fn watches(seed: u64, bug: Option<Bug>) -> Checked {
+    let mut plan = SwitchPlan { watched: true, ..SwitchPlan::draw(seed) };
+    plan.base.first_release = false;
+    switches(&plan, bug)
+}
+
+fn continued_watches(seed: u64, bug: Option<Bug>) -> Checked {
+    let run = sim::run_continuing(seed, bug)?;
+    Ok(Progress::of([
+        ("complete watches", run.complete),
+        ("compacted watches", run.compacted),
+        ("switches", run.switches),
+        ("deleted namespaces", run.deleted),
+    ]))
+}
+
+fn typed(seed: u64, bug: Option<Bug>) -> Checked {
+    let run = sim::run_merging(seed, bug)?;
+    Ok(Progress::of([
+        ("kept additions", run.checked.kept),
+        ("removed additions", run.checked.removed),
+        ("expired additions", run.checked.ended),
+        ("watched changes", run.events),
+        ("switches", run.switches as usize),
+    ]))
+}
+
+fn teams(seed: u64, bug: Option<Bug>) -> Checked {
+    let run = sim::run_teams(seed, bug)?;
+    Ok(Progress::of([
+        ("changes of rights", run.changes as usize),
+        ("denials", run.denied as usize),
+        ("refusals by quotas", run.over_quota as usize),
+        ("switches", run.switches as usize),
+    ]))
+}
+
+fn clean_stops(seed: u64, _: Option<Bug>) -> Checked {
+    Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)]))
+}
+
+fn upgrades(seed: u64, bug: Option<Bug>) -> Checked {
+    let (run, timestamps) = sim::run_upgrading(seed, bug)?;
+    Ok(Progress::of([("acknowledged writes", run.acknowledged), ("timestamps", timestamps)]))
+}
+
+fn lifetimes(seed: u64, mode: Mode, bug: Option<Bug>) -> Checked {
+    let run = sim::run_lifetimes(seed, mode, bug)?;
+    Ok(Progress::of([
+        ("expiries", run.ended),
+        ("looks at leased values", run.registered),
+        ("wrong clocks", run.wrong_clocks),
+        ("starts with a wrong clock", run.wrong_starts),
+    ]))
+}
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    for (name, seeds) in [("strong", 1..4), ("eventual", 1..4), ("switches", 1..3)] {
+        for seed in seeds {
+            let run = || Simulation::named(name).check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
+            assert_eq!(run(), run(), "seed {seed} of {name} had two different runs");
+        }
+    }
+}
