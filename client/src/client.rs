@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use duet_proto::{
 };
 use duet_transport::{Connector, Tls};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -357,23 +358,23 @@ impl Shared {
     }
 
     pub(crate) fn random_number(&self) -> u64 {
-        self.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.random.lock().next_u64()
     }
 
     /// Returns the pause before a round of retries.
     pub(crate) fn backoff(&self, round: u32) -> Duration {
-        let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = self.random.lock();
         backoff(round, self.options.backoff_min, self.options.backoff_max, &mut *random)
     }
 
     /// Returns the pause during a change of a namespace.
     pub(crate) fn short_pause(&self, delays: u32) -> Duration {
-        short_pause(delays, &mut *self.random.lock().unwrap_or_else(PoisonError::into_inner))
+        short_pause(delays, &mut *self.random.lock())
     }
 
     /// Returns the state of a namespace.
     fn namespace(&self, name: &NamespaceName) -> Arc<SharedNamespace> {
-        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = self.namespaces.lock();
         if let Some(namespace) = namespaces.get(name) {
             return namespace.clone();
         }
@@ -397,7 +398,7 @@ impl Shared {
     }
 
     fn topology(&self) -> Option<Arc<Topology>> {
-        self.topology.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.topology.lock().clone()
     }
 
     /// Fetches the first topology, for a client that was built without connecting. If many requests
@@ -439,13 +440,13 @@ impl Shared {
             other => return Err(unexpected(&other)),
         };
         self.fetches.fetch_add(1, SeqCst);
-        let mut latest = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.topology.lock();
         // A node may have an older view than the one that was asked before.
         if latest.as_ref().is_none_or(|latest| latest.version <= topology.version) {
             *latest = Some(topology.clone());
             drop(latest);
             self.pool.learn_nodes(&topology.nodes);
-            let namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let namespaces = self.namespaces.lock().clone();
             for info in &topology.namespaces {
                 if let Some(namespace) = namespaces.get(&info.name) {
                     namespace.with(|state| state.learn_entry(info));

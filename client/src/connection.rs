@@ -5,7 +5,7 @@ use std::{
     mem::replace,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::{Context, Poll},
@@ -19,6 +19,7 @@ use duet_proto::{
     frame::{self, RequestFrame, ResponseFrame},
 };
 use duet_transport::{Connection, Departure, NotSent, Room};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -91,7 +92,7 @@ struct PendingState {
 
 impl PendingRequests {
     fn with<T>(&self, f: impl FnOnce(&mut PendingState) -> T) -> T {
-        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.0.lock())
     }
 
     /// Answers a request in the place of the node.
@@ -312,7 +313,7 @@ impl NodeConnection {
     }
 
     fn clock(&self) -> MutexGuard<'_, NodeClock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clock.lock()
     }
 
     /// Returns the time with which the node would stamp a write now, if it is known.

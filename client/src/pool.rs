@@ -3,12 +3,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use duet_proto::{NodeId, NodeInfo};
 use duet_transport::{ConnectError, Connection, Connector, Refusal, Tls, TlsError};
+use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
     task::AbortHandle,
@@ -118,7 +119,7 @@ impl Pool {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Targets) -> T) -> T {
-        f(&mut self.targets.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.targets.lock())
     }
 
     /// Returns the connection to a node, if there is one and the node answers.

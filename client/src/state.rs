@@ -1,12 +1,10 @@
 //! The state that a client keeps of each namespace: its leader and members, the latest epoch and
 //! position that the session has seen, and the session's own writes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Try};
+use parking_lot::Mutex;
 
 use crate::{seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
 
@@ -23,7 +21,7 @@ impl SharedNamespace {
     }
 
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut NamespaceState) -> T) -> T {
-        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.state.lock())
     }
 }
 

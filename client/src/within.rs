@@ -3,13 +3,14 @@
 use std::{
     fmt,
     future::poll_fn,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use duet_proto::{Error, Mode, NamespaceId, NamespaceName, NodeId, Request, Response, frame::RequestFrame};
 use duet_transport::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::{Client, pool::PoolConnection, retry::Target};
 
@@ -113,7 +114,7 @@ impl LocalCall {
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Response> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.0.get_mut().as_mut().poll(cx)
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     fmt,
     iter::Sum,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use duet_proto::{
     Op, Stamp, StampWindow, Token,
 };
 use duet_store::{Committer, DiskGuard, Drivers, Store, StoreError, Update, prefetch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
@@ -296,7 +297,7 @@ pub(crate) fn count(counter: &AtomicU64) {
 /// Locks a mutex, also after a panic of another thread. The data is intact then, because each
 /// change of it is a single assignment.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Board {

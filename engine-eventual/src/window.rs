@@ -5,12 +5,13 @@
 //! the lock that the driver also takes to begin the next step.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 use duet_proto::{EpochId, Error, NamespaceName, Token};
 use duet_store::{Snapshot, Store};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::{EventualReplicaInfo, Frontier, Replica, core::Reader};
@@ -142,6 +143,6 @@ impl Window {
     /// Locks the state, also after a panic of another thread. The state is intact then, because
     /// each change is a single assignment.
     fn lock(&self) -> MutexGuard<'_, Shown> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shown.lock()
     }
 }

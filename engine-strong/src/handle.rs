@@ -5,13 +5,14 @@ mod reads;
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::Sum,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use duet_proto::{
     Answer, DataRequest, Epoch, EpochId, Error, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome, Stamp,
 };
 use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -422,35 +423,35 @@ impl Handle {
     /// Returns all groups, in order. Does not wait for the driver.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupInfo> {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner).groups.values().cloned().collect()
+        self.board.lock().groups.values().cloned().collect()
     }
 
     /// Returns the groups of a namespace, sorted by epoch. Does not wait for the driver.
     #[must_use]
     pub fn groups_of(&self, namespace: NamespaceId) -> Vec<GroupInfo> {
         let epochs = EpochId { namespace, epoch: Epoch(0) }..=EpochId { namespace, epoch: Epoch(u32::MAX) };
-        let board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        let board = self.board.lock();
         board.groups.range(epochs).map(|(_, group)| group.clone()).collect()
     }
 
     /// Returns a group. Does not wait for the driver.
     #[must_use]
     pub fn group(&self, namespace: NamespaceId, epoch: Epoch) -> Option<GroupInfo> {
-        let board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        let board = self.board.lock();
         board.groups.get(&EpochId { namespace, epoch }).cloned()
     }
 
     /// Returns the leader of a group, if it is known, and the term. Does not wait for the driver.
     #[must_use]
     pub fn leader(&self, namespace: NamespaceId, epoch: Epoch) -> Option<(Option<NodeId>, u64)> {
-        let board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        let board = self.board.lock();
         board.groups.get(&EpochId { namespace, epoch }).map(|group| (group.leader, group.term))
     }
 
     /// Returns the counters, which are at most one tick old. Does not wait for the driver.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner).metrics.values().copied().sum()
+        self.board.lock().metrics.values().copied().sum()
     }
 
     /// Returns the processor time of each driver in microseconds.

@@ -1,13 +1,11 @@
 //! The state of a node's certificates: when they expire, and why a replacement could not be used.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use duet_proto::{Certificate, CertificateEnd, CertificateStatus, readable};
 use duet_store::{NodeClock, SystemClock, WallClock};
 use duet_transport::Tls;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -93,7 +91,7 @@ impl Certificates {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

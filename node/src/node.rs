@@ -7,7 +7,7 @@ use std::{
     future::Future,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -29,6 +29,7 @@ use futures::{
     FutureExt,
     future::{Shared, join},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,
     task::JoinSet,
@@ -343,7 +344,7 @@ impl Node {
     /// answers requests until it is killed.
     pub async fn failed(&self) -> String {
         let failed = {
-            let mut watchers = self.inner.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut watchers = self.inner.watchers.lock();
             if let Some(why) = self.inner.failure.get() {
                 return why.clone();
             }
@@ -498,7 +499,7 @@ impl Node {
     /// no write synced.
     pub fn kill(&self) {
         self.inner.stopping.store(true, Ordering::SeqCst);
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.inner.tasks.lock().abort_all();
     }
 
     /// Refuses a request if the node is stopping.
@@ -534,11 +535,11 @@ impl Node {
                 node.fail(format!("{name}: {why}"));
             }
         };
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(watched);
+        self.inner.tasks.lock().spawn(watched);
     }
 
     fn fail(&self, why: String) {
-        let mut watchers = self.inner.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.inner.watchers.lock();
         if self.inner.failure.set(why.clone()).is_ok() {
             tracing::error!(why, "the node has failed");
             for watcher in watchers.drain(..) {

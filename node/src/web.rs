@@ -1,11 +1,6 @@
 //! Connects the console with the node. Each user gets a client whose requests all pass this node's gate.
 
-use std::{
-    collections::VecDeque,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, LocalNode};
 use duet_console::{Entrance, Session};
@@ -13,6 +8,7 @@ use duet_front::{Caller, Front, Service, Stream, Users};
 use duet_gate::{Gate, Visitor};
 use duet_proto::{NodeId, Request, Requester, Response, Who};
 use duet_transport::Tls;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
@@ -71,7 +67,7 @@ impl Entrance for Browser {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
         let Console { node, gate, client, tls, sessions, .. } = &*self.console;
         let (who, address) = (duet_front::person(token, &self.caller, &*gate.policy())?, self.caller.address);
-        let mut sessions = sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = sessions.lock();
         let known = sessions.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
         let session = match known.and_then(|at| sessions.remove(at)) {
             Some((_, _, session)) => session,

@@ -5,11 +5,12 @@ mod shared;
 use std::{
     collections::BTreeSet,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use duet_proto::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 pub use self::shared::{Reading, SharedTime, Standing};
@@ -157,6 +158,6 @@ impl NodeClock {
 
     /// Locks the time, also after a panic of another thread. Each change leaves it intact.
     fn time(&self) -> MutexGuard<'_, SharedTime> {
-        self.time.lock().unwrap_or_else(PoisonError::into_inner)
+        self.time.lock()
     }
 }

@@ -5,7 +5,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -97,7 +98,7 @@ impl Shared {
 
     /// Records the first failure and notifies those who watch for it.
     fn fail(&self, error: &StoreError) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.lock();
         if self.failure.set(error.clone()).is_ok() {
             for watcher in watchers.drain(..) {
                 let _ = watcher.send(error.clone());
@@ -106,7 +107,7 @@ impl Shared {
     }
 
     fn sync_began(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.sync_began.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sync_began.lock()
     }
 }
 
@@ -249,7 +250,7 @@ impl Committer {
     /// Waits for a failure and returns the original error. Without a failure, it never completes.
     pub async fn failed(&self) -> StoreError {
         let notified = {
-            let mut watchers = self.shared.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut watchers = self.shared.watchers.lock();
             if let Some(failure) = self.failure() {
                 return failure;
             }

@@ -1,12 +1,9 @@
 //! The disk's reserve. Client writes are refused before the disk is full.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use duet_proto::{Action, Change, Error, Mutation, NodeId, Op, readable::size};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::Store;
@@ -124,7 +121,7 @@ impl DiskGuard {
 
     fn measure(&self) -> DiskFull {
         let now = Instant::now();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         match *last {
             Some((at, measured)) if now.saturating_duration_since(at) < MEASUREMENT_VALID => measured,
             stale => {

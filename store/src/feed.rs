@@ -16,13 +16,14 @@ use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
 use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, row};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use self::{
@@ -120,7 +121,7 @@ impl Feeds {
     /// Returns the feed of a namespace.
     #[must_use]
     pub fn of(&self, namespace: NamespaceId) -> Arc<Feed> {
-        let mut map = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut map = self.feeds.lock();
         let FeedMap { feeds, used } = &mut *map;
         let feed =
             feeds.entry(namespace).or_insert_with(|| Arc::new(Feed::new(*used + 1, self.room.clone()))).clone();
@@ -130,7 +131,7 @@ impl Feeds {
 
     /// Ends the feed of a namespace that this node no longer has. Its watchers find a gap.
     pub fn remove(&self, namespace: NamespaceId) {
-        let mut map = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut map = self.feeds.lock();
         if let Some(feed) = map.feeds.remove(&namespace) {
             map.used = map.used.max(feed.close());
         }
@@ -217,7 +218,7 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, FeedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Notes how much data the replica has. An engine calls this before it answers the writes that the numbers include.

@@ -1,15 +1,12 @@
 //! The in-memory twin of the RocksDB store. It gives the same guarantees, and it can crash and fail
 //! on demand.
 
-use std::{
-    fmt,
-    ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{fmt, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::next_key;
 use imbl::OrdMap;
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -247,7 +244,7 @@ impl MemoryStore {
     /// Locks the state, also after a panic of another thread. The maps are intact then, because
     /// they are replaced as a whole.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -22,7 +22,7 @@ use std::{
     num::NonZero,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -30,6 +30,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBIterator,
     DBRecoveryMode, ErrorKind, IteratorMode, LiveFile, Options, ReadOptions, WriteBatch, WriteOptions, properties,
@@ -278,7 +279,7 @@ impl Store for RocksStore {
         // sync covers it.
         let reached = self.db.latest_sequence_number();
         self.db.flush_wal(true).map_err(|e| self.poison_with(failure("a sync failed", &e)))?;
-        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self.synced.lock();
         synced.raise(reached).map_err(|e| self.poison_with(e))?;
         self.durable.store(synced.claimed, Ordering::Release);
         drop(synced);

@@ -4,7 +4,7 @@
 use std::{
     iter::repeat_n,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use parking_lot::RwLock;
 use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle, GuardResult},
@@ -217,8 +218,7 @@ impl RowCache {
 
     /// Returns whether a row from this position was deleted with a range since then.
     fn is_deleted(&self, key: &[u8], since: u64) -> bool {
-        since <= self.deleted_at.load(Ordering::Acquire)
-            && self.deleted.read().unwrap_or_else(PoisonError::into_inner).holds(key, since)
+        since <= self.deleted_at.load(Ordering::Acquire) && self.deleted.read().holds(key, since)
     }
 
     /// Writes a batch to the store with `write`, and then to the cache. `latest` returns the current
@@ -259,7 +259,7 @@ impl RowCache {
                     self.rows.remove(&self.hasher.hash_one(key.as_ref()));
                 }
                 Edit::DeleteRange(Family::Data, from, to) => {
-                    self.deleted.write().unwrap_or_else(PoisonError::into_inner).note(from, to, latest);
+                    self.deleted.write().note(from, to, latest);
                     self.deleted_at.store(latest, Ordering::Release);
                 }
                 _ => {}

@@ -17,13 +17,11 @@ mod size;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
+use parking_lot::Mutex;
 
 pub use self::size::{recount, stored_size};
 use self::{gaps::Gaps, size::Size};
@@ -142,7 +140,7 @@ impl Table {
     /// # Errors
     /// If the store cannot be read.
     pub fn is_gap(&self, view: &dyn View, range: &KeyRange) -> Result<bool, StoreError> {
-        let mut gaps = self.gaps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gaps = self.gaps.lock();
         if range.end.as_ref().is_some_and(|end| gaps.covers(&range.start, end)) {
             return Ok(true);
         }
@@ -174,7 +172,7 @@ impl Table {
             if new.live().is_none() {
                 self.tombstones_from = self.tombstones_from.min(new.stamp);
             }
-            self.gaps.get_mut().unwrap_or_else(PoisonError::into_inner).fill(&key);
+            self.gaps.get_mut().fill(&key);
             self.typed |= row::is_reserved(&key);
             if let Some(time) = new.litter(&key).filter(|time| old.and_then(|old| old.litter(&key)) != Some(*time)) {
                 let row = layout::litter_key(self.namespace, time, &key);

@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use duet_proto::{
     frame::{self, ALPN_CLIENT, Hello, Welcome, version_of},
     limits::{CLIENT_FRAME, INLINE_VALUE},
 };
+use parking_lot::{Mutex, RwLock};
 use quinn::{ConnectionError, SendStream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -166,7 +167,7 @@ impl Connector {
             let [expected, found] = [&self.0.identity, tls.identity()].map(ToString::to_string);
             return Err(TlsError::WrongClient { expected, found });
         }
-        *self.0.tls.write().unwrap_or_else(PoisonError::into_inner) = tls;
+        *self.0.tls.write() = tls;
         Ok(())
     }
 
@@ -196,7 +197,7 @@ impl Connector {
     /// [`ConnectError`] of the last address that failed.
     pub async fn connect(&self, address: &str, node: Option<NodeId>) -> Result<Connection, ConnectError> {
         let failed = |source| ConnectError::Address { address: address.to_owned(), source };
-        let tls = self.0.tls.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let tls = self.0.tls.read().clone();
         let mut client = tls.client(&ALPN_CLIENT)?;
         client.transport_config(config::transport(&self.0.limits, false));
         let mut left = self.0.resolver.resolve(address, None).await.map_err(failed)?.into_iter();
@@ -291,7 +292,7 @@ impl Connector {
 
 impl Inner {
     fn endpoint(&self, to: SocketAddr) -> io::Result<quinn::Endpoint> {
-        let mut endpoints = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut endpoints = self.endpoints.lock();
         let slot = &mut endpoints[usize::from(to.is_ipv6())];
         // A client may outlive the runtime in which it was created, for example if each test has
         // its own.
@@ -396,7 +397,7 @@ impl Connection {
                 place.send(large);
                 return Ok(Departure::alone(gate));
             }
-            let queue = self.0.large.lock().unwrap_or_else(PoisonError::into_inner);
+            let queue = self.0.large.lock();
             let sent = queue.as_ref().ok_or(NotSent::Closed)?.try_send(large).map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => NotSent::Full,
                 mpsc::error::TrySendError::Closed(_) => NotSent::Closed,
@@ -413,7 +414,7 @@ impl Connection {
     /// Waits for room after [`NotSent::Full`]. The request that has waited for the longest time is
     /// first. Returns `None` if the connection sends nothing more.
     pub async fn room(&self) -> Option<Room> {
-        let large = self.0.large.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let large = self.0.large.lock().clone();
         let place = large?.reserve_owned().await.ok()?;
         self.0.small.drained(MAX_QUEUED_BYTES / 2).await;
         Some(Room(place))
@@ -423,7 +424,7 @@ impl Connection {
     /// ends with the connection. Returns `None` if the receiver was taken before.
     #[must_use]
     pub fn incoming(&self) -> Option<mpsc::Receiver<Bytes>> {
-        self.0.answers.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.answers.lock().take()
     }
 
     /// Returns a value that becomes `true` when the node asks the client to leave because the
@@ -438,7 +439,7 @@ impl Connection {
     /// Accepts no further requests. Queued requests are still sent, and their answers still arrive.
     /// After the last answer, the connection can be dropped without loss.
     pub fn leave(&self) {
-        self.0.large.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.large.lock().take();
         self.0.small.close();
     }
 

@@ -1,12 +1,7 @@
 //! The UDP port of a node. It checks each new connection, and hands it to the peers or to the
 //! client service.
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use duet_proto::{
     Build,
@@ -222,7 +217,7 @@ impl Endpoint {
     }
 
     fn close(&self) {
-        self.shared.accepted.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.shared.accepted.lock().take();
         self.shared.peers.stop();
         self.shared.endpoint.close(Refusal::Stopping.code(), Refusal::Stopping.to_string().as_bytes());
     }
@@ -313,7 +308,7 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
             if shared.handshakes.is_closed() {
                 return Err(Refusal::Stopping);
             }
-            let accepted = shared.accepted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let accepted = shared.accepted.lock().clone();
             accepted.ok_or(Refusal::Stopping)?.try_send(client).map_err(|_| Refusal::TooMany)
         }
         _ => Err(Refusal::WrongRole),

@@ -1,13 +1,8 @@
 //! Resolves host names, also while the name server does not answer.
 
-use std::{
-    collections::BTreeMap,
-    fmt, io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{BoxFuture, Network};
@@ -71,7 +66,7 @@ impl Resolver {
     }
 
     fn with<T>(&self, address: &str, f: impl FnOnce(&mut Name) -> T) -> T {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         f(known.entry(address.to_owned()).or_default())
     }
 }

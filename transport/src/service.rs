@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use duet_proto::{
     frame::{self, Hello, Welcome},
     limits::{self, CLIENT_FRAME, INLINE_VALUE},
 };
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendStream};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -74,7 +75,7 @@ struct Registered {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Registered>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -99,7 +100,7 @@ impl ClientService {
     /// Returns when the client of a new connection is asked to leave it. The time is random, so
     /// that clients that connected together do not leave together.
     fn goodbye_time(&self, now: Instant) -> Instant {
-        let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = self.random.lock();
         now + self.limits.max_age.mul_f64(random.random_range(0.6..0.7))
     }
 

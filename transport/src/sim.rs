@@ -19,11 +19,12 @@ use std::{
     net::{IpAddr, SocketAddr},
     ops::Range,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},
@@ -238,7 +239,7 @@ impl SimNet {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -444,7 +445,7 @@ impl AsyncUdpSocket for SimSocket {
             let Some(((due, _), _)) = inbox.due.first_key_value() else { return Poll::Pending };
             let due = *due;
             drop(world);
-            let mut timer = self.timer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut timer = self.timer.lock();
             timer.as_mut().reset(due);
             if timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;

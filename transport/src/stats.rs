@@ -2,13 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use duet_proto::{NodeId, PeerStatus};
+use parking_lot::Mutex;
 
 use crate::{Lane, Refusal};
 
@@ -69,12 +67,12 @@ pub(crate) struct LaneCounters {
 
 impl Counters {
     pub(crate) fn refused(&self, refusal: Refusal) {
-        *self.refusals.lock().unwrap_or_else(PoisonError::into_inner).entry(refusal).or_default() += 1;
+        *self.refusals.lock().entry(refusal).or_default() += 1;
     }
 
     pub(crate) fn read(&self, paths: Vec<PeerStatus>) -> Stats {
         Stats {
-            refusals: self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            refusals: self.refusals.lock().clone(),
             handshakes: self.handshakes.load(Relaxed),
             clients: self.clients.load(Relaxed),
             requests: self.requests.load(Relaxed),

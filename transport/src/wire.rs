@@ -3,16 +3,11 @@
 //! A sender appends its frame to an [`Outbox`] and continues. One task for each stream hands all
 //! queued frames to QUIC in one call. So they share the cost of a wakeup and of a packet.
 
-use std::{
-    fmt,
-    future::poll_fn,
-    sync::{Mutex, MutexGuard, PoisonError},
-    task::Poll,
-    time::Duration,
-};
+use std::{fmt, future::poll_fn, task::Poll, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
 use duet_proto::frame;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{RecvStream, SendStream};
 use tokio::{sync::Notify, time::timeout};
 
@@ -99,7 +94,7 @@ pub(crate) enum Refused {
 
 impl Outbox {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -3,12 +3,13 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::rt::Executor;
+use parking_lot::Mutex;
 
 /// Calls that run in the task of their connection.
 const HERE: usize = 64;
@@ -24,7 +25,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, call: F) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(call));
+        self.0.lock().push(Box::pin(call));
     }
 }
 
@@ -42,7 +43,7 @@ impl<C> WithCalls<C> {
     }
 
     fn take_started(&mut self) {
-        let started = std::mem::take(&mut *self.started.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let started = std::mem::take(&mut *self.started.0.lock());
         for call in started {
             if self.running.len() < HERE {
                 self.running.push(call);

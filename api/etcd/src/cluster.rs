@@ -1,14 +1,11 @@
 //! The members of a namespace, and the state of this one.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, KeyRange, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
 use duet_proto::{Action, Boot, NodeInfo, PeerStatus, Request, Response};
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -109,7 +106,7 @@ impl Members {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(NamespaceName, NodeId), Told>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -15,7 +15,7 @@ use std::{
     future::poll_fn,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     task::{Context, Poll, ready},
@@ -29,6 +29,7 @@ use axum::{
 };
 use bytes::Bytes;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status};
 use tower::ServiceExt;
@@ -168,7 +169,7 @@ struct Upload {
 impl Upload {
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(turn) = self.turn.as_ref().filter(|_| self.size > LARGE) else { return Poll::Ready(()) };
-        let mut turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turn = turn.lock();
         if turn.is_none() {
             let large = &self.large;
             let waiting = self.waiting.get_or_insert_with(|| Box::pin(large.clone().acquire_owned()));

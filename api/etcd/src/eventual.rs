@@ -26,15 +26,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use duet_client::{ActionResult, ClientError, Consistency, Error, KeyRange, LeaseId, Mode, NodeId, limits};
 use duet_proto::{Action, LeaseChange, Lifetime, Op, Outcome, Watch, WatchCursor, WatchStart};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::{Code, Status};
 
 use crate::{
@@ -139,12 +137,12 @@ impl Eventual {
     }
 
     pub(crate) fn positions(&self) -> MutexGuard<'_, Positions> {
-        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.positions.lock()
     }
 
     /// Notes a new lease. Returns `false` if its id was given out a moment ago.
     fn grant(&self, lease: LeaseId, now: Instant, ttl: Duration) -> bool {
-        let mut granted = self.granted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut granted = self.granted.lock();
         if granted.len() >= limits::LEASES {
             granted.retain(|_, end| *end > now);
         }
@@ -160,7 +158,7 @@ impl Eventual {
     /// Returns the full time of a lease after a renewal, or 0 if it has ended. `ttl_ms` is the time of its values, or 0 if
     /// there are none. The members know a lease only by its values, so one without any lives until it had some.
     pub(crate) fn full_time(&self, lease: LeaseId, ttl_ms: u64) -> u64 {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         if ttl_ms > 0 {
             if used.len() >= limits::LEASES {
                 used.clear();
@@ -173,7 +171,7 @@ impl Eventual {
 
     /// Forgets a lease that was revoked, or not granted after all.
     pub(crate) fn revoked(&self, lease: LeaseId) {
-        self.granted.lock().unwrap_or_else(PoisonError::into_inner).remove(&lease);
+        self.granted.lock().remove(&lease);
     }
 }
 
@@ -252,7 +250,7 @@ impl Space {
         if !is_time(first) || [first - 1, first].iter().any(|revision| time_of(*revision, self.node()).is_some()) {
             return false;
         }
-        let mut sought = self.eventual().sought.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sought = self.eventual().sought.lock();
         if sought.len() >= SOUGHT {
             sought.clear();
         }

@@ -1,13 +1,11 @@
 //! Reads and writes.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duet_client::{ActionResult, BatchResult, KeyRange, Mode, ScanLimit, limits};
 use duet_proto::{Action, Lifetime, Op, Outcome, next_key};
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::{
@@ -47,7 +45,7 @@ struct Rest {
 
 impl Counts {
     fn with<T>(&self, f: impl FnOnce(&mut VecDeque<Rest>) -> T) -> T {
-        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.0.lock())
     }
 
     fn get(&self, range: &KeyRange, revision: u64) -> Option<u64> {

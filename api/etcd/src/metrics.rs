@@ -6,11 +6,12 @@ use std::{
     fmt::{Display, Write},
     fs,
     sync::{
-        Arc, LazyLock, Mutex, PoisonError,
+        Arc, LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
+use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::{
@@ -155,7 +156,7 @@ impl Counts {
 
     /// Counts a check of `/livez` or `/readyz`.
     pub(crate) fn check(&self, kind: &'static str, name: &'static str, good: bool) {
-        let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = self.checks.lock();
         let checked = checks.entry([kind, name]).or_default();
         checked.good = good;
         *(if good { &mut checked.successes } else { &mut checked.failures }) += 1;
@@ -163,7 +164,7 @@ impl Counts {
 
     /// Returns the number of leaders that this node has seen. Each has a term of its own.
     fn leaders(&self, term: u64) -> u64 {
-        let mut leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaders = self.leaders.lock();
         leaders.seen += match term.checked_sub(leaders.term) {
             Some(more) if more < NEW_EPOCH => more,
             // The first term that this node sees, or one of another epoch.
@@ -279,7 +280,7 @@ fn of_calls(text: &mut Text, counts: &Counts) {
     ] {
         text.add(name, "counter", help, [(String::new(), count(total))]);
     }
-    let checks = counts.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let checks = counts.checks.lock().clone();
     let labels = |[kind, name]: &[&str; 2]| format!("name=\"{name}\",type=\"{kind}\"");
     let last = checks.iter().map(|(check, checked)| (labels(check), u64::from(checked.good)));
     text.add("etcd_server_healthcheck", "gauge", "The last result of each check.", last);

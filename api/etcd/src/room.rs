@@ -12,11 +12,12 @@
 //! Streams that the client does read must not stop because of the others. So a part of the memory has only one answer of
 //! each stream.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::limits;
 use futures::stream;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
@@ -158,13 +159,13 @@ impl Room {
     /// Keeps the share of an answer until the next frame is sent.
     pub(crate) fn framed(&self, share: Share) {
         if let Some(framed) = &self.0.framed {
-            framed.lock().unwrap_or_else(PoisonError::into_inner).push(share);
+            framed.lock().push(share);
         }
     }
 
     /// Returns a frame that keeps the shares of its answers. The connection drops it when it is sent.
     pub(crate) fn frame(&self, data: Bytes) -> Result<Bytes, Bytes> {
-        let framed = self.0.framed.as_ref().map(|framed| framed.lock().unwrap_or_else(PoisonError::into_inner));
+        let framed = self.0.framed.as_ref().map(|framed| framed.lock());
         match framed.map(|mut framed| std::mem::take(&mut *framed)) {
             Some(shares) if !shares.is_empty() => Ok(Bytes::from_owner(Frame { data, _shares: shares })),
             _ => Err(data),

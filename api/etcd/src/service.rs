@@ -1,15 +1,12 @@
 //! The services of etcd's API over gRPC.
 
-use std::{
-    collections::BTreeMap,
-    pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
 use duet_client::{BoxFuture, NamespaceName};
 use duet_front::{Caller, Users};
 use duet_gate::{Gate, Visitor};
 use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
@@ -113,13 +110,13 @@ impl Api {
 
     /// Returns the counters of all connections with the same namespace.
     pub(crate) fn counts(&self, caller: &Caller) -> Arc<Counts> {
-        let mut counts = self.0.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.counts.lock();
         counts.entry(caller.namespace.clone()).or_default().clone()
     }
 
     fn named(&self, name: &NamespaceName) -> Result<Space, Status> {
         let core = &*self.0;
-        let mut spaces = core.spaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spaces = core.spaces.lock();
         if let Some(space) = spaces.get(name).filter(|space| space.is_current()) {
             return Ok(space.clone());
         }

@@ -1,13 +1,10 @@
 //! Who has opened a connection.
 
-use std::{
-    collections::VecDeque,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
 use duet_gate::{Gate, Visitor};
 use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
+use parking_lot::Mutex;
 
 use crate::Denied;
 
@@ -52,7 +49,7 @@ impl Caller {
     /// Returns the way through the gate for a request of this connection.
     #[must_use]
     pub fn visitor(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<Visitor> {
-        let (who, mut visitors) = (Who::Guest(guest), self.visitors.lock().unwrap_or_else(PoisonError::into_inner));
+        let (who, mut visitors) = (Who::Guest(guest), self.visitors.lock());
         if let Some(known) = visitors.iter().find(|visitor| visitor.requester().who == who) {
             return known.clone();
         }

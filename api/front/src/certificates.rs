@@ -2,11 +2,12 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use duet_transport::WebTls;
+use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 
 pub use duet_transport::TlsError;
@@ -62,13 +63,13 @@ impl Certificates {
     }
 
     pub(crate) fn current(&self) -> Arc<WebTls> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).tls.clone()
+        self.current.read().tls.clone()
     }
 
     /// Reads the files again if they were written since the last time.
     pub(crate) fn look(&self) {
         let written = self.files.written();
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         if current.written == written {
             return;
         }

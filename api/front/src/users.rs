@@ -8,11 +8,12 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
 
 use duet_gate::Policy;
 use duet_proto::{Guest, NamespaceName, PasswordHash, Proof, Role, Who, limits};
+use parking_lot::RwLock;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
@@ -231,12 +232,12 @@ impl Users {
     /// Returns the present rules.
     #[must_use]
     pub fn access(&self) -> Arc<Access> {
-        self.access.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.access.read().clone()
     }
 
     /// Uses other passwords from now on.
     pub(crate) fn renew(&self, access: Access) {
-        *self.access.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(access);
+        *self.access.write() = Arc::new(access);
     }
 
     /// Returns a token for a user who knows the password. Few passwords are checked at a time.

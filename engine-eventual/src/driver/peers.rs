@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use duet_proto::{
     row::{self, Slot},
 };
 use duet_store::{DiskFull, prefetch_soon};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::mpsc::{self, error::TrySendError},
     time::Instant,
@@ -97,7 +98,7 @@ impl Peers {
     }
 
     fn sent(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sent.lock()
     }
 
     fn next_beat(&self) -> Option<Instant> {

@@ -1,12 +1,9 @@
 //! The way of a peer's frame to the drivers of its replicas.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duet_proto::{NamespaceId, NodeId};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::wire;
@@ -42,7 +39,7 @@ impl Sorter {
     #[must_use]
     pub fn sync(&self, from: NodeId, frame: &[u8]) -> u64 {
         let now = Instant::now();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.lock();
         if shown.get(&from).is_none_or(|at| now.saturating_duration_since(*at) >= SIGN_OF_LIFE) {
             shown.insert(from, now);
             return u64::MAX >> (u64::BITS as usize - self.drivers);

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use duet_proto::{
     NodeId, Op, readable::size,
 };
 use duet_store::{Batch, DiskFull, Store, StoreError};
+use parking_lot::Mutex;
 use raft::eraftpb::ConfState;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -260,7 +261,7 @@ impl Host {
             Some(Slot::Failed { name, why }) => Some(status::failed_info(id, name.clone(), why.clone())),
             Some(Slot::Removing) | None => None,
         };
-        let mut board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut board = self.board.lock();
         match info {
             Some(info) => board.groups.insert(id, info),
             None => board.groups.remove(&id),
@@ -370,7 +371,7 @@ impl Host {
         if !self.ticking.is_empty() || self.metrics.groups != self.groups.len() as u64 {
             self.count_groups();
         }
-        self.board.lock().unwrap_or_else(PoisonError::into_inner).metrics.insert(self.share.driver, self.metrics);
+        self.board.lock().metrics.insert(self.share.driver, self.metrics);
     }
 
     /// Counts the groups by their state, and gives each its part of the memory for entries.
@@ -828,7 +829,7 @@ impl Host {
                 group.stop(why);
             }
         }
-        let mut board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut board = self.board.lock();
         board.groups.retain(|id, _| !self.share.holds(id.namespace));
     }
 

@@ -3,12 +3,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use duet_proto::NodeId;
 use duet_store::DiskFull;
+use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::ConfState;
 use tokio::time::Instant;
 
@@ -39,7 +40,7 @@ struct Members {
 
 impl Neighbours {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A frame of this node has arrived.

@@ -1,6 +1,6 @@
 //! Reads that go to the store directly, without waiting for the driver.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
@@ -225,7 +225,7 @@ impl Handle {
     /// Returns the table of an epoch that has ended. It does not change any more, and many writes
     /// need it at the same time, so it is kept.
     fn ended(&self, view: &dyn View, id: EpochId) -> Result<Arc<Sessions>, StoreError> {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         match &*ended {
             Some((known, sessions)) if *known == id => Ok(sessions.clone()),
             _ => {

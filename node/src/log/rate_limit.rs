@@ -6,10 +6,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tracing::{Event, Level, Metadata, Subscriber, callsite::Identifier};
 use tracing_subscriber::{Layer, layer::Context};
 
@@ -36,7 +37,7 @@ impl RateLimit {
         if *at.level() > Level::INFO {
             return true;
         }
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = self.0.lock();
         let place = places.entry(at.callsite()).or_insert(Place { at, since: now, lines: 0, left_out: 0 });
         if now.saturating_duration_since(place.since) >= WINDOW {
             (place.since, place.lines) = (now, 0);
@@ -60,7 +61,7 @@ impl RateLimit {
     }
 
     fn take(&self) -> Vec<(&'static Metadata<'static>, u64)> {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = self.0.lock();
         let left_out = places.values_mut().filter(|place| place.left_out > 0);
         left_out.map(|place| (place.at, std::mem::take(&mut place.left_out))).collect()
     }

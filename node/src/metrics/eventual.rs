@@ -1,11 +1,9 @@
 //! Metrics of eventual namespaces: how far their replicas have converged.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use duet_proto::{EventualStatus, NamespaceStatus};
+use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
@@ -104,13 +102,13 @@ impl Convergence {
     /// Replaces the values of all namespaces.
     pub(super) fn show(&self, namespaces: &[NamespaceStatus]) {
         let eventual = namespaces.iter().filter(|status| status.eventual.is_some()).cloned().collect();
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = eventual;
+        *self.latest.lock() = eventual;
     }
 }
 
 impl Collector for Convergence {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.latest.lock();
         let replicas: Vec<(String, &NamespaceStatus, &EventualStatus)> =
             latest.iter().filter_map(|s| s.eventual.as_ref().map(|e| (s.name.to_string(), s, e))).collect();
         let replicas = &replicas[..];

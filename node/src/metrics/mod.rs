@@ -15,10 +15,7 @@ mod transport;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip};
@@ -28,6 +25,7 @@ use duet_proto::{
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_transport::Stats;
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text},
     metrics::{counter::Counter, family::Family, gauge::Gauge, info::Info},
@@ -213,7 +211,7 @@ impl Metrics {
     /// # Errors
     /// If a metric cannot be formatted.
     pub(crate) fn render(&self, seen: &Seen<'_>) -> Result<String, std::fmt::Error> {
-        let _rendering = self.rendering.lock().unwrap_or_else(PoisonError::into_inner);
+        let _rendering = self.rendering.lock();
         self.refresh(seen);
         self.switches.refresh(seen);
         self.gossip.refresh(seen);

@@ -8,13 +8,14 @@ use std::{
     collections::{BTreeMap, HashMap},
     fmt,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use duet_proto::{Answered, IdentifiedRequest, NamespaceName, Op, Request, Response};
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
@@ -134,7 +135,7 @@ impl Namespace {
         let mut told =
             Answered { namespace, refused: 0, written: self.writes.ok.load(Relaxed), took: Default::default() };
         for figures in [&self.reads, &self.writes] {
-            let errors = figures.errors.lock().unwrap_or_else(PoisonError::into_inner);
+            let errors = figures.errors.lock();
             told.refused += errors.values().sum::<u64>();
             told.took.iter_mut().zip(&figures.took).for_each(|(sum, count)| *sum += count.load(Relaxed));
         }
@@ -156,7 +157,7 @@ impl Figures {
     fn count(&self, response: &Response, took: Duration) {
         match response {
             Response::Error(error) => {
-                let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut errors = self.errors.lock();
                 *errors.entry(error.code()).or_default() += 1;
             }
             _ => drop(self.ok.fetch_add(1, Relaxed)),
@@ -168,7 +169,7 @@ impl Figures {
 
     /// How many ended how; nothing before the first one.
     fn outcomes(&self) -> Vec<(&'static str, u64)> {
-        let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let errors = self.errors.lock();
         let ok = self.ok.load(Relaxed);
         let ok = if ok > 0 || !errors.is_empty() { Some(("ok", ok)) } else { None };
         ok.into_iter().chain(errors.iter().map(|(code, count)| (*code, *count))).collect()
@@ -195,12 +196,12 @@ impl Requests {
     }
 
     fn namespace(&self, name: &NamespaceName, exists: impl FnOnce(&NamespaceName) -> bool) -> Option<Arc<Namespace>> {
-        let known = self.inner.namespaces.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned();
+        let known = self.inner.namespaces.read().get(name).cloned();
         // Without this check, requests for invented names would add rows without end.
         if known.is_some() || !exists(name) {
             return known;
         }
-        let mut all = self.inner.namespaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inner.namespaces.write();
         Some(all.entry(name.clone()).or_default().clone())
     }
 
@@ -218,7 +219,7 @@ impl Requests {
 
     /// Returns the answers by namespace. Namespaces that no longer exist are dropped.
     pub(crate) fn told(&self, exists: impl Fn(&NamespaceName) -> bool) -> Vec<Answered> {
-        let mut all = self.inner.namespaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inner.namespaces.write();
         all.retain(|name, _| exists(name));
         let mut told: Vec<Answered> = all.iter().map(|(name, of)| of.told(name.clone())).collect();
         told.sort_by(|a, b| a.namespace.cmp(&b.namespace));
@@ -241,7 +242,7 @@ impl Collector for Requests {
         let rows: Vec<Row<'_>> = kinds.map(|(kind, figures)| (vec![("kind", kind.label())], figures)).collect();
         outcomes(&mut out, "requests", "Requests answered, by kind and outcome", &rows)?;
         times(&mut out, "request_duration", "Time from a request's arrival to its answer", &rows)?;
-        let all = self.inner.namespaces.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.inner.namespaces.read();
         let ordered: BTreeMap<&str, &Namespace> = all.iter().map(|(name, of)| (name.as_str(), &**of)).collect();
         let rows: Vec<Row<'_>> = ordered
             .into_iter()

@@ -4,7 +4,7 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -18,6 +18,7 @@ use duet_proto::{
     Response, Try, planted_bug,
 };
 use duet_store::{Committer, NodeClock};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::{Instant, sleep, timeout_at},
@@ -354,12 +355,12 @@ impl Inner {
 
     /// Removes and returns the namespaces to reconcile.
     pub(crate) fn take_dirty(&self) -> BTreeSet<NamespaceId> {
-        std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.dirty.lock())
     }
 
     /// Adds namespaces to reconcile.
     pub(crate) fn mark_dirty(&self, ids: impl IntoIterator<Item = NamespaceId>) {
-        self.dirty.lock().unwrap_or_else(PoisonError::into_inner).extend(ids);
+        self.dirty.lock().extend(ids);
         self.work.notify_one();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use arc_swap::ArcSwap;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use duet_engine_strong::Handle as Strong;
 use duet_proto::{NamespaceId, Stamp};
 use duet_store::StoreError;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, futures::Notified},
     time::{Instant, timeout_at},
@@ -51,7 +52,7 @@ impl LocalView {
     /// Updates the view from the local replica of the catalog. Returns the namespaces whose entries
     /// have changed, or `None` if the view already contains `position` or there is nothing newer.
     pub(super) fn update(&self, strong: &Strong, position: u64) -> Result<Option<Vec<NamespaceId>>, StoreError> {
-        let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut versions = self.versions.lock();
         let before = self.load();
         if before.version >= position {
             return Ok(None);

@@ -1,6 +1,6 @@
 //! Counters of switches and of the work that the catalog causes.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use super::Inner;
 
@@ -46,6 +46,6 @@ impl Inner {
     /// Changes the counters. A panic elsewhere cannot leave them half changed, so a poisoned lock
     /// is usable.
     pub(crate) fn count(&self, change: impl FnOnce(&mut Metrics)) {
-        change(&mut self.metrics.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.metrics.lock());
     }
 }

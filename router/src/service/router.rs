@@ -1,11 +1,6 @@
 //! The public interface of the router: requests by namespace name, administration, and status.
 
-use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, PoisonError},
-};
+use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc};
 
 use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
@@ -318,7 +313,7 @@ impl Router {
     /// Returns the counters since the start.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        *self.inner.metrics.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.inner.metrics.lock()
     }
 
     /// Returns the catalog as this node knows it.

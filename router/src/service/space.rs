@@ -4,17 +4,14 @@
 //! way on this node, and its own growth fit the quota. Near the quota, the router reads what the write replaces, so a write
 //! that frees space or needs none always passes. Nothing is remembered, so there is no alarm to reset.
 
-use std::{
-    collections::BTreeMap,
-    ops::Add,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::Add};
 
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Amount, Change, Consistency, DataRequest, Error, KeyRange, Mutation, NamespaceId,
     NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Inner;
@@ -63,7 +60,7 @@ pub(super) struct Reserved<'a> {
 
 impl Space {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Reserves space, or returns the quota that has none.

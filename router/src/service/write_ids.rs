@@ -1,11 +1,9 @@
 //! Numbers for the router's own writes. They make it safe to repeat a write of unknown outcome.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use duet_proto::{Boot, Epoch, NodeId, SessionId, Try};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The client session of this boot of the node.
 #[derive(Debug)]
@@ -43,7 +41,7 @@ impl WriteIds {
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

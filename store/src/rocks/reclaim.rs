@@ -1,11 +1,9 @@
 //! Reclaims the disk space of deleted rows.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-};
+use std::{sync::Arc, thread};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::{CompactOptions, DB};
 
 use super::handle;
@@ -103,5 +101,5 @@ fn note(ranges: &mut Vec<Range>, range: Range) {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::{Class, ClientError, Namespace, Stamp};
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::PATIENCE;
@@ -165,7 +166,7 @@ impl Ledger {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeMap<String, Promise>> {
-        self.0.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.keys.lock()
     }
 }
 

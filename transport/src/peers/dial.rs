@@ -1,16 +1,14 @@
 //! Opens connections to peers and accepts theirs, with a greeting on both sides. One task for each
 //! peer keeps it connected.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
     Build, DiskId, Level, NodeId, Process,
     frame::{self, ALPN_PEER, Hello, version_of},
 };
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError};
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -119,7 +117,7 @@ impl PeerTls {
     }
 
     fn lock(&self) -> MutexGuard<'_, (quinn::ClientConfig, Revoked)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -13,13 +13,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::Bytes;
 use duet_proto::{Build, ClusterName, Level, NodeId, PeerStatus, Process, limits::PEER_FRAME};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendDatagramError};
 use tokio::{
     sync::{mpsc, watch},
@@ -319,7 +320,7 @@ impl Peers {
     /// `None` if the receiver was taken before.
     #[must_use]
     pub fn take_incoming(&self, lane: Lane) -> Option<mpsc::Receiver<(NodeId, Bytes)>> {
-        self.0.outlets.lock().unwrap_or_else(PoisonError::into_inner)[lane as usize].take()
+        self.0.outlets.lock()[lane as usize].take()
     }
 
     /// Like [`Peers::take_incoming`], with several receivers. `sort` returns the receivers of a message, each as a
@@ -368,7 +369,7 @@ impl Peers {
     /// receiver was taken before.
     #[must_use]
     pub fn take_signals(&self) -> Option<mpsc::Receiver<(NodeId, Bytes)>> {
-        self.0.signal_outlet.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.signal_outlet.lock().take()
     }
 
     /// Returns the connected nodes, ordered by id.
@@ -449,12 +450,12 @@ impl Peers {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Locks the known positions. Whoever needs both locks takes this one first.
     fn disks(&self) -> MutexGuard<'_, Disks> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disks.lock()
     }
 
     /// Returns this start of the node.

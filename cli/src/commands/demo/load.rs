@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use duet_client::{ClientError, Namespace};
 use duet_proto::{Class, KeyRange};
 use futures::TryStreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
@@ -126,7 +127,7 @@ impl Load {
     }
 
     fn tasks(&self) -> MutexGuard<'_, JoinSet<Result<(), Failure>>> {
-        self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.tasks.lock()
     }
 
     fn spawn(&self, task: impl Future<Output = Result<(), Failure>> + Send + 'static) {
@@ -206,7 +207,7 @@ impl Load {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.seen.lock()
     }
 
     async fn write(self, namespace: Namespace, prefix: String) -> Result<(), Failure> {

@@ -15,12 +15,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use duet_proto::NodeId;
 use duet_transport::{AsyncUdpSocket, BoxFuture, Network, Udp};
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
     net::UdpSocket,
@@ -54,13 +55,13 @@ struct Sides {
 impl Sides {
     /// Whether datagrams pass between a port and a node, in both directions.
     fn pass(&self, port: u16, node: NodeId) -> bool {
-        let sender = self.ports.lock().unwrap_or_else(PoisonError::into_inner).get(&port).copied();
-        let cut = self.cut.lock().unwrap_or_else(PoisonError::into_inner);
+        let sender = self.ports.lock().get(&port).copied();
+        let cut = self.cut.lock();
         sender.is_none_or(|sender| cut.contains(&sender) == cut.contains(&node))
     }
 
     fn place(&self, port: u16, node: NodeId) {
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner).insert(port, node);
+        self.ports.lock().insert(port, node);
     }
 }
 
@@ -83,7 +84,7 @@ impl Links {
 
     /// Drops all datagrams between these nodes and the others. Replaces an earlier partition.
     pub(crate) fn cut(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        *self.sides.cut.lock().unwrap_or_else(PoisonError::into_inner) = nodes.into_iter().collect();
+        *self.sides.cut.lock() = nodes.into_iter().collect();
     }
 
     /// Ends the partition.
@@ -164,20 +165,20 @@ impl Relay {
     }
 
     fn known(&self, from: SocketAddr) -> Option<Arc<UdpSocket>> {
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         let sender = senders.get_mut(&from)?;
         sender.heard = Instant::now();
         Some(sender.socket.clone())
     }
 
     async fn welcome(&self, from: SocketAddr) -> Option<Arc<UdpSocket>> {
-        if self.senders.lock().unwrap_or_else(PoisonError::into_inner).len() >= SENDERS {
+        if self.senders.lock().len() >= SENDERS {
             return None;
         }
         let socket = Arc::new(socket(0).ok()?);
         socket.connect((Ipv4Addr::LOCALHOST, self.inside)).await.ok()?;
         let sender = Sender { socket: socket.clone(), heard: Instant::now() };
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner).insert(from, sender);
+        self.senders.lock().insert(from, sender);
         Some(socket)
     }
 
@@ -193,7 +194,7 @@ impl Relay {
                 // The node is down, but may return.
                 Ok(Err(_)) => sleep(Duration::from_millis(1)).await,
                 Err(_) => {
-                    let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut senders = self.senders.lock();
                     if senders.get(&to).is_none_or(|sender| sender.heard.elapsed() >= SILENT) {
                         senders.remove(&to);
                         return;

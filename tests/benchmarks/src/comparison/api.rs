@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use duet_etcd::{
 };
 use futures::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     net::TcpStream,
     sync::oneshot,
@@ -225,7 +226,7 @@ impl Watched {
 
 impl Arrivals {
     fn missing(&self) -> MutexGuard<'_, HashMap<u64, (usize, oneshot::Sender<()>)>> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missing.lock()
     }
 
     /// Notes that one watcher has these changes.

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use duet_engine_eventual::{Config, Replica};
 use duet_proto::{Boot, Digest, Epoch, Hlc, NamespaceId, NodeId, Record, Stamp};
 use duet_store::{Family, View, layout, memory::MemoryStore};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::sessions::{Space, parse_key, parse_value};
@@ -57,7 +58,7 @@ impl Disks {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<MemoryStore>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the durable state of every member that has the namespace already.
@@ -151,7 +152,7 @@ impl Auditor {
             let mut memories = BTreeMap::new();
             loop {
                 spaces.iter().try_for_each(|space| look(&disks, space, &mut memories))?;
-                if *stopped.lock().unwrap_or_else(PoisonError::into_inner) {
+                if *stopped.lock() {
                     return Ok(());
                 }
                 sleep(PERIOD).await;
@@ -165,7 +166,7 @@ impl Auditor {
     /// # Errors
     /// The first violation that it has found.
     pub(super) async fn finish(self) -> Result<(), String> {
-        *self.stop.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.stop.lock() = true;
         self.task.await.map_err(|error| format!("the auditor ended badly: {error}"))?
     }
 }

@@ -8,7 +8,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use duet_proto::{
     KeyChange, Level, Mode, Op, Outcome, Place, Role, Watch, WatchCursor as Cursor, WatchEvent, WatchPage,
     WatchStart, limits,
 };
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -65,7 +66,7 @@ struct Shared {
 
 impl Shared {
     fn told(&self) -> MutexGuard<'_, Continued> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+        self.told.lock()
     }
 
     fn goes_on(&self) -> bool {
@@ -333,7 +334,7 @@ async fn follow(namespace: Namespace, known: Arc<Mutex<Entries>>) {
             continue;
         };
         while let Some(Ok(event)) = changes.next().await {
-            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = known.lock();
             match event {
                 Event::Restarted => known.clear(),
                 Event::Present(entry) => drop(known.insert(entry.key, entry.value)),
@@ -355,7 +356,7 @@ async fn arrives(namespace: &Namespace, known: &Mutex<Entries>) -> Result<(), St
         let found = found.ok().and_then(Result::ok);
         let found: Option<Entries> =
             found.map(|(entries, _)| entries.into_iter().map(|entry| (entry.key, entry.value)).collect());
-        let known = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = known.lock().clone();
         if found.as_ref() == Some(&known) {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 
 use duet_client::{Namespace, NewNamespace};
 use duet_proto::{Mode, Role};
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -76,7 +77,7 @@ pub fn run_lifetimes(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<Life
         service.await.map_err(|error| format!("the service ended badly: {error}"))??;
         world.heal().await?;
         world.stop();
-        let found = *found.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = *found.lock();
         Ok(found)
     })
 }
@@ -102,7 +103,7 @@ async fn disturb(world: &mut World, rng: &mut ChaCha8Rng, found: &Mutex<Lifetime
         _ => world.machines[&node].clock.offset_ms.store(ahead_ms, Ordering::Relaxed),
     }
     {
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = found.lock();
         found.wrong_clocks += 1;
         found.wrong_starts += usize::from(starts);
     }
@@ -130,7 +131,7 @@ async fn write(
     }
     while let Some(value) = values.join_next().await {
         let ended = value.map_err(|error| format!("a client ended badly: {error}"))??;
-        found.lock().unwrap_or_else(PoisonError::into_inner).ended += usize::from(ended);
+        found.lock().ended += usize::from(ended);
     }
     Ok(())
 }
@@ -190,7 +191,7 @@ async fn register(
             if let Ok(None) = read {
                 return Err("the value of a lease is gone although its holder renews it".into());
             }
-            found.lock().unwrap_or_else(PoisonError::into_inner).registered += 1;
+            found.lock().registered += 1;
             sleep(Duration::from_millis(300)).await;
         }
     }

@@ -1,13 +1,11 @@
 //! Clients that take turns with a lock. Two of them must never hold it at once, and each holder
 //! must have a higher token than earlier ones.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duet_client::{Admin, Namespace, NewNamespace};
 use duet_proto::{Mode, Role};
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
@@ -53,7 +51,7 @@ pub(super) struct Lockers {
 }
 
 fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+    seen.lock()
 }
 
 /// Creates a namespace for the lock, and starts the clients.

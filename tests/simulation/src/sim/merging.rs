@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use duet_client::{Changes, ClientError, Element, Error, Event, Item, KeyRange, N
 use duet_proto::{NodeId, Outcome, Role};
 use duet_typed::ledger::{Checked, Ledger, SHORT_MS};
 use futures::TryStreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -230,5 +231,5 @@ pub(super) async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Re
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

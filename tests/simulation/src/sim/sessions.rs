@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{Class, ClientError, KeyRange, Namespace, NewNamespace, ScanLimit, Token};
 use duet_proto::{Epoch, NamespaceId, NodeId, Role, Stamp};
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -49,7 +50,7 @@ pub(super) struct Space {
 impl Space {
     /// Returns the journal of the writes.
     pub(super) fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.journal.lock()
     }
 }
 

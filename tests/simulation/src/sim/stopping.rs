@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use duet_client::{Namespace, NewNamespace};
 use duet_proto::Role;
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{Finding, Plan, World, simulate};
@@ -59,7 +60,7 @@ async fn drive(plan: &Plan) -> Result<usize, String> {
     for node in 1..=plan.nodes {
         sleep(WORK).await;
         world.shut_down(node).await;
-        let held = acknowledged.lock().unwrap_or_else(PoisonError::into_inner)[seen..].to_vec();
+        let held = acknowledged.lock()[seen..].to_vec();
         seen += held.len();
         let deadline = Instant::now() + SOON;
         try_join_all(held.iter().map(|key| find(&observed, key, deadline))).await?;
@@ -87,7 +88,7 @@ async fn write(
         }
         let key = format!("{number}/{n}");
         namespace.put(key.clone(), "value").await.map_err(|error| format!("{key}: {error}"))?;
-        acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push(key);
+        acknowledged.lock().push(key);
     }
     Ok(())
 }

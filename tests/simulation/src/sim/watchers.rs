@@ -1,15 +1,12 @@
 //! Clients that watch namespaces during a run. The knowledge of a watcher must be consistent after
 //! each change, and complete at the end.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::{Changes, Event, KeyChange, KeyRange, Namespace, Stamp};
 use duet_proto::Role;
+use parking_lot::Mutex;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
@@ -75,7 +72,7 @@ pub(super) async fn start(
 
 async fn follow(mut changes: Changes, known: Arc<Mutex<Known>>) {
     while let Some(event) = changes.next().await {
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = known.lock();
         let noted = event.map_err(|error| format!("the watch has ended: {error}")).and_then(|event| {
             known.events.push(event.clone());
             known.note(event)
@@ -164,7 +161,7 @@ impl Watcher {
             match self.compare(&found) {
                 Ok(()) => {
                     self.task.abort();
-                    return Ok(self.known.lock().unwrap_or_else(PoisonError::into_inner).changes);
+                    return Ok(self.known.lock().changes);
                 }
                 Err(what) if Instant::now() >= deadline => return Err(format!("a watcher of {name}: {what}")),
                 Err(_) => sleep(Duration::from_millis(100)).await,
@@ -173,7 +170,7 @@ impl Watcher {
     }
 
     fn compare(&self, found: &Entries) -> Result<(), String> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         match &known.wrong {
             Some(what) => Err(what.clone()),
             None if known.entries == *found && known.again.is_none() => Ok(()),
