@@ -19,9 +19,8 @@ pub(crate) fn failpoint(place: &str) {
 #[cfg(feature = "failpoints")]
 fn obey(file: &std::path::Path, place: &str) {
     let word = || std::fs::read_to_string(file).unwrap_or_default();
-    if word() == place {
-        // After a restart, the process passes this place.
-        let _ = std::fs::remove_file(file);
+    // Without the file, the process passes this place after a restart. If the test removes it first, the process lives.
+    if word() == place && std::fs::remove_file(file).is_ok() {
         die(place);
     }
     let hold = format!("hold {place}");

@@ -362,6 +362,12 @@ impl Cluster {
         Ok(fs::rename(folder.join("failpoint.new"), folder.join("failpoint"))?)
     }
 
+    /// Removes the failpoint of a node. Returns `false` if the node has reached it, and so has died or is about to.
+    #[must_use]
+    pub fn remove_failpoint(&self, id: u32) -> bool {
+        fs::remove_file(self.node_folder(id).join("failpoint")).is_ok()
+    }
+
     /// Returns whether a node waits at its failpoint.
     #[must_use]
     pub fn waits_at_failpoint(&self, id: u32) -> bool {

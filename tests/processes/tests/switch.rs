@@ -65,13 +65,15 @@ async fn killed_at_each_step() -> Result<()> {
                     ensure!(Instant::now() < deadline, "{}: no node reaches this step", told());
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
+                let reached = cluster.ids().into_iter().filter(|id| !cluster.remove_failpoint(*id)).count();
+                while switching.died.len() < reached {
+                    switching.revive(cluster)?;
+                    ensure!(Instant::now() < deadline, "{}: a node survives its failpoint", told());
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
                 println!("{}: nodes {:?} died", told(), switching.died);
                 deaths += switching.died.len();
                 strong += u32::from(to == Mode::Strong);
-                for id in cluster.ids() {
-                    cluster.set_failpoint(id, "")?;
-                }
-                switching.revive(cluster)?;
                 for id in cluster.ids() {
                     cluster.wait_ready(id)?;
                 }
