@@ -134,12 +134,14 @@ pub use duet_proto::{
     CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Denial, Digest,
     Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Grant, Grantee,
     GroupRole, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level,
-    MemberProgress, Missing, Mode, NamedRealm, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeBuild,
-    NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, Realm,
-    Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault, Role, ScanLimit, Stamp,
-    SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Terms, Token, Topology, TxnResult, Ungranted, UpgradeInfo,
-    Usage, User, WhenFull, Whoami, audit, limits,
+    MemberProgress, Missing, Mode, NamedRightsTable, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy,
+    NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView,
+    Quota, QuotaLimit, Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault,
+    RightsTable, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Token, Topology,
+    TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
 };
+// Programs for earlier releases know these types by other names.
+pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};
 pub use duet_transport::{
     AsyncUdpSocket, BoxFuture, Identity, InvalidIdentity, Limits, Network, Part, Principal, Revoked, Runtime, Tls,
     TlsError, Udp,

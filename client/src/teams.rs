@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    self as proto, Amount, Error, Grant, Grantee, NamedRealm, NamespaceName, NodeId, Quota, Recording, Request,
-    Response, RightsChange, RightsFault, ScanLimit, Terms, Ungranted, Usage, Whoami, audit,
+    self as proto, Amount, Error, Grant, Grantee, NamedRightsTable, NamespaceName, NamespacePolicy, NodeId, Quota,
+    Recording, Request, Response, RightsChange, RightsFault, ScanLimit, Ungranted, Usage, Whoami, audit,
 };
 
 use crate::{
@@ -128,7 +128,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn rights(&self, namespace: Option<&str>) -> Result<Vec<NamedRealm>, ClientError> {
+    pub async fn rights(&self, namespace: Option<&str>) -> Result<Vec<NamedRightsTable>, ClientError> {
         match self.ask(proto::Admin::ShowRights { name: optional(namespace)? }).await? {
             NodeAnswer { response: Response::Rights(realms), .. } => Ok(realms),
             other => Err(unexpected(&other)),
@@ -151,7 +151,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn set_quota(&self, name: impl AsRef<str>, quota: Quota) -> Result<Terms, ClientError> {
+    pub async fn set_quota(&self, name: impl AsRef<str>, quota: Quota) -> Result<NamespacePolicy, ClientError> {
         self.with_terms(proto::Admin::SetQuota { name: NamespaceName::new(name)?, quota: Box::new(quota) }).await
     }
 
@@ -159,7 +159,11 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn set_recording(&self, name: impl AsRef<str>, recording: Recording) -> Result<Terms, ClientError> {
+    pub async fn set_recording(
+        &self,
+        name: impl AsRef<str>,
+        recording: Recording,
+    ) -> Result<NamespacePolicy, ClientError> {
         self.with_terms(proto::Admin::SetRecording { name: NamespaceName::new(name)?, recording }).await
     }
 
@@ -167,13 +171,13 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn terms(&self, name: impl AsRef<str>) -> Result<Terms, ClientError> {
+    pub async fn terms(&self, name: impl AsRef<str>) -> Result<NamespacePolicy, ClientError> {
         self.with_terms(proto::Admin::ShowTerms { name: NamespaceName::new(name)? }).await
     }
 
-    async fn with_terms(&self, request: proto::Admin) -> Result<Terms, ClientError> {
+    async fn with_terms(&self, request: proto::Admin) -> Result<NamespacePolicy, ClientError> {
         match self.ask(request).await? {
-            NodeAnswer { response: Response::Terms(terms), .. } => Ok(*terms),
+            NodeAnswer { response: Response::Policy(terms), .. } => Ok(*terms),
             other => Err(unexpected(&other)),
         }
     }

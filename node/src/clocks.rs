@@ -46,7 +46,7 @@ pub(crate) async fn compare(node: Node) -> String {
     let (peers, clock) = (node.endpoint().peers().clone(), node.clock().clone());
     let Some(mut signals) = peers.take_signals() else { return std::future::pending().await };
     let mut next = Instant::now();
-    let mut told = (Standing::Confirmed, false);
+    let mut logged = (Standing::Confirmed, false);
     loop {
         tokio::select! {
             biased;
@@ -74,7 +74,7 @@ pub(crate) async fn compare(node: Node) -> String {
                         clock.note_earlier(peer);
                     }
                 }
-                tell(&clock, &mut told);
+                log_change(&clock, &mut logged);
                 let pause = if clock.standing() == Standing::Confirmed { PAUSE } else { SHORT_PAUSE };
                 next = Instant::now() + pause;
             }
@@ -83,10 +83,10 @@ pub(crate) async fn compare(node: Node) -> String {
 }
 
 /// Logs when the wall clock becomes wrong or right, and when the time of the cluster is lost or found.
-fn tell(clock: &NodeClock, told: &mut (Standing, bool)) {
+fn log_change(clock: &NodeClock, logged: &mut (Standing, bool)) {
     let (standing, offset_ms) = (clock.standing(), offset_ms(clock));
     let wrong = standing == Standing::Confirmed && offset_ms.unsigned_abs() > clock.drift_ms();
-    if wrong != told.1 {
+    if wrong != logged.1 {
         if wrong {
             tracing::warn!(
                 offset_ms,
@@ -97,7 +97,7 @@ fn tell(clock: &NodeClock, told: &mut (Standing, bool)) {
             tracing::info!("the clock of this machine agrees with the time of the cluster");
         }
     }
-    if standing != told.0 {
+    if standing != logged.0 {
         match standing {
             Standing::Confirmed => tracing::info!("the nodes agree on a time"),
             Standing::Comparing => {}
@@ -111,7 +111,7 @@ fn tell(clock: &NodeClock, told: &mut (Standing, bool)) {
             ),
         }
     }
-    *told = (standing, wrong);
+    *logged = (standing, wrong);
 }
 
 /// Returns how far the wall clock is ahead of the time of the cluster.

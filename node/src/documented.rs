@@ -107,7 +107,8 @@ fn text() -> String {
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });
-        let (namespace, terms) = ("orders".parse().unwrap(), duet_proto::Terms { quota, ..Default::default() });
+        let (namespace, terms) =
+            ("orders".parse().unwrap(), duet_proto::NamespacePolicy { quota, ..Default::default() });
         (Default::default(), vec![duet_proto::Usage { namespace, terms, amount, watches: 1, unrecorded: false }])
     }));
     for op in [Op::Get { key: Bytes::from_static(b"k") }, Op::Write { mutation: Mutation::delete("k") }] {

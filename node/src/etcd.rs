@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, ClientError, LocalNamespace, LocalNode, LocalTerm, Options};
 use duet_etcd::{Host, Server};
-use duet_gate::Visitor;
+use duet_gate::ClientContext;
 use duet_proto::{Error, NamespaceName, NodeId, Request, Requester, Response};
 use duet_transport::Tls;
 use tokio::sync::watch;
@@ -14,19 +14,19 @@ use crate::{Node, node::WeakNode, serve::answer_within};
 
 /// This node, as a client in the same process sees it. It does not keep the node alive.
 #[derive(Debug)]
-struct Within(WeakNode, Arc<Visitor>);
+struct Within(WeakNode, Arc<ClientContext>);
 
 /// Answers a request of a visitor.
 fn answer(
     node: &WeakNode,
-    visitor: Arc<Visitor>,
+    context: Arc<ClientContext>,
     request: Request,
     timeout: Duration,
 ) -> BoxFuture<'static, Response> {
     let (node, id) = (node.upgrade(), node.id());
     Box::pin(async move {
         match node {
-            Some(node) => answer_within(&node, &visitor, &request, timeout).await,
+            Some(node) => answer_within(&node, &context, &request, timeout).await,
             None => Response::Error(stopped(id)),
         }
     })
@@ -63,7 +63,7 @@ pub(crate) fn stopped(node: NodeId) -> Error {
 /// Returns a client that prefers this node.
 pub(crate) fn client(node: &Node, tls: Tls) -> Result<Client, ClientError> {
     let options = Options { timeout: duet_etcd::TIMEOUT, ..Options::default() };
-    let me = node.router().gate().visit(Requester::node(node.config().node));
+    let me = node.router().gate().context(Requester::node(node.config().node));
     Client::builder()
         .within(node.config().node, Arc::new(Within(node.downgrade(), me)))
         .tls(tls)
@@ -79,7 +79,7 @@ pub(crate) async fn serve(node: Node, server: Server, client: Client, stop: watc
         cluster: node.config().cluster.to_string(),
         node: node.config().node,
         gate: node.router().gate().clone(),
-        answer: Box::new(move |visitor, request| answer(&weak, visitor, request, duet_etcd::TIMEOUT)),
+        answer: Box::new(move |context, request| answer(&weak, context, request, duet_etcd::TIMEOUT)),
     };
     drop(node);
     server.run(host, stop).await;

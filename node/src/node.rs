@@ -387,7 +387,7 @@ impl Node {
             namespaces,
             expected: inner.config.expect.iter().map(|(name, mode)| (name.clone(), *mode)).collect(),
             certificates: inner.certificates.status(),
-            answered: inner.metrics.requests.told(|name| inner.router.view().namespace(name).is_some()),
+            answered: inner.metrics.requests.summary(|name| inner.router.view().namespace(name).is_some()),
         }
     }
 

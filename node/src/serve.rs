@@ -5,7 +5,7 @@
 //! many requests waiting: the client feels QUIC's flow control instead of a growing queue.
 
 use bytes::Bytes;
-use duet_gate::{Charge, Pass, Visitor};
+use duet_gate::{Charge, ClientContext, Permit};
 use duet_proto::{
     Answer, DataRequest, Error, IdentifiedRequest, LeaseId, Op, Outcome, RepeatedWrite, Request, Requester, Resource,
     Response, StampWindow, TimedWrite, Topology,
@@ -48,7 +48,7 @@ pub(crate) async fn accept(node: Node) {
 
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
-    let visitor = node.router().gate().visit(requester);
+    let context = node.router().gate().context(requester);
     let (version, mut waiting) = (connection.version, FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -56,7 +56,7 @@ async fn serve(node: Node, mut connection: ClientConnection) {
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
                 Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
-                Some(request) => waiting.push(answer(&node, &visitor, version, request.body, request.reply)),
+                Some(request) => waiting.push(answer(&node, &context, version, request.body, request.reply)),
                 None => break,
             },
         }
@@ -73,7 +73,7 @@ fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
     }
 }
 
-async fn answer(node: &Node, visitor: &Visitor, version: u32, body: Bytes, mut reply: ReplySender) {
+async fn answer(node: &Node, context: &ClientContext, version: u32, body: Bytes, mut reply: ReplySender) {
     let arrived = Instant::now();
     let requests = &node.counters().requests;
     // Borrow the request: futures would store a moved value twice.
@@ -85,8 +85,8 @@ async fn answer(node: &Node, visitor: &Visitor, version: u32, body: Bytes, mut r
             let under_way = if held(request).is_some() { &counters.watches } else { &counters.in_flight };
             under_way.inc();
             let response = match held(request) {
-                Some(_) => Box::pin(hold(node, visitor, request, arrived, wait, &mut reply)).await,
-                None => perform(node, visitor, request, arrived, wait).await,
+                Some(_) => Box::pin(hold(node, context, request, arrived, wait, &mut reply)).await,
+                None => perform(node, context, request, arrived, wait).await,
             };
             under_way.dec();
             (*id, asked, response.unwrap_or_else(|error| Response::Error(error.for_version(version))))
@@ -121,15 +121,20 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// Answers a request of a service within this process. Usually `visitor` is the node itself, and the service has passed the
+/// Answers a request of a service within this process. Usually `context` is the node itself, and the service has passed the
 /// gate for its own client.
-pub(crate) async fn answer_within(node: &Node, visitor: &Visitor, request: &Request, timeout: Duration) -> Response {
+pub(crate) async fn answer_within(
+    node: &Node,
+    context: &ClientContext,
+    request: &Request,
+    timeout: Duration,
+) -> Response {
     let arrived = Instant::now();
     let counters = node.counters();
     let asked = counters.requests.asked(request, |name| node.router().view().namespace(name).is_some());
     let _under_way = UnderWay::new(if held(request).is_some() { &counters.watches } else { &counters.in_flight });
     let wait = timeout.min(node.config().timing.request);
-    let response = perform(node, visitor, request, arrived, wait).await.unwrap_or_else(Response::Error);
+    let response = perform(node, context, request, arrived, wait).await.unwrap_or_else(Response::Error);
     counters.requests.answered(&asked, &response, arrived.elapsed());
     response
 }
@@ -143,7 +148,7 @@ fn held(request: &Request) -> Option<Duration> {
 /// Performs a request that is held, but not longer than its client stays and has the right.
 async fn hold(
     node: &Node,
-    visitor: &Visitor,
+    context: &ClientContext,
     request: &Request,
     arrived: Instant,
     wait: Duration,
@@ -155,7 +160,7 @@ async fn hold(
     }
     tokio::select! {
         biased;
-        response = perform(node, visitor, request, arrived, wait) => response,
+        response = perform(node, context, request, arrived, wait) => response,
         () = reply.due() => {
             let why = "the connection is about to close; the watch can continue on another one".into();
             Err(Error::Unavailable { node: node.config().node, why })
@@ -165,7 +170,7 @@ async fn hold(
 
 async fn perform(
     node: &Node,
-    visitor: &Visitor,
+    context: &ClientContext,
     request: &Request,
     arrived: Instant,
     wait: Duration,
@@ -174,20 +179,20 @@ async fn perform(
     let deadline = arrived + wait;
     let Some(data) = request.data() else {
         // Rare requests are boxed, because each request's future has room for the largest of them.
-        return Box::pin(tell(node, visitor, request, deadline, wait))
+        return Box::pin(handle_control(node, context, request, deadline, wait))
             .await
-            .map(|response| concealed(visitor, response));
+            .map(|response| filter_visible(context, response));
     };
     let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(lease_keys(node, data, lease, deadline)) };
-    let pass = visitor.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?;
+    let permit = context.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?;
     let end = deadline + GRACE + held(request).unwrap_or_default();
     let called = timeout_at(end, call(node, request, data, deadline));
     let called = match data.op.watch() {
-        Some(watch) => Box::pin(visitor.while_readable(&data.namespace, &watch.range, called)).await?,
+        Some(watch) => Box::pin(context.while_readable(&data.namespace, &watch.range, called)).await?,
         None => called.await,
     };
     let answer = called.unwrap_or_else(|_| Err(late(data.op.is_write(), wait)));
-    pass.end(answer.as_ref().err());
+    permit.end(answer.as_ref().err());
     answer.map(Response::Data)
 }
 
@@ -239,17 +244,17 @@ async fn lease_keys(node: &Node, data: &DataRequest, lease: LeaseId, deadline: I
 }
 
 /// Removes the namespaces that a client may not know of.
-fn concealed(visitor: &Visitor, mut response: Response) -> Response {
+fn filter_visible(context: &ClientContext, mut response: Response) -> Response {
     match &mut response {
         Response::Topology(Topology { namespaces, .. }) | Response::Namespaces(namespaces) => {
-            namespaces.retain(|info| visitor.sees(&info.name));
+            namespaces.retain(|info| context.sees(&info.name));
         }
         Response::Status(status) => {
-            status.namespaces.retain(|replica| visitor.sees(&replica.name));
-            status.expected.retain(|(name, _)| visitor.sees(name));
-            status.answered.retain(|answered| visitor.sees(&answered.namespace));
+            status.namespaces.retain(|replica| context.sees(&replica.name));
+            status.expected.retain(|(name, _)| context.sees(name));
+            status.answered.retain(|answered| context.sees(&answered.namespace));
         }
-        Response::Usage(usage) => usage.retain(|usage| visitor.sees(&usage.namespace)),
+        Response::Usage(usage) => usage.retain(|usage| context.sees(&usage.namespace)),
         _ => {}
     }
     response
@@ -259,7 +264,7 @@ fn concealed(visitor: &Visitor, mut response: Response) -> Response {
 /// rights of this node.
 pub(crate) async fn pass_on<F: Future<Output = Result<Response, Error>>>(
     node: &Node,
-    visitor: &Visitor,
+    context: &ClientContext,
     request: Request,
     timeout: Duration,
     send: impl FnOnce(Request) -> F,
@@ -269,28 +274,28 @@ pub(crate) async fn pass_on<F: Future<Output = Result<Response, Error>>>(
         request,
         Request::Topology | Request::Status | Request::Usage { .. } | Request::Certificates | Request::Peers
     );
-    let (pass, writes) = match request.data() {
+    let (permit, writes) = match request.data() {
         Some(data) if held(&request).is_none() => {
             let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(lease_keys(node, data, lease, deadline)) };
             (
-                visitor.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?,
+                context.enter(&data.namespace, &data.op, Charge::Request, &lease_keys, deadline).await?,
                 data.op.is_write(),
             )
         }
-        None if is_state => (Pass::default(), false),
+        None if is_state => (Permit::default(), false),
         // Each node knows the catalog, and only this one knows the client.
-        _ => return Ok(answer_within(node, visitor, &request, timeout).await),
+        _ => return Ok(answer_within(node, context, &request, timeout).await),
     };
     let sent = timeout_at(deadline + GRACE, send(request)).await.unwrap_or_else(|_| Err(late(writes, timeout)));
     let response = sent.unwrap_or_else(Response::Error);
-    pass.end(if let Response::Error(error) = &response { Some(error) } else { None });
-    Ok(concealed(visitor, response))
+    permit.end(if let Response::Error(error) = &response { Some(error) } else { None });
+    Ok(filter_visible(context, response))
 }
 
 /// Answers a request that is not for data.
-async fn tell(
+async fn handle_control(
     node: &Node,
-    visitor: &Visitor,
+    context: &ClientContext,
     request: &Request,
     deadline: Instant,
     wait: Duration,
@@ -302,13 +307,13 @@ async fn tell(
         Request::Usage { namespace } => Ok(Response::Usage(router.usage(namespace.as_ref()))),
         Request::Whoami => {
             router.gate().catch_up().await;
-            Ok(Response::Whoami(Box::new(duet_gate::whoami(&*router.gate().policy(), visitor.requester()))))
+            Ok(Response::Whoami(Box::new(duet_gate::whoami(&*router.gate().policy(), context.requester()))))
         }
         Request::Certificates => Ok(Response::Certificates(node.certificates().ends())),
         Request::Peers => Ok(Response::Peers(node.endpoint().peers().status())),
-        Request::EtcdUrls { namespace } => visitor.see(namespace).map(|()| Response::Urls(node.etcd_urls(namespace))),
+        Request::EtcdUrls { namespace } => context.see(namespace).map(|()| Response::Urls(node.etcd_urls(namespace))),
         Request::Term { namespace } => {
-            visitor.see(namespace).and_then(|()| node.tell_term(namespace)).map(Response::Term)
+            context.see(namespace).and_then(|()| node.term_for_peer(namespace)).map(Response::Term)
         }
         Request::Timestamps { count } => {
             let taken = timeout_at(deadline + GRACE, router.timestamps(*count, deadline)).await;
@@ -316,9 +321,9 @@ async fn tell(
         }
         Request::Upgrade => Ok(Response::Upgrade(Box::new(router.upgrade()))),
         Request::Admin(admin) | Request::IdentifiedAdmin { admin, .. } => {
-            visitor.permit(admin, deadline).await?;
+            context.permit(admin, deadline).await?;
             let id = if let Request::IdentifiedAdmin { id, .. } = request { Some(*id) } else { None };
-            let done = router.admin_identified(visitor.requester(), admin.clone(), id, deadline);
+            let done = router.admin_identified(context.requester(), admin.clone(), id, deadline);
             timeout_at(deadline + GRACE, done).await.map_err(|_| late(admin.is_write(), wait))?
         }
         Request::Data(_) | Request::Identified(_) | Request::TimedWrite(_) | Request::RepeatedWrite(_) => {

@@ -18,7 +18,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotHere`] with the members if this node has no replica.
-    pub(crate) fn tell_term(&self, name: &NamespaceName) -> Result<u64, Error> {
+    pub(crate) fn term_for_peer(&self, name: &NamespaceName) -> Result<u64, Error> {
         match self.term(name) {
             LocalTerm::Known(term) => Ok(term),
             LocalTerm::Elsewhere => {

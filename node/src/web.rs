@@ -3,9 +3,9 @@
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, LocalNode};
-use duet_console::{Entrance, Session};
+use duet_console::{Authenticator, Session};
 use duet_front::{Caller, Front, Service, Stream, Users};
-use duet_gate::{Gate, Visitor};
+use duet_gate::{ClientContext, Gate};
 use duet_proto::{NodeId, Request, Requester, Response, Who};
 use duet_transport::Tls;
 use parking_lot::Mutex;
@@ -63,7 +63,7 @@ struct Browser {
     caller: Caller,
 }
 
-impl Entrance for Browser {
+impl Authenticator for Browser {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
         let Console { node, gate, client, tls, sessions, .. } = &*self.console;
         let (who, address) = (duet_front::person(token, &self.caller, &*gate.policy())?, self.caller.address);
@@ -72,8 +72,8 @@ impl Entrance for Browser {
         let session = match known.and_then(|at| sessions.remove(at)) {
             Some((_, _, session)) => session,
             None => {
-                let visitor = gate.visit(Requester { who: who.clone(), address: Some(address) });
-                let way = Way { node: node.clone(), visitor, client: client.clone(), to: node.id() };
+                let context = gate.context(Requester { who: who.clone(), address: Some(address) });
+                let way = Way { node: node.clone(), context, client: client.clone(), to: node.id() };
                 Arc::new(Session::new(
                     Client::builder().within(node.id(), Arc::new(way)).tls(tls.clone()).build().ok()?,
                 ))
@@ -102,21 +102,21 @@ impl Entrance for Browser {
 #[derive(Clone, Debug)]
 struct Way {
     node: WeakNode,
-    visitor: Arc<Visitor>,
+    context: Arc<ClientContext>,
     client: Client,
     to: NodeId,
 }
 
 impl LocalNode for Way {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
-        let Way { node: weak, visitor, client, to } = self.clone();
+        let Way { node: weak, context, client, to } = self.clone();
         Box::pin(async move {
             let Some(node) = weak.upgrade() else { return Response::Error(stopped(weak.id())) };
             if to == weak.id() {
-                return answer_within(&node, &visitor, &request, timeout).await;
+                return answer_within(&node, &context, &request, timeout).await;
             }
             let send = move |request| async move { client.pass_on(to, request, timeout).await };
-            pass_on(&node, &visitor, request, timeout, send).await.unwrap_or_else(Response::Error)
+            pass_on(&node, &context, request, timeout, send).await.unwrap_or_else(Response::Error)
         })
     }
 

@@ -23,6 +23,7 @@ mod level;
 pub mod limits;
 mod op;
 mod planted;
+mod policy;
 mod range;
 pub mod readable;
 mod record;
@@ -34,7 +35,6 @@ pub mod row;
 mod stamp;
 mod status;
 mod switch;
-mod terms;
 mod typed;
 mod watch;
 
@@ -53,6 +53,7 @@ pub use ids::{
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
+pub use policy::{Amount, NamespacePolicy, Quota, QuotaLimit, Recorded, Recording, Usage, WhenFull};
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
 pub use request::{
@@ -62,8 +63,8 @@ pub use request::{
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
 pub use rights::{
-    Denial, Grant, Grantee, Missing, NamedRealm, PasswordHash, Pattern, Realm, Right, RightsChange, RightsFault,
-    Ungranted, User, Whoami,
+    Denial, Grant, Grantee, Missing, NamedRightsTable, PasswordHash, Pattern, Right, RightsChange, RightsFault,
+    RightsTable, Ungranted, User, Whoami,
 };
 pub use stamp::Stamp;
 pub use status::{
@@ -71,7 +72,6 @@ pub use status::{
     MemberProgress, NamespaceStatus, NodeStatus, PeerStatus, QuorumHealth,
 };
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
-pub use terms::{Amount, Quota, QuotaLimit, Recorded, Recording, Terms, Usage, WhenFull};
 pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
 pub use watch::{KeyChange, LocalPlace, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo,
-    Mode, NamedRealm, NamespaceId, NamespaceName, NodeId, NodeStatus, PeerStatus, Retention, Stamp, SwitchInfo,
-    Terms, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
+    Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus, Retention,
+    Stamp, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -51,13 +51,13 @@ pub enum Response {
     /// To `Term`.
     Term(u64),
     /// To `ShowRights`.
-    Rights(Vec<NamedRealm>),
+    Rights(Vec<NamedRightsTable>),
     /// To `Whoami`.
     Whoami(Box<Whoami>),
     /// To `ListUngranted`.
     Ungranted(Vec<Ungranted>),
     /// To `SetQuota`, `SetRecording` and `ShowTerms`.
-    Terms(Box<Terms>),
+    Policy(Box<NamespacePolicy>),
     /// To `Usage`.
     Usage(Vec<Usage>),
     /// To `Recount`: the amount of the records, and then the amount that the node had stored with them.

@@ -172,7 +172,7 @@ pub struct User {
 
 /// The part of the table of rights that belongs to the cluster or to one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Realm {
+pub struct RightsTable {
     /// Whether clients have only the rights that were granted.
     pub closed: bool,
     /// The users by name.
@@ -183,18 +183,18 @@ pub struct Realm {
     pub revision: u64,
 }
 
-impl Realm {
+impl RightsTable {
     /// In the realm of a namespace, the role that administers all of it. The role need not exist.
     pub const ROOT: &'static str = "root";
 }
 
 /// A realm, and whose it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamedRealm {
+pub struct NamedRightsTable {
     /// The namespace, or `None` for the cluster.
     pub namespace: Option<NamespaceName>,
     /// The realm.
-    pub realm: Realm,
+    pub realm: RightsTable,
 }
 
 /// The holder of a grant.
@@ -265,7 +265,7 @@ pub enum RightsChange {
         within: bool,
     },
     /// Replaces the whole realm, as a restore does.
-    Replace(Realm),
+    Replace(RightsTable),
 }
 
 /// The reason why a realm cannot be changed.

@@ -2,7 +2,7 @@
 //!
 //! Product code marks each bug with the macro `planted_bug!`.
 
-use crate::{catalog::plan::ReportTime, service::Inner};
+use crate::{catalog::plan::ReportTime, service::RouterState};
 
 /// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. It has an effect only with the feature `planted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Planted {
     Gate(duet_gate::Planted),
 }
 
-impl Inner {
+impl RouterState {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
         cfg!(feature = "planted") && self.config.planted == Some(bug)
     }

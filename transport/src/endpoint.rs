@@ -80,7 +80,7 @@ struct Shared {
     patience: Duration,
     counters: Arc<Counters>,
     /// `None` once the endpoint is closed.
-    accepted: std::sync::Mutex<Option<mpsc::Sender<ClientConnection>>>,
+    accepted: parking_lot::Mutex<Option<mpsc::Sender<ClientConnection>>>,
 }
 
 impl Endpoint {

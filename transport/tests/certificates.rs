@@ -42,7 +42,7 @@ fn issue(ca: &mut CertificateAuthority, whom: &Identity) -> Issued {
 }
 
 /// A client that opens a new connection when the node asks it to leave.
-struct Line {
+struct ReconnectingClient {
     connector: duet_transport::Connector,
     now: Connection,
     answers: Receiver<Bytes>,
@@ -51,16 +51,16 @@ struct Line {
     moves: u32,
 }
 
-impl Line {
-    async fn new(connector: duet_transport::Connector) -> Line {
+impl ReconnectingClient {
+    async fn new(connector: duet_transport::Connector) -> ReconnectingClient {
         let now = soon("a connection", connector.connect(&address(1).to_string(), None)).await.unwrap();
         let answers = now.incoming().unwrap();
-        Line { connector, now, answers, left: Vec::new(), moves: 0 }
+        ReconnectingClient { connector, now, answers, left: Vec::new(), moves: 0 }
     }
 
     async fn send(&mut self, body: Bytes) {
         if *self.now.goodbye().borrow() {
-            let fresh = Line::new(self.connector.clone()).await;
+            let fresh = ReconnectingClient::new(self.connector.clone()).await;
             // As late as possible: requests right before the end of a connection must arrive, too.
             self.now.send(body).unwrap();
             self.now.leave();
@@ -82,7 +82,7 @@ fn number(body: &Bytes) -> u32 {
 async fn a_client_moves_on_and_loses_nothing() {
     let mut world = World::new(1);
     let nodes = nodes(&mut world, 1).await;
-    let mut line = Line::new(world.client(7)).await;
+    let mut line = ReconnectingClient::new(world.client(7)).await;
     let mut waiting = BTreeSet::new();
     let began = Instant::now();
     for n in 0u32.. {
@@ -96,7 +96,7 @@ async fn a_client_moves_on_and_loses_nothing() {
         waiting.insert(n);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let Line { now, answers, mut left, .. } = line;
+    let ReconnectingClient { now, answers, mut left, .. } = line;
     left.push((now, answers));
     for (connection, mut answers) in left {
         while !waiting.is_empty() {
@@ -233,7 +233,7 @@ async fn who_is_revoked_is_cut_off_and_nobody_else() {
     }
     // By now, all connections use these certificates.
     tokio::time::sleep(AGE).await;
-    let good = Line::new(world.client(7)).await;
+    let good = ReconnectingClient::new(world.client(7)).await;
     let lost = issue(&mut world.ca, &app());
     let bad = world.client(8);
     assert!(matches!(bad.renew(set(&pem, &lost)), Err(TlsError::WrongClient { .. })));

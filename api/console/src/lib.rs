@@ -24,5 +24,5 @@ mod state;
 mod switch;
 
 pub use personal::Personal;
-pub use server::{Entrance, PROTOCOLS, serve};
+pub use server::{Authenticator, PROTOCOLS, serve};
 pub use session::Session;

@@ -31,7 +31,7 @@ pub(crate) struct Asked {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Line {
+struct ListedKey {
     key: Escaped,
     /// `folder`, `value`, or the type.
     kind: &'static str,
@@ -108,7 +108,7 @@ struct Walk {
     containing: Option<Vec<u8>>,
     /// The first key that no line stands for yet. `None` after the last key.
     position: Option<Bytes>,
-    lines: Vec<Line>,
+    lines: Vec<ListedKey>,
 }
 
 impl Walk {
@@ -139,13 +139,13 @@ impl Walk {
             let slash = key.iter().enumerate().skip(skipped.max(1)).find(|(_, byte)| **byte == b'/');
             if let Some((at, _)) = slash.filter(|_| self.containing.is_none()) {
                 self.position = KeyRange::prefix(key.slice(..=at)).end;
-                self.lines.push(Line { key: Escaped(key.slice(..=at)), kind: "folder" });
+                self.lines.push(ListedKey { key: Escaped(key.slice(..=at)), kind: "folder" });
                 continue;
             }
             self.position = Some(next_key(&key));
             let has = |text: &Vec<u8>| lowercase(&key[skipped..]).windows(text.len().max(1)).any(|part| part == text);
             if self.containing.as_ref().is_none_or(has) {
-                self.lines.push(Line { key: Escaped(key), kind: kind.map_or("value", Kind::name) });
+                self.lines.push(ListedKey { key: Escaped(key), kind: kind.map_or("value", Kind::name) });
             }
         }
         self.position = self.position.take().zip(end).map(|(position, end)| position.max(end));

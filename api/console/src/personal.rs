@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duet_client::Client;
 
-use crate::{Entrance, Session};
+use crate::{Authenticator, Session};
 
 /// An entrance with one secret. Without it, every user and every web page on the machine could use the client's rights.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Personal {
     }
 }
 
-impl Entrance for Personal {
+impl Authenticator for Personal {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
         let token = token.filter(|token| token.len() == self.secret.len())?;
         // The time of the comparison must not tell how much of the secret was right.

@@ -67,7 +67,7 @@ const FILES: &[(&str, &str)] = files!(
 );
 
 /// Knows the users of one connection.
-pub trait Entrance: Send + Sync + 'static {
+pub trait Authenticator: Send + Sync + 'static {
     /// Returns the session of a call, or `None` if neither its token nor the connection proves a user.
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>>;
 
@@ -83,11 +83,14 @@ pub trait Entrance: Send + Sync + 'static {
 }
 
 /// Serves a connection until the browser leaves.
-pub async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, entrance: Arc<dyn Entrance>) {
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    authenticator: Arc<dyn Authenticator>,
+) {
     let used = Notify::new();
     let service = service_fn(|request| {
         used.notify_one();
-        answer(entrance.clone(), request)
+        answer(authenticator.clone(), request)
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
@@ -101,12 +104,15 @@ pub async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     }
 }
 
-async fn answer(entrance: Arc<dyn Entrance>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+async fn answer(
+    authenticator: Arc<dyn Authenticator>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Infallible> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     let file = FILES.iter().find(|(name, _)| *name == if path.is_empty() { "index.html" } else { &path });
     Ok(match (request.method().clone(), file, path.strip_prefix("api/")) {
         (Method::GET | Method::HEAD, Some((name, text)), _) => respond(StatusCode::OK, name, *text),
-        (Method::POST, _, Some(name)) => match call(&*entrance, name, request).await {
+        (Method::POST, _, Some(name)) => match call(&*authenticator, name, request).await {
             Ok(document) => respond(StatusCode::OK, ".json", document.to_string()),
             Err(Failure { status, code, message }) => {
                 respond(status, ".json", json!({ "error": { "code": code, "message": message } }).to_string())
@@ -139,7 +145,7 @@ struct Login {
     password: String,
 }
 
-async fn call(entrance: &dyn Entrance, name: &str, request: Request<Incoming>) -> Result<Value, Failure> {
+async fn call(authenticator: &dyn Authenticator, name: &str, request: Request<Incoming>) -> Result<Value, Failure> {
     let (head, body) = request.into_parts();
     let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     // A browser shows a client's certificate to any site's request. But other sites cannot send this type without asking first.
@@ -153,14 +159,14 @@ async fn call(entrance: &dyn Entrance, name: &str, request: Request<Incoming>) -
     let refused = |code, message| Failure::new(StatusCode::UNAUTHORIZED, code, message);
     if name == "login" {
         let Login { user, password } = read(&body(LOGIN_BYTES).await?)?;
-        let token = entrance.log_in(&user, &password).await;
+        let token = authenticator.log_in(&user, &password).await;
         return Ok(
             json!({ "token": token.ok_or_else(|| refused("wrong_password", "the user or the password is wrong"))? }),
         );
     }
-    match entrance.session(header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "))) {
+    match authenticator.session(header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "))) {
         Some(session) => session.call(name, &body(CALL_BYTES).await?).await,
-        None if entrance.takes_passwords() => Err(refused("needs_login", "log in first")),
+        None if authenticator.takes_passwords() => Err(refused("needs_login", "log in first")),
         None => Err(refused("needs_link", "open the whole link that `duet web` has printed")),
     }
 }

@@ -116,7 +116,7 @@ impl Observer {
                     between(slice::from_ref(node))?.values().map(|traffic| traffic.per_second).sum::<f64>(),
                 ))
             }));
-            report.tell_of_differences(&before.report.differences());
+            report.add_differences(&before.report.differences());
         }
         let me = if_supported(me.map(Some))?;
         Ok(last.insert(Arc::new(Sample { at, report, me, by_namespace, by_node })).clone())

@@ -7,8 +7,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use duet_front::{Caller, Denied};
 use duet_proto::{
-    Admin, Error, Grant, Grantee, KeyRange, NamedRealm, PasswordHash, Realm, Request, Response, Right, RightsChange,
-    RightsFault,
+    Admin, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Request, Response, Right, RightsChange,
+    RightsFault, RightsTable,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::{
     TIMEOUT, error,
     service::Api,
-    space::{Space, key_range},
+    space::{EtcdNamespace, key_range},
     wire::etcdserverpb::{self as pb, Permission, ResponseHeader, permission::Type},
 };
 
@@ -25,18 +25,18 @@ type Header = Option<ResponseHeader>;
 /// A call of a client that has a namespace.
 pub(crate) struct Auth<'a> {
     pub(crate) api: &'a Api,
-    pub(crate) space: &'a Space,
+    pub(crate) space: &'a EtcdNamespace,
 }
 
 /// The two realms, as far as they concern the namespace and the client may see them.
 #[derive(Default)]
 struct Realms {
-    cluster: Realm,
-    own: Realm,
+    cluster: RightsTable,
+    own: RightsTable,
 }
 
 impl Realms {
-    fn both(&self) -> [&Realm; 2] {
+    fn both(&self) -> [&RightsTable; 2] {
         [&self.cluster, &self.own]
     }
 }
@@ -72,7 +72,7 @@ pub(crate) async fn status(api: &Api, caller: &Caller) -> pb::AuthStatusResponse
     pb::AuthStatusResponse { header: header(api.selected(caller).as_ref()).await, enabled, auth_revision }
 }
 
-async fn header(space: Option<&Space>) -> Header {
+async fn header(space: Option<&EtcdNamespace>) -> Header {
     let space = space?.as_node();
     space.header_at(space.now(&space.reading(true)).await.ok())
 }
@@ -80,9 +80,9 @@ async fn header(space: Option<&Space>) -> Header {
 impl Auth<'_> {
     pub(crate) async fn enable(self, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Status> {
         self.administer("close").await?;
-        match self.realms().await?.own.users.get(Realm::ROOT) {
+        match self.realms().await?.own.users.get(RightsTable::ROOT) {
             None => Err(error::no_root_user()),
-            Some(root) if !root.roles.contains(Realm::ROOT) => Err(error::no_root_role()),
+            Some(root) if !root.roles.contains(RightsTable::ROOT) => Err(error::no_root_role()),
             Some(_) => Ok(pb::AuthEnableResponse { header: self.change(RightsChange::SetClosed(true)).await? }),
         }
     }
@@ -173,7 +173,7 @@ impl Auth<'_> {
         let found: Vec<_> = realms.both().into_iter().filter_map(|realm| realm.roles.get(&request.role)).collect();
         let perm = match found.is_empty() {
             true => return self.administer("show").await.and(Err(error::role_not_found())),
-            false if request.role == Realm::ROOT && realms.own.roles.contains_key(Realm::ROOT) => {
+            false if request.role == RightsTable::ROOT && realms.own.roles.contains_key(RightsTable::ROOT) => {
                 vec![Permission {
                     perm_type: Type::Readwrite.into(),
                     key: Bytes::new(),
@@ -249,19 +249,19 @@ impl Auth<'_> {
 
     /// Checks that the client administers the whole namespace.
     async fn administer(&self, action: &str) -> Result<(), Status> {
-        let decided = self.space.visitor()?.administers(self.space.name(), action, Instant::now() + TIMEOUT).await;
+        let decided = self.space.context()?.administers(self.space.name(), action, Instant::now() + TIMEOUT).await;
         decided.map_err(|error| error::status(&error.into()))
     }
 
     /// Refuses a change that would leave a closed namespace without `root`. It is one if all these names are `root`.
     async fn keep_root(&self, names: &[&str], action: &str) -> Result<(), Status> {
         self.administer(action).await?;
-        let is_needed = names.iter().all(|name| *name == Realm::ROOT) && self.realms().await?.own.closed;
+        let is_needed = names.iter().all(|name| *name == RightsTable::ROOT) && self.realms().await?.own.closed;
         if is_needed { Err(error::invalid_management()) } else { Ok(()) }
     }
 
     async fn ask(&self, admin: Admin) -> Result<Result<Response, Error>, Status> {
-        Ok(match self.api.answer(self.space.visitor()?.clone(), Request::Admin(admin)).await {
+        Ok(match self.api.answer(self.space.context()?.clone(), Request::Admin(admin)).await {
             Response::Error(error) => Err(error),
             response => Ok(response),
         })
@@ -271,7 +271,7 @@ impl Auth<'_> {
         let shown = self.ask(Admin::ShowRights { name: Some(self.space.name().clone()) }).await?;
         let mut realms = Realms::default();
         let Response::Rights(shown) = shown.map_err(|error| error::status(&error.into()))? else { return Ok(realms) };
-        for NamedRealm { namespace, realm } in shown {
+        for NamedRightsTable { namespace, realm } in shown {
             *(if namespace.is_some() { &mut realms.own } else { &mut realms.cluster }) = realm;
         }
         Ok(realms)

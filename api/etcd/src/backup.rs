@@ -12,7 +12,8 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::{
-    header::number, room::Outbox, snapshot::SnapshotWriter, space::Space, wire::etcdserverpb::SnapshotResponse,
+    header::number, room::Outbox, snapshot::SnapshotWriter, space::EtcdNamespace,
+    wire::etcdserverpb::SnapshotResponse,
 };
 
 /// The version of etcd from which on `etcdutl` restores the snapshot.
@@ -21,7 +22,7 @@ const RESTORES: &str = "3.5.0";
 const PART_BYTES: usize = 256 << 10;
 
 /// Sends the namespace as it is now. The temporary files are in `folder`.
-pub(crate) async fn send(space: Space, folder: PathBuf, client: Outbox<SnapshotResponse>) {
+pub(crate) async fn send(space: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
     let sent = async {
         // The files of a client that does not read them stay until it leaves.
         let _turn = client.room.snapshot().await;
@@ -36,7 +37,7 @@ pub(crate) async fn send(space: Space, folder: PathBuf, client: Outbox<SnapshotR
     }
 }
 
-async fn write(space: &Space, folder: PathBuf) -> Result<File, Status> {
+async fn write(space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
     let (leases, now) = space.leases(None).await?;
     let mut writer = blocking(move || SnapshotWriter::create(&folder)).await?;
     let mut from = Some(Bytes::from_static(&[0]));

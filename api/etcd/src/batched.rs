@@ -28,19 +28,19 @@ const FULL: usize = 64 << 10;
 pub struct Batched<T> {
     stream: T,
     buffer: BytesMut,
-    turn: Option<Arc<Turn>>,
+    delay: Option<Arc<FlushDelay>>,
     /// What was read from the stream before.
     received: Bytes,
 }
 
 /// The time until the other tasks have run.
 #[derive(Debug)]
-struct Turn {
+struct FlushDelay {
     over: AtomicBool,
     connection: Waker,
 }
 
-impl Wake for Turn {
+impl Wake for FlushDelay {
     fn wake(self: Arc<Self>) {
         self.over.store(true, Relaxed);
         self.connection.wake_by_ref();
@@ -50,7 +50,7 @@ impl Wake for Turn {
 impl<T> Batched<T> {
     /// Returns a stream that writes to another one.
     pub fn new(stream: T) -> Batched<T> {
-        Batched { stream, buffer: BytesMut::new(), turn: None, received: Bytes::new() }
+        Batched { stream, buffer: BytesMut::new(), delay: None, received: Bytes::new() }
     }
 
     /// Returns the stream with data that was already read from it, and that comes first.
@@ -68,7 +68,7 @@ impl<T: AsyncWrite + Unpin> Batched<T> {
                 sent => self.buffer.advance(sent),
             }
         }
-        self.turn = None;
+        self.delay = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -115,14 +115,15 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Batched<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.buffer.is_empty() {
-            match &self.turn {
-                Some(turn) if turn.over.load(Relaxed) => ready!(self.send(context))?,
+            match &self.delay {
+                Some(delay) if delay.over.load(Relaxed) => ready!(self.send(context))?,
                 Some(_) => return Poll::Pending,
                 None => {
-                    let turn = Arc::new(Turn { over: AtomicBool::new(false), connection: context.waker().clone() });
-                    self.turn = Some(turn.clone());
+                    let delay =
+                        Arc::new(FlushDelay { over: AtomicBool::new(false), connection: context.waker().clone() });
+                    self.delay = Some(delay.clone());
                     // The runtime keeps the waker until the ready tasks have run.
-                    let _ = pin!(yield_now()).poll(&mut Context::from_waker(&Waker::from(turn)));
+                    let _ = pin!(yield_now()).poll(&mut Context::from_waker(&Waker::from(delay)));
                     return Poll::Pending;
                 }
             }

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::{
     error,
     header::{member, number},
-    space::Space,
+    space::EtcdNamespace,
     wire::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, HashKvRequest, HashKvResponse, Member,
         MemberListResponse, StatusResponse, alarm_request::AlarmAction,
@@ -41,7 +41,7 @@ struct Told {
 }
 
 impl Members {
-    pub(crate) async fn list(&self, client: &Client, space: &Space) -> Result<MemberListResponse, Status> {
+    pub(crate) async fn list(&self, client: &Client, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
         let now = space.now(&space.reading(true)).await?;
         let ask = async |request| client.ask(space.node(), request).await.map_err(|error| error::status(&error));
         let Response::Topology(topology) = ask(Request::Topology).await? else {
@@ -125,7 +125,7 @@ fn presumed_url(address: &str, told: &[&String]) -> String {
 }
 
 /// Returns the state of this member.
-pub(crate) async fn status(client: &Client, space: &Space) -> Result<StatusResponse, Status> {
+pub(crate) async fn status(client: &Client, space: &EtcdNamespace) -> Result<StatusResponse, Status> {
     let now = space.now(&space.reading(true)).await?;
     let answer = client.ask(space.node(), Request::Status).await.map_err(|error| error::status(&error))?;
     let Response::Status(mut node) = answer else { return Err(Status::internal("the node has no status")) };
@@ -172,7 +172,7 @@ pub(crate) async fn status(client: &Client, space: &Space) -> Result<StatusRespo
 }
 
 /// Asks the members for the status of their replicas, for a node that has none. Returns the first that knows a leader.
-async fn status_of_member(client: &Client, space: &Space) -> Option<NamespaceStatus> {
+async fn status_of_member(client: &Client, space: &EtcdNamespace) -> Option<NamespaceStatus> {
     let topology = client.topology().await.ok()?;
     let members = &topology.namespaces.iter().find(|namespace| namespace.name == *space.name())?.members;
     let mut found = None;
@@ -187,12 +187,16 @@ async fn status_of_member(client: &Client, space: &Space) -> Option<NamespaceSta
     found
 }
 
-fn take_replica(node: &mut NodeStatus, space: &Space) -> Option<NamespaceStatus> {
+fn take_replica(node: &mut NodeStatus, space: &EtcdNamespace) -> Option<NamespaceStatus> {
     let at = node.namespaces.iter().position(|replica| replica.name == *space.name())?;
     Some(node.namespaces.swap_remove(at))
 }
 
-pub(crate) async fn alarm(client: &Client, space: &Space, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+pub(crate) async fn alarm(
+    client: &Client,
+    space: &EtcdNamespace,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Status> {
     let now = space.now(&space.reading(true)).await?;
     let action = AlarmAction::try_from(request.action);
     if action == Ok(AlarmAction::Activate) || action.is_err() {
@@ -206,7 +210,7 @@ pub(crate) async fn alarm(client: &Client, space: &Space, request: AlarmRequest)
 }
 
 /// Returns a checksum of all entries as of a revision. It is the same on all members.
-pub(crate) async fn hash(space: &Space, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+pub(crate) async fn hash(space: &EtcdNamespace, request: HashKvRequest) -> Result<HashKvResponse, Status> {
     let now = space.now(&space.reading(true)).await?;
     let mut from = Some(bytes::Bytes::from_static(&[0]));
     let revision = if request.revision > 0 { request.revision } else { number(now.revision) };
@@ -224,7 +228,7 @@ pub(crate) async fn hash(space: &Space, request: HashKvRequest) -> Result<HashKv
 }
 
 /// Reads the smallest possible part of a namespace, to see whether it serves requests.
-pub(crate) async fn health(space: &Space, serializable: bool) -> Result<(), Status> {
+pub(crate) async fn health(space: &EtcdNamespace, serializable: bool) -> Result<(), Status> {
     let read = Action::Read { range: KeyRange::key("health"), limit: 1, keys_only: true };
     space.batch(&space.reading(serializable), vec![read]).await.map(drop)
 }

@@ -96,8 +96,8 @@ impl Connection {
         request.extensions_mut().insert(state.caller.clone());
         compress_as_asked(request.headers_mut());
         // Streams may be long, but consist of short messages.
-        let turn = method.is_some_and(|method| method.is_unary()).then(Turn::default);
-        let room = turn.is_none().then(|| Room::new(&state.streams));
+        let permit = method.is_some_and(|method| method.is_unary()).then(UploadPermit::default);
+        let room = permit.is_none().then(|| Room::new(&state.streams));
         if let Some(room) = &room {
             request.extensions_mut().insert(room.clone());
         }
@@ -108,7 +108,7 @@ impl Connection {
             counts: method.map(|_| state.counts.clone()),
             large: state.large.clone(),
             waiting: None,
-            turn: turn.clone(),
+            permit: permit.clone(),
         };
         let Ok(mut response) = state.router.clone().oneshot(request.map(|body| Body::new(upload(body)))).await;
         if let Some(status) = Status::from_header_map(response.headers()) {
@@ -122,7 +122,7 @@ impl Connection {
         }
         let unread = state.unread.clone();
         let mut answer = response.map(|body| Answer { body, first: None, call, unread, room });
-        if turn.is_some() || answer.body().size_hint().exact().is_some() {
+        if permit.is_some() || answer.body().size_hint().exact().is_some() {
             answer.body_mut().prepare().await;
         }
         drop(read);
@@ -151,7 +151,7 @@ fn explain(status: &Status, path: &str) -> Option<Status> {
 }
 
 /// The turn of a large request. It ends with the call, and not with the body, because the message is still there.
-type Turn = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
+type UploadPermit = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
 type Waiting = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
 /// The body of a request. If it is large, the rest waits for a turn.
@@ -163,17 +163,17 @@ struct Upload {
     large: Arc<Semaphore>,
     waiting: Option<Waiting>,
     /// `None` for streams.
-    turn: Option<Turn>,
+    permit: Option<UploadPermit>,
 }
 
 impl Upload {
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(turn) = self.turn.as_ref().filter(|_| self.size > LARGE) else { return Poll::Ready(()) };
-        let mut turn = turn.lock();
-        if turn.is_none() {
+        let Some(permit) = self.permit.as_ref().filter(|_| self.size > LARGE) else { return Poll::Ready(()) };
+        let mut permit = permit.lock();
+        if permit.is_none() {
             let large = &self.large;
             let waiting = self.waiting.get_or_insert_with(|| Box::pin(large.clone().acquire_owned()));
-            *turn = ready!(waiting.as_mut().poll(context)).ok();
+            *permit = ready!(waiting.as_mut().poll(context)).ok();
             self.waiting = None;
         }
         Poll::Ready(())

@@ -4,10 +4,10 @@ use futures::StreamExt;
 use tonic::Status;
 
 use crate::{
-    line::{Line, created_at, revision, uncoded},
     room::{Outbox, Room},
     service::{Answers, Api},
-    space::Space,
+    space::EtcdNamespace,
+    wait_queue::{WaitQueue, created_at, revision, uncoded},
     wire::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, request_op::Request},
         mvccpb::event::EventType,
@@ -19,30 +19,44 @@ use crate::{
 };
 
 /// Waits until the client is the leader.
-pub(crate) async fn campaign(api: &Api, space: &Space, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-    let line = Line::new(api, space, &request.name).await?;
-    let turn = line.wait(request.lease, request.value, not_leader).await.map_err(uncoded)?;
+pub(crate) async fn campaign(
+    api: &Api,
+    space: &EtcdNamespace,
+    request: CampaignRequest,
+) -> Result<CampaignResponse, Status> {
+    let wait_queue = WaitQueue::new(api, space, &request.name).await?;
+    let turn = wait_queue.wait(request.lease, request.value, not_leader).await.map_err(uncoded)?;
     let leader = LeaderKey { name: request.name, key: turn.key, rev: turn.created, lease: turn.lease };
     Ok(CampaignResponse { header: turn.header, leader: Some(leader) })
 }
 
 /// Changes the value of a leader.
-pub(crate) async fn proclaim(api: &Api, space: &Space, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
+pub(crate) async fn proclaim(
+    api: &Api,
+    space: &EtcdNamespace,
+    request: ProclaimRequest,
+) -> Result<ProclaimResponse, Status> {
     let leader = request.leader.ok_or_else(no_key)?;
-    let line = Line::new(api, space, &leader.name).await?;
+    let wait_queue = WaitQueue::new(api, space, &leader.name).await?;
     let put =
         PutRequest { key: leader.key.clone(), value: request.value, lease: leader.lease, ..PutRequest::default() };
-    let answer =
-        line.txn(created_at(&leader.key, leader.rev), &[Request::RequestPut(put)], &[]).await.map_err(uncoded)?;
+    let answer = wait_queue
+        .txn(created_at(&leader.key, leader.rev), &[Request::RequestPut(put)], &[])
+        .await
+        .map_err(uncoded)?;
     if answer.succeeded { Ok(ProclaimResponse { header: answer.header }) } else { Err(not_leader()) }
 }
 
 /// Ends a leadership. It may have ended before.
-pub(crate) async fn resign(api: &Api, space: &Space, request: ResignRequest) -> Result<ResignResponse, Status> {
+pub(crate) async fn resign(
+    api: &Api,
+    space: &EtcdNamespace,
+    request: ResignRequest,
+) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(no_key)?;
-    let line = Line::new(api, space, &leader.name).await?;
+    let wait_queue = WaitQueue::new(api, space, &leader.name).await?;
     let delete = DeleteRangeRequest { key: leader.key.clone(), ..DeleteRangeRequest::default() };
-    let answer = line
+    let answer = wait_queue
         .txn(created_at(&leader.key, leader.rev), &[Request::RequestDeleteRange(delete)], &[])
         .await
         .map_err(uncoded)?;
@@ -50,8 +64,12 @@ pub(crate) async fn resign(api: &Api, space: &Space, request: ResignRequest) -> 
 }
 
 /// Returns the present leader.
-pub(crate) async fn leader(api: &Api, space: &Space, request: LeaderRequest) -> Result<LeaderResponse, Status> {
-    let (header, kv) = Line::new(api, space, &request.name).await?.first().await?;
+pub(crate) async fn leader(
+    api: &Api,
+    space: &EtcdNamespace,
+    request: LeaderRequest,
+) -> Result<LeaderResponse, Status> {
+    let (header, kv) = WaitQueue::new(api, space, &request.name).await?.first().await?;
     match kv {
         Some(kv) => Ok(LeaderResponse { header, kv: Some(kv) }),
         None => Err(Status::unknown("election: no leader")),
@@ -59,13 +77,18 @@ pub(crate) async fn leader(api: &Api, space: &Space, request: LeaderRequest) -> 
 }
 
 /// Returns the present leader, each later one, and each of their values.
-pub(crate) fn observe(api: &Api, space: &Space, request: LeaderRequest, room: Room) -> Answers<LeaderResponse> {
+pub(crate) fn observe(
+    api: &Api,
+    space: &EtcdNamespace,
+    request: LeaderRequest,
+    room: Room,
+) -> Answers<LeaderResponse> {
     let (client, answers) = room.channel();
     let (api, space) = (api.clone(), space.clone());
     tokio::spawn(async move {
         let follow = async {
-            let line = Line::new(&api, &space, &request.name).await?.within(&room);
-            follow(&line, &client).await
+            let wait_queue = WaitQueue::new(&api, &space, &request.name).await?.within(&room);
+            follow(&wait_queue, &client).await
         };
         let ended = tokio::select! {
             ended = follow => ended,
@@ -79,28 +102,28 @@ pub(crate) fn observe(api: &Api, space: &Space, request: LeaderRequest, room: Ro
 }
 
 /// Tells a client of all leaders, until it leaves.
-async fn follow(line: &Line, client: &Outbox<LeaderResponse>) -> Result<(), Status> {
+async fn follow(wait_queue: &WaitQueue, client: &Outbox<LeaderResponse>) -> Result<(), Status> {
     let mut told = 0;
     loop {
-        let (header, kv) = line.first().await?;
+        let (header, kv) = wait_queue.first().await?;
         let next = revision(header.as_ref()) + 1;
         let Some(kv) = kv else {
-            line.next_change(line.changes(next)).await;
+            wait_queue.next_change(wait_queue.changes(next)).await;
             continue;
         };
         let key = kv.key.clone();
         // The leader may be the same if the watch has ended early.
         if kv.mod_revision != told {
             told = kv.mod_revision;
-            tell(client, LeaderResponse { header, kv: Some(kv) }).await;
+            send_leader(client, LeaderResponse { header, kv: Some(kv) }).await;
         }
         let values = WatchCreateRequest { key, start_revision: next, ..WatchCreateRequest::default() };
-        let mut values = line.watch(values);
+        let mut values = wait_queue.watch(values);
         'leader: while let Some(Ok(answer)) = values.next().await {
             for event in answer.events {
                 let Some(kv) = event.kv.filter(|_| event.r#type == EventType::Put as i32) else { break 'leader };
                 told = kv.mod_revision;
-                tell(client, LeaderResponse { header: answer.header, kv: Some(kv) }).await;
+                send_leader(client, LeaderResponse { header: answer.header, kv: Some(kv) }).await;
             }
             if answer.canceled {
                 break;
@@ -109,7 +132,7 @@ async fn follow(line: &Line, client: &Outbox<LeaderResponse>) -> Result<(), Stat
     }
 }
 
-async fn tell(client: &Outbox<LeaderResponse>, leader: LeaderResponse) {
+async fn send_leader(client: &Outbox<LeaderResponse>, leader: LeaderResponse) {
     let size = leader.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
     let share = client.room.take().await.shrink(size);
     client.send_large(leader, Some(share)).await.ok();

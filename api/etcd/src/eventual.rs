@@ -39,7 +39,7 @@ use crate::{
     error,
     kv::{after, lifetime, read_limit},
     positions::Positions,
-    space::{Done, Moment, Space, unexpected},
+    space::{Done, EtcdNamespace, ReadPoint, unexpected},
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
@@ -175,7 +175,7 @@ impl Eventual {
     }
 }
 
-impl Space {
+impl EtcdNamespace {
     /// Returns the mode of the namespace.
     pub(crate) async fn mode(&self) -> Result<Mode, Status> {
         match self.eventual().mode.load(Relaxed) {
@@ -190,7 +190,7 @@ impl Space {
         &self,
         request: &RangeRequest,
         mut range: KeyRange,
-        now: Moment,
+        now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
         let (needed, namespace) = (read_limit(request), self.reading(request.serializable));
         let (mut entries, mut total) = (Vec::new(), 0);
@@ -258,7 +258,7 @@ impl Space {
     }
 
     /// Takes the id of a lease for a client. Returns `None` if it belongs to another one.
-    pub(crate) async fn take_lease(&self, lease: LeaseId, ttl_s: u64) -> Result<Option<Moment>, Status> {
+    pub(crate) async fn take_lease(&self, lease: LeaseId, ttl_s: u64) -> Result<Option<ReadPoint>, Status> {
         if !self.eventual().grant(lease, Instant::now(), Duration::from_secs(ttl_s)) {
             return Ok(None);
         }
@@ -267,7 +267,7 @@ impl Space {
         let answer = self.at_home(lease, Op::Lease { id: lease, change: LeaseChange::Renew }).await;
         let answer = answer.inspect_err(|_| self.eventual().revoked(lease))?;
         match answer.outcome {
-            Outcome::Lease { ttl_ms: 0, revision } => Ok(Some(self.moment(revision, &answer.meta, began))),
+            Outcome::Lease { ttl_ms: 0, revision } => Ok(Some(self.read_point(revision, &answer.meta, began))),
             Outcome::Lease { .. } => Ok(None),
             other => Err(unexpected(&other)),
         }
@@ -286,7 +286,10 @@ impl Space {
                     }
                     self.at_home(lease, Op::Batch { actions: actions.clone() }).await.and_then(|answer| {
                         let Outcome::Batch(result) = answer.outcome else { return Err(unexpected(&answer.outcome)) };
-                        Ok(Done { results: result.results, at: self.moment(result.revision, &answer.meta, began) })
+                        Ok(Done {
+                            results: result.results,
+                            at: self.read_point(result.revision, &answer.meta, began),
+                        })
                     })
                 }
             };

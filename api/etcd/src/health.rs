@@ -18,7 +18,7 @@ use crate::{
     cluster,
     json::json,
     service::{Answers, Api},
-    space::Space,
+    space::EtcdNamespace,
     wire::{
         etcdserverpb::{AlarmRequest, AlarmType},
         health::{
@@ -69,7 +69,7 @@ pub(crate) async fn health(
 }
 
 /// Returns why a namespace does not serve its clients, in etcd's words.
-async fn fault(api: &Api, space: &Space, serializable: bool, ignored: &BTreeSet<String>) -> Option<String> {
+async fn fault(api: &Api, space: &EtcdNamespace, serializable: bool, ignored: &BTreeSet<String>) -> Option<String> {
     let alarm = alarms(api, space).await.into_iter().find(|alarm| !ignored.contains(alarm.as_str_name()));
     if let Some(alarm) = alarm {
         return Some(format!("ALARM {}", alarm.as_str_name()));
@@ -80,7 +80,7 @@ async fn fault(api: &Api, space: &Space, serializable: bool, ignored: &BTreeSet<
     cluster::health(space, serializable).await.err().map(|status| format!("RANGE ERROR:{}", status.message()))
 }
 
-async fn alarms(api: &Api, space: &Space) -> Vec<AlarmType> {
+async fn alarms(api: &Api, space: &EtcdNamespace) -> Vec<AlarmType> {
     let alarms = api.alarm(space, AlarmRequest::default()).await.map(|answer| answer.alarms).unwrap_or_default();
     alarms.iter().map(|member| member.alarm()).collect()
 }
@@ -153,7 +153,7 @@ impl Checks {
     }
 }
 
-async fn check(api: &Api, space: &Space, name: &str) -> Result<(), String> {
+async fn check(api: &Api, space: &EtcdNamespace, name: &str) -> Result<(), String> {
     match name {
         "data_corruption" if alarms(api, space).await.contains(&AlarmType::Corrupt) => {
             Err("alarm activated: CORRUPT".into())

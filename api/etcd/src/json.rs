@@ -22,7 +22,7 @@ use crate::{
     election, health, lock, metrics,
     room::Room,
     service::{Answers, Api, unknown},
-    space::Space,
+    space::EtcdNamespace,
     wire::DESCRIPTORS,
 };
 use duet_front::Caller;
@@ -88,7 +88,7 @@ async fn call(
 }
 
 impl Gateway {
-    async fn space(&self) -> Result<Space, Status> {
+    async fn space(&self) -> Result<EtcdNamespace, Status> {
         self.api.space(self.token.as_deref(), &self.caller).await
     }
 

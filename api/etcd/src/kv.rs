@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use crate::{
     error,
-    space::{Moment, Space, key_range, unexpected},
+    space::{EtcdNamespace, ReadPoint, key_range, unexpected},
     txn,
     wire::{
         etcdserverpb::{
@@ -71,7 +71,7 @@ pub(crate) struct PastPage {
     pub(crate) total: Option<u64>,
 }
 
-impl Space {
+impl EtcdNamespace {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         check_range(&request)?;
         let range = key_range(&request.key, &request.range_end);
@@ -110,7 +110,7 @@ impl Space {
         &self,
         request: &RangeRequest,
         range: KeyRange,
-        now: Moment,
+        now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
         match now.mode {
             Mode::Strong => self.past(request, range, read_revision(request, now)?).await,
@@ -203,7 +203,7 @@ impl Space {
         request: &RangeRequest,
         mut entries: Vec<KeyValue>,
         total: u64,
-        at: Moment,
+        at: ReadPoint,
     ) -> RangeResponse {
         let within =
             |number: i64, least: i64, most: i64| (least == 0 || number >= least) && (most == 0 || number <= most);
@@ -334,7 +334,7 @@ pub(crate) fn after(key: &Bytes) -> Bytes {
 }
 
 /// Returns the revision as of which a strong namespace is read.
-pub(crate) fn read_revision(request: &RangeRequest, now: Moment) -> Result<u64, Status> {
+pub(crate) fn read_revision(request: &RangeRequest, now: ReadPoint) -> Result<u64, Status> {
     let revision = if request.revision > 0 { request.revision.cast_unsigned() } else { now.revision };
     if revision > now.revision {
         return Err(error::future_revision());

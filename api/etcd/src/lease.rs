@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use crate::{
     error,
-    space::{Moment, Space, unexpected},
+    space::{EtcdNamespace, ReadPoint, unexpected},
     wire::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
         LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
@@ -19,7 +19,7 @@ const GRANTS: usize = 8;
 /// The shortest time of a lease in seconds. etcd needs as much for an election with its default settings.
 const MIN_TTL_S: u64 = 2;
 
-impl Space {
+impl EtcdNamespace {
     pub(crate) async fn grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
         let ttl_s = u64::try_from(request.ttl).unwrap_or_default().max(MIN_TTL_S);
         if ttl_s > limits::LEASE_MS / 1000 {
@@ -46,7 +46,7 @@ impl Space {
     }
 
     /// Grants a lease. Returns `None` if another one has the id.
-    async fn try_grant(&self, id: LeaseId, ttl_s: u64) -> Result<Option<Moment>, Status> {
+    async fn try_grant(&self, id: LeaseId, ttl_s: u64) -> Result<Option<ReadPoint>, Status> {
         if self.mode().await? == Mode::Eventual {
             return self.take_lease(id, ttl_s).await;
         }
@@ -75,7 +75,7 @@ impl Space {
     }
 
     /// Changes a lease. Returns its full time in milliseconds.
-    async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(u64, Moment), Status> {
+    async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(u64, ReadPoint), Status> {
         let (op, began) = (Op::Lease { id, change }, self.began());
         let answer = match self.mode().await? {
             Mode::Strong => self.run(self.namespace(), op).await?,
@@ -83,7 +83,7 @@ impl Space {
         };
         match answer.outcome {
             Outcome::Lease { ttl_ms, revision } => {
-                let at = self.moment(revision, &answer.meta, began);
+                let at = self.read_point(revision, &answer.meta, began);
                 let ttl_ms = match at.mode {
                     Mode::Strong => ttl_ms,
                     Mode::Eventual => self.eventual().full_time(id, ttl_ms),
@@ -94,11 +94,11 @@ impl Space {
         }
     }
 
-    pub(crate) async fn leases(&self, id: Option<LeaseId>) -> Result<(Vec<LeaseInfo>, Moment), Status> {
+    pub(crate) async fn leases(&self, id: Option<LeaseId>) -> Result<(Vec<LeaseInfo>, ReadPoint), Status> {
         let began = self.began();
         let answer = self.run(&self.reading(false), Op::Leases { id }).await?;
         match answer.outcome {
-            Outcome::Leases { leases, revision } => Ok((leases, self.moment(revision, &answer.meta, began))),
+            Outcome::Leases { leases, revision } => Ok((leases, self.read_point(revision, &answer.meta, began))),
             other => Err(unexpected(&other)),
         }
     }

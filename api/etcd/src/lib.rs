@@ -40,7 +40,6 @@ mod health;
 mod json;
 mod kv;
 mod lease;
-mod line;
 mod lock;
 mod metrics;
 mod positions;
@@ -51,6 +50,7 @@ mod service;
 mod snapshot;
 mod space;
 mod txn;
+mod wait_queue;
 mod watch;
 pub mod wire;
 

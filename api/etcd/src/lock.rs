@@ -4,9 +4,9 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::{
-    line::{Line, uncoded},
     service::Api,
-    space::Space,
+    space::EtcdNamespace,
+    wait_queue::{WaitQueue, uncoded},
     wire::{
         etcdserverpb::DeleteRangeRequest,
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
@@ -14,14 +14,14 @@ use crate::{
 };
 
 /// Waits for a lock.
-pub(crate) async fn lock(api: &Api, space: &Space, request: LockRequest) -> Result<LockResponse, Status> {
-    let line = Line::new(api, space, &request.name).await?;
-    let turn = line.wait(request.lease, Bytes::new(), expired).await.map_err(uncoded)?;
+pub(crate) async fn lock(api: &Api, space: &EtcdNamespace, request: LockRequest) -> Result<LockResponse, Status> {
+    let wait_queue = WaitQueue::new(api, space, &request.name).await?;
+    let turn = wait_queue.wait(request.lease, Bytes::new(), expired).await.map_err(uncoded)?;
     Ok(LockResponse { header: turn.header, key: turn.key })
 }
 
 /// Frees a lock.
-pub(crate) async fn unlock(space: &Space, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+pub(crate) async fn unlock(space: &EtcdNamespace, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
     Ok(UnlockResponse { header: space.delete_range(delete).await.map_err(uncoded)?.header })
 }

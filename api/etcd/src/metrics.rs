@@ -18,7 +18,7 @@ use crate::{
     cluster::VERSION,
     header::number,
     service::Api,
-    space::Space,
+    space::EtcdNamespace,
     wire::{DESCRIPTORS, etcdserverpb::StatusResponse},
 };
 
@@ -205,7 +205,7 @@ impl Drop for Call {
 
 /// Returns the metrics in the text format of Prometheus. Without a namespace, they are only those of the calls and of the
 /// process.
-pub(crate) async fn text(api: &Api, space: Option<&Space>, counts: &Counts) -> String {
+pub(crate) async fn text(api: &Api, space: Option<&EtcdNamespace>, counts: &Counts) -> String {
     let mut text = Text::default();
     let status = match space {
         Some(space) => api.status(space).await.ok(),
@@ -226,7 +226,7 @@ pub(crate) async fn text(api: &Api, space: Option<&Space>, counts: &Counts) -> S
     text.0
 }
 
-fn of_namespace(text: &mut Text, space: &Space, status: &StatusResponse, counts: &Counts) {
+fn of_namespace(text: &mut Text, space: &EtcdNamespace, status: &StatusResponse, counts: &Counts) {
     let own = status.header.as_ref().map_or(0, |header| header.member_id);
     let led = space.in_contact() && status.leader != 0;
     let revision = status.header.as_ref().map_or(0, |header| header.revision);

@@ -36,14 +36,14 @@ struct Position {
 
 impl Positions {
     /// Returns the time for an answer whose data was not read yet. It never goes back.
-    pub(crate) fn tell(&mut self, now_ms: u64) -> u64 {
+    pub(crate) fn issue(&mut self, now_ms: u64) -> u64 {
         self.told_ms = self.told_ms.max(now_ms);
         self.told_ms
     }
 
     /// Returns the time for an answer of a watch with the changes up to `known`.
-    pub(crate) fn tell_known(&mut self, now_ms: u64, known: &WatchCursor) -> u64 {
-        let now = self.tell(now_ms);
+    pub(crate) fn issue_known(&mut self, now_ms: u64, known: &WatchCursor) -> u64 {
+        let now = self.issue(now_ms);
         let later = |position: &&Position| !is_before(&position.cursor, known);
         self.list.iter().find(later).map_or(now, |position| now.min(position.from_ms - 1))
     }
@@ -113,7 +113,7 @@ mod tests {
     fn a_client_continues_at_the_last_position_before_its_answer() {
         let mut positions = Positions::default();
         positions.add(1000, at(3));
-        let known = positions.tell(1500);
+        let known = positions.issue(1500);
         positions.add(2500, at(9));
         assert_eq!(sequence(positions.after(known)), Some(3));
         assert_eq!(sequence(positions.after(3000)), None, "this node has never told that time");
@@ -126,7 +126,7 @@ mod tests {
         positions.add(1000, at(3));
         // A page with the changes up to 5 waits for its client, and meanwhile there is a position after 7.
         positions.add(2500, at(7));
-        let known = positions.tell_known(2600, &at(5));
+        let known = positions.issue_known(2600, &at(5));
         assert_eq!(sequence(positions.after(known)), Some(3));
     }
 
@@ -166,11 +166,11 @@ mod tests {
                     Step::Change => changes += 1,
                     Step::Wait(ms) => now = (now + ms).max(1),
                     Step::Remember => positions.add(clock, at(changes)),
-                    Step::Read => under_way.push((Some(positions.tell(clock)), changes)),
+                    Step::Read => under_way.push((Some(positions.issue(clock)), changes)),
                     Step::Watch => under_way.push((None, changes)),
                     Step::Answer(index) if !under_way.is_empty() => {
                         let (told, read) = under_way.remove(index.index(under_way.len()));
-                        known.push((told.unwrap_or_else(|| positions.tell_known(clock, &at(read))), read));
+                        known.push((told.unwrap_or_else(|| positions.issue_known(clock, &at(read))), read));
                     }
                     Step::Answer(_) => {}
                 }

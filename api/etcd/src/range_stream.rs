@@ -12,7 +12,7 @@ use crate::{
     kv::{PastPage, after, check_range, has_bounds, read_revision},
     room::Room,
     service::Answers,
-    space::{Moment, Space, key_range},
+    space::{EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             RangeRequest, RangeResponse, RangeStreamResponse,
@@ -24,17 +24,17 @@ use crate::{
 
 /// A range that is being read.
 struct Parts {
-    space: Space,
+    space: EtcdNamespace,
     request: RangeRequest,
     /// The keys that were not sent yet.
     rest: KeyRange,
     /// The moment of the request. All parts of a strong namespace are as of one revision.
-    now: Moment,
+    now: ReadPoint,
     revision: u64,
     sent: u64,
 }
 
-impl Space {
+impl EtcdNamespace {
     /// Answers a read in parts. The next one is read when the client has room for it.
     pub(crate) fn range_stream(&self, request: RangeRequest, room: Room) -> Answers<RangeStreamResponse> {
         let begun = Parts::begin(self.clone(), request);
@@ -64,7 +64,7 @@ enum State<F> {
 }
 
 impl Parts {
-    async fn begin(space: Space, request: RangeRequest) -> Result<Parts, Status> {
+    async fn begin(space: EtcdNamespace, request: RangeRequest) -> Result<Parts, Status> {
         check(&request)?;
         let now = space.with_history(request.serializable).await?;
         let revision = if now.mode == Mode::Strong { read_revision(&request, now)? } else { 0 };

@@ -6,7 +6,7 @@ use axum::Router;
 use bytes::{Bytes, BytesMut};
 use duet_client::{BoxFuture, Client, NodeId};
 use duet_front::{Caller, Front, FrontError, Service, Settings, Stream};
-use duet_gate::{Gate, Visitor};
+use duet_gate::{ClientContext, Gate};
 use duet_proto::{Request, Response};
 use hyper::service::service_fn;
 use hyper_util::{
@@ -74,7 +74,7 @@ pub struct Host {
     /// The gate, which the requests of the service's clients must pass.
     pub gate: Arc<Gate>,
     /// Answers a request for administration with the rights of a client.
-    pub answer: Box<dyn Fn(Arc<Visitor>, Request) -> BoxFuture<'static, Response> + Send + Sync>,
+    pub answer: Box<dyn Fn(Arc<ClientContext>, Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
 impl std::fmt::Debug for Host {
@@ -194,7 +194,7 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
 mod tests {
     use duet_client::LocalNode;
     use duet_front::{Access, Users};
-    use duet_proto::{ClusterName, Error, NamespaceId, NamespaceName, Realm, Role, Terms};
+    use duet_proto::{ClusterName, Error, NamespaceId, NamespaceName, NamespacePolicy, RightsTable, Role};
     use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
     use tokio::{
         io::{AsyncWriteExt, DuplexStream, duplex},
@@ -226,16 +226,16 @@ mod tests {
             None
         }
 
-        fn realm(&self, _: NamespaceId) -> Option<&Realm> {
+        fn realm(&self, _: NamespaceId) -> Option<&RightsTable> {
             None
         }
 
-        fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+        fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
             Vec::new()
         }
 
-        fn terms(&self, _: NamespaceId) -> Terms {
-            Terms::default()
+        fn terms(&self, _: NamespaceId) -> NamespacePolicy {
+            NamespacePolicy::default()
         }
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
 use duet_client::{BoxFuture, NamespaceName};
 use duet_front::{Caller, Users};
-use duet_gate::{Gate, Visitor};
+use duet_gate::{ClientContext, Gate};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
@@ -19,7 +19,7 @@ use crate::{
     lock,
     metrics::Counts,
     room::Room,
-    space::Space,
+    space::EtcdNamespace,
     watch,
     wire::{
         etcdserverpb::{
@@ -54,7 +54,7 @@ struct Core {
     folder: std::path::PathBuf,
     users: Arc<Users>,
     members: Members,
-    spaces: Mutex<BTreeMap<NamespaceName, Space>>,
+    spaces: Mutex<BTreeMap<NamespaceName, EtcdNamespace>>,
     leases: Arc<LeaseNumbers>,
     counts: Mutex<BTreeMap<Option<NamespaceName>, Arc<Counts>>>,
 }
@@ -83,14 +83,14 @@ impl Api {
     /// Answers a request for administration with the rights of a client.
     pub(crate) fn answer(
         &self,
-        visitor: Arc<Visitor>,
+        context: Arc<ClientContext>,
         request: duet_proto::Request,
     ) -> BoxFuture<'static, duet_proto::Response> {
-        (self.0.host.answer)(visitor, request)
+        (self.0.host.answer)(context, request)
     }
 
     /// Returns the namespace of a request, for the client that makes it.
-    pub(crate) async fn space(&self, token: Option<&str>, caller: &Caller) -> Result<Space, Status> {
+    pub(crate) async fn space(&self, token: Option<&str>, caller: &Caller) -> Result<EtcdNamespace, Status> {
         let select = || self.0.users.access().select(token, caller, &*self.gate().policy());
         let guest = match select() {
             Ok(guest) => guest,
@@ -100,11 +100,11 @@ impl Api {
                 select().map_err(|denied| auth::refuse(self, caller, "request", None, denied))?
             }
         };
-        Ok(self.named(&guest.namespace)?.on_behalf_of(caller.visitor(self.gate(), guest)))
+        Ok(self.named(&guest.namespace)?.on_behalf_of(caller.context(self.gate(), guest)))
     }
 
     /// Returns the namespace that a connection has selected, with the rights of the node. For answers without any data.
-    pub(crate) fn selected(&self, caller: &Caller) -> Option<Space> {
+    pub(crate) fn selected(&self, caller: &Caller) -> Option<EtcdNamespace> {
         self.named(caller.namespace.as_ref()?).ok()
     }
 
@@ -114,26 +114,27 @@ impl Api {
         counts.entry(caller.namespace.clone()).or_default().clone()
     }
 
-    fn named(&self, name: &NamespaceName) -> Result<Space, Status> {
+    fn named(&self, name: &NamespaceName) -> Result<EtcdNamespace, Status> {
         let core = &*self.0;
         let mut spaces = core.spaces.lock();
         if let Some(space) = spaces.get(name).filter(|space| space.is_current()) {
             return Ok(space.clone());
         }
-        let space = Space::new(&core.host.client, &core.host.cluster, name, core.host.node, core.leases.clone())?;
+        let space =
+            EtcdNamespace::new(&core.host.client, &core.host.cluster, name, core.host.node, core.leases.clone())?;
         spaces.insert(name.clone(), space.clone());
         Ok(space)
     }
 
     /// Returns the namespace that has the name now. A stream may be older than it.
-    pub(crate) fn current(&self, space: &Space) -> Result<Space, Status> {
+    pub(crate) fn current(&self, space: &EtcdNamespace) -> Result<EtcdNamespace, Status> {
         if space.is_current() {
             return Ok(space.clone());
         }
         Ok(self.named(space.name())?.in_place_of(space))
     }
 
-    async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<Space, Status> {
+    async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<EtcdNamespace, Status> {
         let token = ["token", "authorization"].iter().find_map(|name| metadata.get(*name)?.to_str().ok());
         let space = self.space(token, caller(extensions)?).await?;
         if requires_leader(metadata) && !space.in_contact() {
@@ -142,24 +143,24 @@ impl Api {
         Ok(space)
     }
 
-    pub(crate) async fn members(&self, space: &Space) -> Result<MemberListResponse, Status> {
+    pub(crate) async fn members(&self, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
         self.0.members.list(&self.0.host.client, space).await
     }
 
-    pub(crate) async fn status(&self, space: &Space) -> Result<StatusResponse, Status> {
+    pub(crate) async fn status(&self, space: &EtcdNamespace) -> Result<StatusResponse, Status> {
         cluster::status(&self.0.host.client, space).await
     }
 
-    pub(crate) async fn alarm(&self, space: &Space, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    pub(crate) async fn alarm(&self, space: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         cluster::alarm(&self.0.host.client, space, request).await
     }
 
-    pub(crate) async fn defragment(&self, space: &Space) -> Result<DefragmentResponse, Status> {
+    pub(crate) async fn defragment(&self, space: &EtcdNamespace) -> Result<DefragmentResponse, Status> {
         // The store does that all the time.
         Ok(DefragmentResponse { header: space.header(space.now(&space.reading(true)).await?) })
     }
 
-    pub(crate) fn snapshot(&self, space: Space, room: &Room) -> Answers<SnapshotResponse> {
+    pub(crate) fn snapshot(&self, space: EtcdNamespace, room: &Room) -> Answers<SnapshotResponse> {
         let (outbox, answers) = room.channel();
         tokio::spawn(backup::send(space, self.0.folder.clone(), outbox));
         answers
@@ -167,7 +168,7 @@ impl Api {
 
     pub(crate) fn watch(
         &self,
-        space: Result<Space, Status>,
+        space: Result<EtcdNamespace, Status>,
         requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
         requires_leader: bool,
         room: &Room,
@@ -179,7 +180,7 @@ impl Api {
 
     pub(crate) fn keep_alive(
         &self,
-        space: Space,
+        space: EtcdNamespace,
         requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     ) -> Answers<LeaseKeepAliveResponse> {
         let (api, space) = (self.clone(), space.free());

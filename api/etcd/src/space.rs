@@ -13,7 +13,7 @@ use duet_client::{
     ActionResult, Attributes, BatchResult, Client, ClientError, Consistency, Entry, Epoch, Error, KeyRange, LeaseId,
     LocalTerm, Mode, Namespace, NamespaceName, NodeId, Stamp,
 };
-use duet_gate::{Charge, Pass, Visitor};
+use duet_gate::{Charge, ClientContext, Permit};
 use duet_proto::{Action, Answer, Meta, NamespaceId, Op, Outcome, Place, Revisions, WatchCursor};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -30,9 +30,9 @@ use crate::{
 /// A namespace and all that this node remembers of it, for one client. Cheap to clone.
 ///
 /// It belongs to the namespace's id. If the namespace is deleted, and its name is given to another one, that has a
-/// `Space` of its own, and nothing remains of this one.
+/// `EtcdNamespace` of its own, and nothing remains of this one.
 #[derive(Clone, Debug)]
-pub(crate) struct Space {
+pub(crate) struct EtcdNamespace {
     state: Arc<State>,
     /// `None` for the node itself.
     call: Option<Arc<Call>>,
@@ -41,7 +41,7 @@ pub(crate) struct Space {
 /// One call of a client. It may need several operations.
 #[derive(Debug)]
 struct Call {
-    visitor: Arc<Visitor>,
+    context: Arc<ClientContext>,
     /// Whether further operations are free of the quota of requests.
     is_charged: AtomicBool,
 }
@@ -110,7 +110,7 @@ impl Term {
 
 /// The revision and the epoch of an answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct ReadPoint {
     /// In an eventual namespace, the number of the present time.
     pub(crate) revision: u64,
     pub(crate) epoch: Epoch,
@@ -121,10 +121,10 @@ pub(crate) struct Moment {
     pub(crate) term: u64,
 }
 
-impl Moment {
+impl ReadPoint {
     /// Returns the moment before a batch that has changed something.
-    pub(crate) fn before(self) -> Moment {
-        Moment { revision: self.revision.saturating_sub(1), ..self }
+    pub(crate) fn before(self) -> ReadPoint {
+        ReadPoint { revision: self.revision.saturating_sub(1), ..self }
     }
 }
 
@@ -132,10 +132,10 @@ impl Moment {
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) results: Vec<ActionResult>,
-    pub(crate) at: Moment,
+    pub(crate) at: ReadPoint,
 }
 
-impl Space {
+impl EtcdNamespace {
     /// Returns a namespace for the node itself.
     pub(crate) fn new(
         client: &Client,
@@ -143,7 +143,7 @@ impl Space {
         name: &NamespaceName,
         node: NodeId,
         leases: Arc<LeaseNumbers>,
-    ) -> Result<Space, Status> {
+    ) -> Result<EtcdNamespace, Status> {
         // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
         let namespace = client.namespace(name.as_str()).map_err(|error| error::status(&error))?.session(false);
         let known = client.known_here(name);
@@ -162,32 +162,32 @@ impl Space {
             leases,
             term: Term::default(),
         };
-        Ok(Space { state: Arc::new(state), call: None })
+        Ok(EtcdNamespace { state: Arc::new(state), call: None })
     }
 
     /// Returns the same namespace for a call of a client.
-    pub(crate) fn on_behalf_of(self, visitor: Arc<Visitor>) -> Space {
-        Space { call: Some(Arc::new(Call { visitor, is_charged: false.into() })), ..self }
+    pub(crate) fn on_behalf_of(self, context: Arc<ClientContext>) -> EtcdNamespace {
+        EtcdNamespace { call: Some(Arc::new(Call { context, is_charged: false.into() })), ..self }
     }
 
     /// Returns the same namespace for the call that has used another one.
-    pub(crate) fn in_place_of(self, other: &Space) -> Space {
-        Space { call: other.call.clone(), ..self }
+    pub(crate) fn in_place_of(self, other: &EtcdNamespace) -> EtcdNamespace {
+        EtcdNamespace { call: other.call.clone(), ..self }
     }
 
     /// Returns the same namespace with the rights of the node, for operations that tell the client no data.
-    pub(crate) fn as_node(&self) -> Space {
-        Space { state: self.state.clone(), call: None }
+    pub(crate) fn as_node(&self) -> EtcdNamespace {
+        EtcdNamespace { state: self.state.clone(), call: None }
     }
 
     /// Returns the same namespace for a call that the quota of requests must not refuse.
-    pub(crate) fn free(&self) -> Space {
+    pub(crate) fn free(&self) -> EtcdNamespace {
         self.call.iter().for_each(|call| call.is_charged.store(true, Relaxed));
         self.clone()
     }
 
-    pub(crate) fn visitor(&self) -> Result<&Arc<Visitor>, Status> {
-        self.call.as_ref().map(|call| &call.visitor).ok_or_else(|| Status::internal("the call has no client"))
+    pub(crate) fn context(&self) -> Result<&Arc<ClientContext>, Status> {
+        self.call.as_ref().map(|call| &call.context).ok_or_else(|| Status::internal("the call has no client"))
     }
 
     /// Returns `false` if this node has a replica that has no contact with a leader.
@@ -228,7 +228,7 @@ impl Space {
 
     /// Returns the time for the answer to a request that was not sent yet. Eventual namespaces make revisions of it.
     pub(crate) fn began(&self) -> u64 {
-        self.eventual().positions().tell(self.now_ms())
+        self.eventual().positions().issue(self.now_ms())
     }
 
     /// Returns an id for a lease that no other client has.
@@ -242,14 +242,14 @@ impl Space {
         self.state.namespace.consistency(consistency)
     }
 
-    pub(crate) fn header(&self, at: Moment) -> Option<ResponseHeader> {
+    pub(crate) fn header(&self, at: ReadPoint) -> Option<ResponseHeader> {
         Some(self.state.origin.header(at.revision, at.term))
     }
 
     /// Returns the header of an answer that must have one, also if no member can tell the present moment.
-    pub(crate) fn header_at(&self, at: Option<Moment>) -> Option<ResponseHeader> {
+    pub(crate) fn header_at(&self, at: Option<ReadPoint>) -> Option<ResponseHeader> {
         let term = self.state.term.latest(Epoch::default());
-        let unknown = Moment { revision: 0, epoch: Epoch::default(), mode: Mode::Strong, compacted: 0, term };
+        let unknown = ReadPoint { revision: 0, epoch: Epoch::default(), mode: Mode::Strong, compacted: 0, term };
         self.header(at.unwrap_or(unknown))
     }
 
@@ -268,7 +268,7 @@ impl Space {
         let answer = self.ask(namespace, Op::Batch { actions }).await?;
         match answer.outcome {
             Outcome::Batch(BatchResult { revision, compacted, results, .. }) => {
-                let at = Moment { compacted, ..self.moment(revision, &answer.meta, began) };
+                let at = ReadPoint { compacted, ..self.read_point(revision, &answer.meta, began) };
                 Ok(Done { results, at })
             }
             other => Err(unexpected_answer(&other)),
@@ -281,16 +281,16 @@ impl Space {
     }
 
     /// Passes the gate with an operation of the client. Without a charge, the first operation of a call is its request.
-    pub(crate) async fn enter(&self, op: &Op, charge: Option<Charge>) -> Result<Pass, ClientError> {
-        let Some(call) = &self.call else { return Ok(Pass::default()) };
+    pub(crate) async fn enter(&self, op: &Op, charge: Option<Charge>) -> Result<Permit, ClientError> {
+        let Some(call) = &self.call else { return Ok(Permit::default()) };
         let charge =
             charge.unwrap_or(if call.is_charged.swap(true, Relaxed) { Charge::Part } else { Charge::Request });
         if charge == Charge::Part && matches!(op, Op::Batch { actions } if actions.is_empty()) {
             // It only asks for the revision.
-            return Ok(Pass::default());
+            return Ok(Permit::default());
         }
         let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(self.lease_keys(lease)) };
-        Ok(call.visitor.enter(self.name(), op, charge, &lease_keys, tokio::time::Instant::now() + TIMEOUT).await?)
+        Ok(call.context.enter(self.name(), op, charge, &lease_keys, tokio::time::Instant::now() + TIMEOUT).await?)
     }
 
     async fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
@@ -312,9 +312,9 @@ impl Space {
     /// Runs an operation, for callers that must know the error. All operations pass here: they need the gate, and clients
     /// compare the terms in the headers of all answers.
     pub(crate) async fn ask(&self, namespace: &Namespace, op: Op) -> Result<Answer, ClientError> {
-        let pass = self.enter(&op, None).await?;
+        let permit = self.enter(&op, None).await?;
         let answer = namespace.run(op).await;
-        pass.end(answer.as_ref().err().map(|error| self.cause(error)).as_ref());
+        permit.end(answer.as_ref().err().map(|error| self.cause(error)).as_ref());
         let answer = answer?;
         match self.state.client.term_here(self.name()) {
             LocalTerm::Known(term) => self.state.term.note(term),
@@ -326,7 +326,7 @@ impl Space {
     }
 
     /// Returns the present moment.
-    pub(crate) async fn now(&self, namespace: &Namespace) -> Result<Moment, Status> {
+    pub(crate) async fn now(&self, namespace: &Namespace) -> Result<ReadPoint, Status> {
         Ok(self.batch(namespace, Vec::new()).await?.at)
     }
 
@@ -336,7 +336,7 @@ impl Space {
     }
 
     /// Returns the present moment. Right after a switch to strong, this waits until the history begins.
-    pub(crate) async fn with_history(&self, serializable: bool) -> Result<Moment, Status> {
+    pub(crate) async fn with_history(&self, serializable: bool) -> Result<ReadPoint, Status> {
         let (namespace, deadline) = (self.reading(serializable), Instant::now() + HISTORY_BEGINS);
         loop {
             let now = self.now(&namespace).await?;
@@ -348,28 +348,28 @@ impl Space {
         }
     }
 
-    /// Returns the moment of an answer with this revision, whose request began at a time of [`Space::began`].
-    pub(crate) fn moment(&self, revision: u64, meta: &Meta, began: u64) -> Moment {
+    /// Returns the moment of an answer with this revision, whose request began at a time of [`EtcdNamespace::began`].
+    pub(crate) fn read_point(&self, revision: u64, meta: &Meta, began: u64) -> ReadPoint {
         // Only the members of eventual namespaces tell what a session has seen.
         let mode = if meta.token.is_some() { Mode::Eventual } else { Mode::Strong };
-        self.moment_in(mode, revision, meta.epoch, began)
+        self.read_point_in(mode, revision, meta.epoch, began)
     }
 
     /// Returns the moment up to which a watcher with this position knows all changes.
-    pub(crate) fn moment_of(&self, cursor: &WatchCursor) -> Moment {
+    pub(crate) fn read_point_of(&self, cursor: &WatchCursor) -> ReadPoint {
         match &cursor.place {
-            Place::Revision { epoch, revision } => self.moment_in(Mode::Strong, *revision, *epoch, 0),
+            Place::Revision { epoch, revision } => self.read_point_in(Mode::Strong, *revision, *epoch, 0),
             Place::Frontier(token) => {
-                let known_ms = self.eventual().positions().tell_known(self.now_ms(), cursor);
-                self.moment_in(Mode::Eventual, 0, token.epoch, known_ms)
+                let known_ms = self.eventual().positions().issue_known(self.now_ms(), cursor);
+                self.read_point_in(Mode::Eventual, 0, token.epoch, known_ms)
             }
         }
     }
 
-    fn moment_in(&self, mode: Mode, revision: u64, epoch: Epoch, time_ms: u64) -> Moment {
+    fn read_point_in(&self, mode: Mode, revision: u64, epoch: Epoch, time_ms: u64) -> ReadPoint {
         self.state.eventual.note(mode);
         let revision = if mode == Mode::Eventual { eventual::revision(time_ms, self.node()) } else { revision };
-        Moment { revision, epoch, mode, compacted: 0, term: self.state.term.latest(epoch) }
+        ReadPoint { revision, epoch, mode, compacted: 0, term: self.state.term.latest(epoch) }
     }
 
     /// Translates the entries that a batch has read.
@@ -377,7 +377,7 @@ impl Space {
     /// Right after a switch to strong, the history has not begun, so entries have no revisions. They get the one of the
     /// answer. The history begins with this revision if nothing changes until then, and otherwise with a later one. So a
     /// client that compares revisions never overlooks a change.
-    pub(crate) fn present_values(&self, read: ActionResult, at: Moment) -> Result<Vec<KeyValue>, Status> {
+    pub(crate) fn present_values(&self, read: ActionResult, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
         let begins = at.mode == Mode::Strong && at.compacted == 0 && self.keeps_history();
         let (created, changed) = (at.revision, at.revision);
         self.translate(read, at.mode, begins.then_some(Revisions { created, changed, writes: 1 }))

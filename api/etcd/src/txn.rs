@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::{
     error,
     kv::{check_range, lifetime},
-    space::{Done, Moment, Space, key_range},
+    space::{Done, EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -39,7 +39,7 @@ const OPERATIONS: usize = 128;
 const DEPTH: usize = 16;
 
 /// Runs a transaction.
-pub(crate) async fn run(space: &Space, request: TxnRequest) -> Result<TxnResponse, Status> {
+pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<TxnResponse, Status> {
     check(&request, OPERATIONS, DEPTH)?;
     keys_once(&request)?;
     let mut past = VecDeque::new();
@@ -100,12 +100,12 @@ impl<'a> Barriers<'a> {
     }
 
     /// Runs a batch with barriers. The client needs no right to write them.
-    async fn run(&self, space: &Space, actions: Vec<Action>) -> Result<Done, ClientError> {
+    async fn run(&self, space: &EtcdNamespace, actions: Vec<Action>) -> Result<Done, ClientError> {
         let is_barrier = |action: &Action| matches!(action, Action::Put { lifetime: Lifetime::Lease(lease), .. } if self.reason(*lease).is_some());
         let asked = actions.iter().filter(|action| !is_barrier(action)).cloned().collect();
-        let pass = space.enter(&Op::Batch { actions: asked }, None).await?;
+        let permit = space.enter(&Op::Batch { actions: asked }, None).await?;
         let done = space.as_node().try_batch(space.namespace(), actions).await;
-        pass.end(done.as_ref().err().map(|error| space.cause(error)).as_ref());
+        permit.end(done.as_ref().err().map(|error| space.cause(error)).as_ref());
         done
     }
 
@@ -303,8 +303,8 @@ fn condition(compare: &Compare) -> Result<Condition, Status> {
 
 /// Builds the answer from the results of the batch.
 struct AnswerBuilder<'a> {
-    space: &'a Space,
-    at: Moment,
+    space: &'a EtcdNamespace,
+    at: ReadPoint,
     results: std::vec::IntoIter<ActionResult>,
     past: VecDeque<RangeResponse>,
 }
@@ -314,7 +314,7 @@ impl AnswerBuilder<'_> {
         self.results.next().ok_or_else(|| Status::internal("the transaction has fewer results than operations"))
     }
 
-    fn entries(&mut self, at: Moment) -> Result<Vec<KeyValue>, Status> {
+    fn entries(&mut self, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
         let read = self.next()?;
         self.space.present_values(read, at)
     }

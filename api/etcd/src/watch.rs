@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::{Class, ClientError, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, limits};
-use duet_gate::{Charge, Pass, Visitor};
+use duet_gate::{Charge, ClientContext, Permit};
 use duet_proto::{Op, Outcome, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 use futures::{Stream, StreamExt, future::join_all};
 use tokio::{
@@ -21,7 +21,7 @@ use crate::{
     header::number,
     room::{Gone, Outbox, Share},
     service::Api,
-    space::{Moment, Space, key_range, unexpected},
+    space::{EtcdNamespace, ReadPoint, key_range, unexpected},
     wire::{
         etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
@@ -56,7 +56,7 @@ type Sender = Outbox<WatchResponse>;
 /// The watches of a stream.
 struct Watches {
     api: Api,
-    space: Space,
+    space: EtcdNamespace,
     sender: Sender,
     requires_leader: bool,
     running: BTreeMap<i64, Running>,
@@ -102,7 +102,7 @@ struct Running {
 /// namespace, `space` has the reason.
 pub(crate) async fn serve(
     api: Api,
-    space: Result<Space, Status>,
+    space: Result<EtcdNamespace, Status>,
     mut requests: impl Stream<Item = Result<WatchRequest, Status>> + Unpin,
     sender: Sender,
     requires_leader: bool,
@@ -180,7 +180,7 @@ async fn refuse_all(
 }
 
 /// Returns when this node has lost the contact with a leader, if that matters.
-async fn leader_lost(space: Space, matters: bool) {
+async fn leader_lost(space: EtcdNamespace, matters: bool) {
     if !matters {
         return std::future::pending().await;
     }
@@ -258,7 +258,7 @@ impl Watches {
         let Some(memory) = self.sender.room.watch(request.key.len() + request.range_end.len()) else {
             return self.refuse("the connection has too many watches").await;
         };
-        let (visitor, pass) = match self.enter(&range).await {
+        let (context, permit) = match self.enter(&range).await {
             Ok(entered) => entered,
             Err(status) if status.code() == Code::FailedPrecondition => return self.refuse(status.message()).await,
             Err(status) => return self.refuse(error::cancel_reason(&status)).await,
@@ -272,7 +272,7 @@ impl Watches {
             Ok(position) => position,
             Err(status) => return self.refuse(status.message()).await,
         };
-        let now = self.space.moment_of(&position);
+        let now = self.space.read_point_of(&position);
         let first = u64::try_from(request.start_revision).unwrap_or_default();
         // Clients with several addresses read from one member and watch on the next. They would do so for ever if each
         // watch ended as compacted. After an error of the stream, they ask another member for the same revision.
@@ -292,8 +292,8 @@ impl Watches {
             id,
             range,
             space: self.space.as_node(),
-            visitor,
-            _pass: pass,
+            context,
+            _permit: permit,
             sender: self.sender.clone(),
             requires_leader: self.requires_leader,
             first,
@@ -312,15 +312,15 @@ impl Watches {
     }
 
     /// Passes the gate with a new watch. It counts as open as long as it has the pass.
-    async fn enter(&self, range: &KeyRange) -> Result<(Arc<Visitor>, Pass), Status> {
+    async fn enter(&self, range: &KeyRange) -> Result<(Arc<ClientContext>, Permit), Status> {
         let watch = Watch { range: range.clone(), start: WatchStart::Now, previous: false, bytes: 0, hold_ms: 0 };
-        let pass = self.space.enter(&Op::Watch(Box::new(watch)), Some(Charge::Request)).await;
-        Ok((self.space.visitor()?.clone(), pass.map_err(|error| error::status(&error))?))
+        let permit = self.space.enter(&Op::Watch(Box::new(watch)), Some(Charge::Request)).await;
+        Ok((self.space.context()?.clone(), permit.map_err(|error| error::status(&error))?))
     }
 
     /// Returns the position after which a watch from the revision `first` on begins, and the compacted revision; 0 stands
     /// for now. `None` if the changes since then are no longer there.
-    async fn start(&self, first: u64, now: Moment, position: WatchCursor) -> Option<(WatchCursor, u64)> {
+    async fn start(&self, first: u64, now: ReadPoint, position: WatchCursor) -> Option<(WatchCursor, u64)> {
         match now.mode {
             _ if first == 0 => Some((position, 0)),
             Mode::Eventual => self.space.position_before(first).map(|cursor| (cursor, 0)),
@@ -357,10 +357,10 @@ impl Watches {
 
 /// Sends a report of progress when all watches have reached the present revision, and `first`.
 async fn report(
-    space: Space,
+    space: EtcdNamespace,
     sender: Sender,
     mut watches: Vec<(Arc<Notify>, watch::Receiver<u64>)>,
-    mut now: Moment,
+    mut now: ReadPoint,
     first: u64,
 ) {
     let reached = async {
@@ -385,7 +385,7 @@ async fn report(
 
 /// Returns the end of a watch whose changes are no longer there. The client then reads the present state. `first` is the
 /// first revision from which a watch can begin, if it is known.
-async fn compacted(space: &Space, watch_id: i64, first: Option<u64>) -> WatchResponse {
+async fn compacted(space: &EtcdNamespace, watch_id: i64, first: Option<u64>) -> WatchResponse {
     let now = space.now(&space.reading(true)).await.ok();
     // Some clients continue from this revision without reading, so it must not be later than necessary.
     let oldest = now.map(|now| match now.mode {
@@ -407,9 +407,9 @@ struct Follower {
     request: WatchCreateRequest,
     range: KeyRange,
     /// The namespace with the rights of the node, and the client whose rights must last.
-    space: Space,
-    visitor: Arc<Visitor>,
-    _pass: Pass,
+    space: EtcdNamespace,
+    context: Arc<ClientContext>,
+    _permit: Permit,
     sender: Sender,
     requires_leader: bool,
     /// The first revision that the client wants.
@@ -489,7 +489,7 @@ impl Follower {
         };
         let namespace = self.space.namespace().consistency(Consistency::Local);
         let changes = self.space.ask(&namespace, Op::Watch(Box::new(watch)));
-        match self.visitor.while_readable(self.space.name(), &self.range, changes).await??.outcome {
+        match self.context.while_readable(self.space.name(), &self.range, changes).await??.outcome {
             Outcome::Watched(page) => Ok(*page),
             other => {
                 Err(ClientError::Unexpected { from: "a member".into(), what: unexpected(&other).message().into() })
@@ -509,7 +509,7 @@ impl Follower {
 
     /// Sends the changes of an answer. `asked` says that the client wants to know its progress.
     async fn take(&mut self, page: WatchPage, room: Option<Share>, asked: bool) -> Result<(), Gone> {
-        let now = self.space.moment_of(&page.next);
+        let now = self.space.read_point_of(&page.next);
         if (now.mode, now.epoch) != (self.mode, self.epoch) {
             // The revisions of two epochs cannot be compared, and changes between them have none.
             return self.compacted(None).await;
@@ -550,7 +550,7 @@ impl Follower {
     }
 
     /// Translates a change. Returns `None` if its value has no revisions.
-    fn event(&self, change: KeyChange, now: Moment) -> Option<Event> {
+    fn event(&self, change: KeyChange, now: ReadPoint) -> Option<Event> {
         let KeyChange { key, stamp, value, attributes, previous, previous_attributes, revision, .. } = change;
         // In an eventual namespace, the client continues after the time at which this node has sent the change.
         let revision = if self.mode == Mode::Strong { revision } else { now.revision };

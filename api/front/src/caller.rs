@@ -2,14 +2,14 @@
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
-use duet_gate::{Gate, Visitor};
+use duet_gate::{ClientContext, Gate};
 use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
 use parking_lot::Mutex;
 
 use crate::Denied;
 
 /// The number of users that a connection remembers. A proxy may send the requests of many.
-const VISITORS: usize = 16;
+const CONTEXTS: usize = 16;
 
 /// Who has opened a connection. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -20,14 +20,14 @@ pub struct Caller {
     pub namespace: Option<NamespaceName>,
     /// The common name in the client's certificate.
     pub certified: Option<Arc<str>>,
-    visitors: Arc<Mutex<VecDeque<Arc<Visitor>>>>,
+    contexts: Arc<Mutex<VecDeque<Arc<ClientContext>>>>,
 }
 
 impl Caller {
     /// Returns a client without a certificate.
     #[must_use]
     pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
-        Caller { address, namespace, certified: None, visitors: Arc::default() }
+        Caller { address, namespace, certified: None, contexts: Arc::default() }
     }
 
     /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.
@@ -48,14 +48,14 @@ impl Caller {
 
     /// Returns the way through the gate for a request of this connection.
     #[must_use]
-    pub fn visitor(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<Visitor> {
-        let (who, mut visitors) = (Who::Guest(guest), self.visitors.lock());
-        if let Some(known) = visitors.iter().find(|visitor| visitor.requester().who == who) {
+    pub fn context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {
+        let (who, mut contexts) = (Who::Guest(guest), self.contexts.lock());
+        if let Some(known) = contexts.iter().find(|context| context.requester().who == who) {
             return known.clone();
         }
-        let visitor = gate.visit(Requester { who, address: Some(self.address) });
-        visitors.truncate(VISITORS - 1);
-        visitors.push_front(visitor.clone());
-        visitor
+        let context = gate.context(Requester { who, address: Some(self.address) });
+        contexts.truncate(CONTEXTS - 1);
+        contexts.push_front(context.clone());
+        context
     }
 }

@@ -332,7 +332,7 @@ const NOBODY: &str = "$2b$10$abcdefghijklmnopqrstuuKX6wjh4dU2JjvTzUGQbWbqW3XAyKO
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{NamespaceId, Realm, Terms, User};
+    use duet_proto::{NamespaceId, NamespacePolicy, RightsTable, User};
 
     use super::*;
 
@@ -348,7 +348,7 @@ mod tests {
 
     /// The namespaces `kube`, `orders`, `plain` and `team`. The last one has this realm.
     #[derive(Default)]
-    struct Catalog(Realm);
+    struct Catalog(RightsTable);
 
     impl Policy for Catalog {
         fn revision(&self) -> u64 {
@@ -362,25 +362,25 @@ mod tests {
                 .map(|at| NamespaceId(at as u64 + 1))
         }
 
-        fn realm(&self, id: NamespaceId) -> Option<&Realm> {
+        fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
             (id == NamespaceId(4)).then_some(&self.0)
         }
 
-        fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+        fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
             Vec::new()
         }
 
-        fn terms(&self, _: NamespaceId) -> Terms {
-            Terms::default()
+        fn terms(&self, _: NamespaceId) -> NamespacePolicy {
+            NamespacePolicy::default()
         }
     }
 
     fn closed(user: &str, password: &str) -> Catalog {
         let password = Some(PasswordHash(bcrypt::hash(password, 4).unwrap()));
-        Catalog(Realm {
+        Catalog(RightsTable {
             closed: true,
             users: [(user.into(), User { password, ..User::default() })].into(),
-            ..Realm::default()
+            ..RightsTable::default()
         })
     }
 

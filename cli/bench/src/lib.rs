@@ -32,6 +32,6 @@ mod workload;
 pub use choice::{Choice, Spread};
 pub use duet::Duet;
 pub use load::{Glimpse, Load, LoadError, fill, is_key, key, run};
-pub use report::{Latency, Line, Report};
+pub use report::{Latency, Report, RequestStats};
 pub use target::{Failure, Target};
 pub use workload::{Kind, Workload};

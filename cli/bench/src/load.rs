@@ -304,7 +304,7 @@ impl<T: Target> Client<T> {
             }
             let (kind, result) = self.request().await;
             let failed = result.is_err();
-            self.tell(kind, begun.elapsed(), begun >= self.from, result);
+            self.record(kind, begun.elapsed(), begun >= self.from, result);
             if failed {
                 sleep(BREATH).await;
             }
@@ -332,12 +332,12 @@ impl<T: Target> Client<T> {
                 return late.ceil() as u64;
             }
             let (kind, result) = self.request().await;
-            self.tell(kind, begun.elapsed(), due >= self.from, result);
+            self.record(kind, begun.elapsed(), due >= self.from, result);
         }
         0
     }
 
-    fn tell(&self, kind: Kind, took: Duration, measured: bool, result: Result<bool, Failure>) {
+    fn record(&self, kind: Kind, took: Duration, measured: bool, result: Result<bool, Failure>) {
         self.record.take(self.number as usize, Answer { kind, took, measured, result });
     }
 

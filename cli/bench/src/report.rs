@@ -31,16 +31,16 @@ pub struct Report {
     /// Requests that were due and never sent, because all clients were waiting for answers.
     pub unsent: u64,
     /// All requests.
-    pub all: Line,
+    pub all: RequestStats,
     /// The requests by kind.
-    pub kinds: BTreeMap<&'static str, Line>,
+    pub kinds: BTreeMap<&'static str, RequestStats>,
     /// Failures by code.
     pub errors: BTreeMap<Cow<'static, str>, u64>,
 }
 
 /// Requests of one kind.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Line {
+pub struct RequestStats {
     /// Successful requests.
     pub requests: u64,
     /// Failed requests without an effect.
@@ -83,18 +83,18 @@ impl Report {
             rate: load.rate,
             seconds,
             unsent,
-            all: Line::new(&all, seconds),
-            kinds: seen.kinds.iter().map(|(kind, tally)| (kind.name(), Line::new(tally, seconds))).collect(),
+            all: RequestStats::new(&all, seconds),
+            kinds: seen.kinds.iter().map(|(kind, tally)| (kind.name(), RequestStats::new(tally, seconds))).collect(),
             errors: seen.errors,
         }
     }
 }
 
-impl Line {
-    fn new(tally: &Tally, seconds: f64) -> Line {
+impl RequestStats {
+    fn new(tally: &Tally, seconds: f64) -> RequestStats {
         let times = &tally.times;
         let at = |quantile| times.value_at_quantile(quantile);
-        Line {
+        RequestStats {
             requests: times.len(),
             errors: tally.errors,
             unknown: tally.unknown,

@@ -4,7 +4,7 @@
 use std::{fs, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
 use duet_client::Client;
-use duet_proto::{ClusterName, Error, Mode, NamespaceInfo, NamespaceName, Phase, Retention, Role, Terms};
+use duet_proto::{ClusterName, Error, Mode, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention, Role};
 use serde::{Deserialize, Serialize};
 
 use super::export::export_file;
@@ -39,7 +39,7 @@ pub(super) struct Kept {
     pub(super) history: Option<Retention>,
     /// Its quotas and the recording of its requests, if it has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) terms: Option<Terms>,
+    pub(super) terms: Option<NamespacePolicy>,
     pub(super) records: u64,
 }
 

@@ -1,6 +1,6 @@
 //! `duet bench`: measures the throughput and latency of a namespace with a load of `duet-bench`.
 
-use duet_bench::{Duet, Glimpse, Line, Load, LoadError, Report};
+use duet_bench::{Duet, Glimpse, Load, LoadError, Report, RequestStats};
 use duet_client::{Client, NewNamespace};
 use duet_proto::Error;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -151,7 +151,7 @@ impl Document {
     fn render(&self) -> String {
         let report = &self.report;
         let ms = |us: f64| format!("{:.2}", us / 1000.0);
-        let row = |name: &str, line: &Line| {
+        let row = |name: &str, line: &RequestStats| {
             let t = &line.latency_us;
             let mut cells = vec![name.to_owned(), count(line.requests), count(line.per_second as u64), ms(t.mean)];
             cells.extend([t.p50, t.p90, t.p99, t.p999, t.max].map(|us| ms(us as f64)));

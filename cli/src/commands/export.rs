@@ -233,7 +233,7 @@ fn last_name(file: &mut fs::File, format: ExportFormat) -> Result<Option<Name>, 
 /// Returns the name of the record in a line.
 fn name(line: &[u8], format: ExportFormat) -> Result<Name, String> {
     #[derive(serde::Deserialize)]
-    struct Line {
+    struct RecordName {
         key: Text,
         value: Option<Text>,
         counter: Option<Text>,
@@ -242,11 +242,11 @@ fn name(line: &[u8], format: ExportFormat) -> Result<Name, String> {
     }
     if format == ExportFormat::Jsonl {
         return match serde_json::from_slice(line).map_err(|error| error.to_string())? {
-            Line { key, value: Some(_), .. } => Ok(Name::Key(key.0)),
-            Line { key, counter: Some(_), .. } => Ok(Name::Element(Element::counter(key.0))),
-            Line { key, member: Some(member), .. } => Ok(Name::Element(Element::member(key.0, member.0))),
-            Line { key, field: Some(field), .. } => Ok(Name::Element(Element::field(key.0, field.0))),
-            Line { .. } => Err("missing field `value`".into()),
+            RecordName { key, value: Some(_), .. } => Ok(Name::Key(key.0)),
+            RecordName { key, counter: Some(_), .. } => Ok(Name::Element(Element::counter(key.0))),
+            RecordName { key, member: Some(member), .. } => Ok(Name::Element(Element::member(key.0, member.0))),
+            RecordName { key, field: Some(field), .. } => Ok(Name::Element(Element::field(key.0, field.0))),
+            RecordName { .. } => Err("missing field `value`".into()),
         };
     }
     let tab = line.iter().position(|byte| *byte == b'\t').ok_or("the line has no tab")?;

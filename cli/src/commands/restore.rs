@@ -3,7 +3,7 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace};
-use duet_proto::{Error, NamedRealm, NamespaceName, Retention, RightsChange, Terms};
+use duet_proto::{Error, NamedRightsTable, NamespaceName, NamespacePolicy, Retention, RightsChange};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -56,7 +56,7 @@ fn read_list(dir: &Path) -> Result<List, Failure> {
     })
 }
 
-fn read_rights(dir: &Path) -> Result<Vec<NamedRealm>, Failure> {
+fn read_rights(dir: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     let path = dir.join(RIGHTS);
     match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -67,7 +67,11 @@ fn read_rights(dir: &Path) -> Result<Vec<NamedRealm>, Failure> {
 
 /// Restores the realm of a namespace or of the cluster, before any data is there. A realm that was ever changed stays: the
 /// backup could bring back rights that were revoked since.
-async fn set_rights(client: &Client, realms: &[NamedRealm], name: Option<&NamespaceName>) -> Result<(), Failure> {
+async fn set_rights(
+    client: &Client,
+    realms: &[NamedRightsTable],
+    name: Option<&NamespaceName>,
+) -> Result<(), Failure> {
     let Some(kept) = realms.iter().find(|part| part.namespace.as_ref() == name) else { return Ok(()) };
     let (admin, text) = (client.admin(), name.map(NamespaceName::as_str));
     if admin.rights(text).await?.iter().any(|part| part.namespace == kept.namespace && part.realm.revision > 0) {
@@ -78,16 +82,16 @@ async fn set_rights(client: &Client, realms: &[NamedRealm], name: Option<&Namesp
 }
 
 /// Restores the terms of a namespace that has none.
-async fn set_terms(client: &Client, name: &NamespaceName, terms: Terms) -> Result<(), ClientError> {
+async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy) -> Result<(), ClientError> {
     let (admin, name) = (client.admin(), name.as_str());
-    if admin.terms(name).await? == Terms::default() {
+    if admin.terms(name).await? == NamespacePolicy::default() {
         once_supported(async || admin.set_recording(name, terms.recording).await).await?;
         admin.set_quota(name, terms.quota).await?;
     }
     Ok(())
 }
 
-async fn put_back(client: &Client, verb: &Restore, kept: &Kept, realms: &[NamedRealm]) -> Result<(), Failure> {
+async fn put_back(client: &Client, verb: &Restore, kept: &Kept, realms: &[NamedRightsTable]) -> Result<(), Failure> {
     let is_new = match create(client, kept).await {
         Err(error) if matches!(error.cluster(), Some(Error::NamespaceExists { .. })) => {
             let is_empty = first_key(client, &kept.name).await?.is_none();

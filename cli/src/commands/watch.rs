@@ -18,7 +18,7 @@ use crate::{
 
 /// One event as a line of JSON.
 #[derive(Serialize)]
-struct Line {
+struct EventJson {
     event: &'static str,
     #[serde(flatten)]
     row: Option<Row>,
@@ -31,14 +31,14 @@ struct Line {
     cursor: Option<WatchCursor>,
 }
 
-impl Line {
-    fn new(event: Event) -> Line {
-        let plain = |event| Line { event, row: None, previous: None, revision: None, cursor: None };
+impl EventJson {
+    fn new(event: Event) -> EventJson {
+        let plain = |event| EventJson { event, row: None, previous: None, revision: None, cursor: None };
         let counted = |revision: u64| Some(revision).filter(|revision| *revision > 0);
         match event {
             Event::Present(entry) => {
                 let row = Row::new(entry.key, Some(entry.value), Some(entry.stamp));
-                Line { row: Some(row), ..plain("present") }
+                EventJson { row: Some(row), ..plain("present") }
             }
             Event::Changed(KeyChange { key, stamp, value, expired, previous, revision, .. }) => {
                 let event = match value {
@@ -47,15 +47,24 @@ impl Line {
                     None => "deleted",
                 };
                 let row = Row::new(key, value, Some(stamp));
-                Line { row: Some(row), previous: previous.map(Text), revision: counted(revision), ..plain(event) }
+                EventJson {
+                    row: Some(row),
+                    previous: previous.map(Text),
+                    revision: counted(revision),
+                    ..plain(event)
+                }
             }
-            Event::PresentItem(item) => Line { row: Some(Row::item(item)), ..plain("element") },
+            Event::PresentItem(item) => EventJson { row: Some(Row::item(item)), ..plain("element") },
             Event::ElementChanged(ElementChange { element, value, stamp, revision, .. }) => {
                 let event = plain(if value.is_some() { "element" } else { "removed" });
-                Line { row: Some(Row::element(element, value, Some(stamp))), revision: counted(revision), ..event }
+                EventJson {
+                    row: Some(Row::element(element, value, Some(stamp))),
+                    revision: counted(revision),
+                    ..event
+                }
             }
             Event::Cleared(Cleared { key, revision, .. }) => {
-                Line { row: Some(Row::new(key, None, None)), revision: counted(revision), ..plain("cleared") }
+                EventJson { row: Some(Row::new(key, None, None)), revision: counted(revision), ..plain("cleared") }
             }
             Event::Complete => plain("complete"),
             Event::Restarted => plain("restarted"),
@@ -113,7 +122,10 @@ pub(super) async fn run(client: &Client, verb: &Watch, printer: Printer) -> Resu
         };
         let Some(event) = event.transpose()? else { break };
         let cursor = changes.cursor();
-        let line = Line { cursor: cursor.clone().filter(|cursor| kept.as_ref() != Some(cursor)), ..Line::new(event) };
+        let line = EventJson {
+            cursor: cursor.clone().filter(|cursor| kept.as_ref() != Some(cursor)),
+            ..EventJson::new(event)
+        };
         let mut text = if printer.json() {
             serde_json::to_string(&line).map_err(|error| Failure::failed(error.to_string()))?
         } else {

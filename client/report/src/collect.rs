@@ -30,9 +30,9 @@ pub async fn settled(client: &Client) -> Result<Report, ClientError> {
         tokio::time::sleep(PAUSE).await;
         report = self::report(client).await?;
     }
-    report.tell_of_differences(&differences);
-    report.tell_of(&switches(client, &report).await);
-    report.tell_of_level(client.upgrade().await.ok());
+    report.add_differences(&differences);
+    report.add_switches(&switches(client, &report).await);
+    report.add_level(client.upgrade().await.ok());
     Ok(report)
 }
 
@@ -58,10 +58,10 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
         _ => None,
     });
     let mut report = Report::new(&topology, &answers);
-    report.tell_of_links(&links.collect());
-    report.tell_of_usage(&usage?);
+    report.add_links(&links.collect());
+    report.add_usage(&usage?);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    report.tell_of_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+    report.add_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     Ok(report)
 }
 

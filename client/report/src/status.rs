@@ -196,7 +196,7 @@ impl Report {
     }
 
     /// Adds the switches in the catalog.
-    pub fn tell_of(&mut self, switches: &BTreeMap<NamespaceId, SwitchInfo>) {
+    pub fn add_switches(&mut self, switches: &BTreeMap<NamespaceId, SwitchInfo>) {
         for row in &mut self.namespaces {
             let Some(info) = switches.get(&NamespaceId(row.id)) else { continue };
             row.switching = info.progress.as_ref().map(past::line);
@@ -211,7 +211,7 @@ impl Report {
     }
 
     /// Adds the cluster's feature level.
-    pub fn tell_of_level(&mut self, info: Option<UpgradeInfo>) {
+    pub fn add_level(&mut self, info: Option<UpgradeInfo>) {
         self.upgrade = info.map(Plan::new);
         for node in self.upgrade.iter().flat_map(|plan| &plan.nodes) {
             if let Some(row) = self.nodes.iter_mut().find(|row| row.id == node.node) {
@@ -229,7 +229,7 @@ impl Report {
     }
 
     /// Adds the namespaces that had the same differences in an earlier report.
-    pub fn tell_of_differences(&mut self, before: &BTreeMap<u64, Vec<String>>) {
+    pub fn add_differences(&mut self, before: &BTreeMap<u64, Vec<String>>) {
         for (id, _) in self.differences().iter().filter(|(id, digests)| before.get(id) == Some(digests)) {
             let Some(row) = self.namespaces.iter().find(|row| row.id == *id) else { continue };
             self.problems.push(format!(

@@ -40,7 +40,7 @@ type Desk = dyn FnMut(u32, &Admin) -> Response + Send;
 type Script = dyn FnMut(u32, &DataRequest) -> Act + Send;
 
 /// A namespace: its name, mode, members and leader.
-type Space = (String, Mode, Vec<u32>, Option<u32>);
+type FakeNamespace = (String, Mode, Vec<u32>, Option<u32>);
 
 /// The state that the nodes share with the test.
 pub struct Stage {
@@ -52,7 +52,7 @@ pub struct Stage {
     pub windows: Vec<StampWindow>,
     /// The highest id of a request. A client counts the requests of each connection.
     pub last_id: u64,
-    pub modes: Vec<Space>,
+    pub modes: Vec<FakeNamespace>,
     pub version: u64,
     /// The epoch of every namespace.
     pub epoch: u32,
@@ -219,7 +219,7 @@ impl Fake {
 
 fn topology(me: u32, nodes: u32, stage: &Stage) -> Topology {
     let node = |id| NodeInfo { id: NodeId(id), address: address(id), boot: Boot(1) };
-    let namespace = |(at, (name, mode, members, leader)): (usize, &Space)| NamespaceInfo {
+    let namespace = |(at, (name, mode, members, leader)): (usize, &FakeNamespace)| NamespaceInfo {
         id: NamespaceId(at as u64 + 1 + 100 * stage.recreated),
         name: NamespaceName::new(name).unwrap(),
         mode: *mode,

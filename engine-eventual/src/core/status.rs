@@ -102,7 +102,7 @@ impl Replica {
     }
 
     /// Tells the feed how much data there is. No step may be under way.
-    pub fn tell_amount(&self, feed: &duet_store::Feed) {
+    pub fn publish_amount(&self, feed: &duet_store::Feed) {
         feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));
     }
 

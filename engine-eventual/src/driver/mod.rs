@@ -192,7 +192,7 @@ enum PersistedChange {
 
 /// The results of all steps of one turn.
 #[derive(Default)]
-struct Turn {
+struct StepResults {
     batch: Batch,
     parts: Vec<PersistedPart>,
     /// A snapshot of the store before this turn. It fits every replica that takes a step now,
@@ -438,7 +438,7 @@ impl Driver {
     /// affects only its own replica. All steps share one batch, and readers share one snapshot of
     /// the store until the batch is durable.
     fn step_all(&mut self, now: Instant) {
-        let (mut again, mut turn) = (BTreeSet::new(), Turn::default());
+        let (mut again, mut turn) = (BTreeSet::new(), StepResults::default());
         while let Some(id) = self.ready.pop_first() {
             let Some(LocalReplica { serial, state: ReplicaState::Running(running), .. }) = self.replicas.get_mut(&id)
             else {
@@ -485,8 +485,8 @@ impl Driver {
         self.ready = again;
     }
 
-    fn submit_turn(&mut self, turn: &mut Turn) {
-        let Turn { batch, parts, before: _ } = std::mem::take(turn);
+    fn submit_turn(&mut self, turn: &mut StepResults) {
+        let StepResults { batch, parts, before: _ } = std::mem::take(turn);
         if !parts.is_empty() {
             self.submit(batch, parts);
         }

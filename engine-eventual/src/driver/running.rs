@@ -113,7 +113,7 @@ impl StepContext<'_> {
 impl Running {
     pub(crate) fn new(replica: Replica, window: Arc<Window>, feed: Arc<Feed>, now: Instant) -> Running {
         let lag = Lag::new(replica.written());
-        replica.tell_amount(&feed);
+        replica.publish_amount(&feed);
         feed.note_end(replica.time_ms());
         if let Some(place) = replica.place() {
             feed.reach(place);
@@ -323,7 +323,7 @@ impl Running {
         let effects = persisting.persisted(&mut self.replica);
         let changes = std::mem::take(&mut self.unpublished);
         self.in_flight = false;
-        self.replica.tell_amount(&self.feed);
+        self.replica.publish_amount(&self.feed);
         if news {
             self.feed.note_end(if was_whole { effects.ended_ms } else { self.replica.time_ms() });
             self.publish(was_whole, changes);

@@ -11,7 +11,7 @@ use raft::{
 
 use super::{
     group::{Fault, StepContext},
-    loan::{Loan, Returned},
+    offload::{OffloadedApply, Returned},
     snapshot_install::Installation,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(super) enum Phase {
     /// The data is in place.
     Serving(Box<Machine>),
     /// The data is in place, but another task has the machine.
-    Lent(Loan),
+    Offloaded(OffloadedApply),
 }
 
 pub(super) struct Applier {
@@ -92,7 +92,7 @@ impl Applier {
 
     /// Returns whether no entry can be applied now.
     pub(super) fn is_idle(&self) -> bool {
-        self.committed.is_empty() || self.loan().is_some()
+        self.committed.is_empty() || self.offload().is_some()
     }
 
     /// Applies the committed entries.
@@ -173,7 +173,7 @@ impl Applier {
         let Some(machine) = self.machine_mut().filter(|machine| machine.is_measuring()) else { return Ok(()) };
         let mut batch = Batch::new();
         machine.measure(&**cx.store, &mut batch)?;
-        machine.tell_amount(feed);
+        machine.publish_amount(feed);
         if !batch.is_empty() {
             cx.store.write(batch)?;
         }
@@ -182,12 +182,12 @@ impl Applier {
 
     // --- loans
 
-    pub(super) fn loan(&self) -> Option<&Loan> {
-        if let Phase::Lent(loan) = &self.phase { Some(loan) } else { None }
+    pub(super) fn offload(&self) -> Option<&OffloadedApply> {
+        if let Phase::Offloaded(offload) = &self.phase { Some(offload) } else { None }
     }
 
     /// Lets another task apply the committed entries, if they are many writes of clients and nothing else.
-    pub(super) fn lend(&mut self, id: EpochId, feed: &Arc<Feed>, cx: &mut StepContext<'_>) {
+    pub(super) fn offload_apply(&mut self, id: EpochId, feed: &Arc<Feed>, cx: &mut StepContext<'_>) {
         let Some(offload) = cx.config.offload.filter(|_| !self.is_idle() && id.namespace != NamespaceId::SYSTEM)
         else {
             return;
@@ -199,7 +199,13 @@ impl Applier {
         self.phase = match std::mem::replace(&mut self.phase, Phase::Joining) {
             Phase::Serving(machine) => {
                 cx.metrics.applied += self.committed.len() as u64;
-                Phase::Lent(Loan::new(id, machine, std::mem::take(&mut self.committed), feed.clone(), cx))
+                Phase::Offloaded(OffloadedApply::new(
+                    id,
+                    machine,
+                    std::mem::take(&mut self.committed),
+                    feed.clone(),
+                    cx,
+                ))
             }
             other => other,
         };
@@ -212,8 +218,8 @@ impl Applier {
         raw: &mut RawNode<Log>,
         cx: &mut StepContext<'_>,
     ) -> Result<Option<Vec<Applied>>, Fault> {
-        let Phase::Lent(loan) = &mut self.phase else { return Ok(None) };
-        let Returned { machine, applied, visible } = loan.end()?;
+        let Phase::Offloaded(offload) = &mut self.phase else { return Ok(None) };
+        let Returned { machine, applied, visible } = offload.end()?;
         raw.advance_apply_to(machine.applied());
         self.phase = Phase::Serving(machine);
         self.note_written(id, visible, raw, cx);
@@ -271,7 +277,7 @@ fn change_members(raw: &mut RawNode<Log>, data: &[u8], batch: &mut Batch) -> Res
 /// Shows the changes of applied entries to watchers. A majority has them, so none can be undone.
 pub(super) fn publish(machine: &mut Machine, feed: &Feed) {
     let epoch = machine.group().epoch;
-    machine.tell_amount(feed);
+    machine.publish_amount(feed);
     for Changeset { revision, updates } in machine.take_changesets() {
         if revision > 0 {
             feed.publish(Place::Revision { epoch, revision }, updates);

@@ -29,9 +29,9 @@ use super::{
     election::ElectionTimer,
     ends::Ends,
     leadership::{Leadership, MESSAGE_BYTES, MESSAGES, exceeds_lane},
-    loan::{Job, Loan},
     members,
     message_check::{Refusal, check},
+    offload::{Job, OffloadedApply},
     peers::Peers,
     requests::{Outcome, Read, Reads, WaitingWrite, Writes},
     snapshot_install::Download,
@@ -435,7 +435,7 @@ impl Group {
 
     /// Does everything that is possible now.
     pub(crate) fn process(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
-        if self.applier.loan().is_some_and(Loan::is_done) {
+        if self.applier.offload().is_some_and(OffloadedApply::is_done) {
             self.take_back(cx)?;
         }
         let mut check = self.is_apply_due();
@@ -691,7 +691,7 @@ impl Group {
 
     /// See [`Machine::lacks_lease`].
     pub(crate) fn lacks_lease(&mut self, op: &Op, cx: &mut StepContext<'_>) -> Result<bool, Fault> {
-        if self.applier.loan().is_some_and(|loan| loan.may_lack_lease(op)) {
+        if self.applier.offload().is_some_and(|offload| offload.may_lack_lease(op)) {
             self.take_back(cx)?;
         }
         Ok(self.applier.machine().is_some_and(|machine| machine.lacks_lease(op)))
@@ -699,7 +699,7 @@ impl Group {
 
     pub(crate) fn has_leases(&self) -> bool {
         self.applier.machine().is_some_and(Machine::has_leases)
-            || self.applier.loan().is_some_and(|loan| loan.has_leases)
+            || self.applier.offload().is_some_and(|offload| offload.has_leases)
     }
 
     /// Returns whether [`Group::due_ends`] may find something.
@@ -721,7 +721,7 @@ impl Group {
     }
 }
 
-fn tell_members(id: EpochId, raw: &RawNode<Log>, item: &Item, cx: &mut StepContext<'_>) {
+fn notify_members(id: EpochId, raw: &RawNode<Log>, item: &Item, cx: &mut StepContext<'_>) {
     let members: BTreeSet<NodeId> =
         members::all(&raw.store().conf).filter(|node| u64::from(node.0) != raw.raft.id).collect();
     for node in members {

@@ -779,7 +779,7 @@ impl Host {
         let mut statuses = Vec::new();
         let ids: Vec<EpochId> = self.groups.keys().copied().collect();
         for id in ids {
-            if matches!(self.groups.get(&id), Some(Slot::Running(group)) if group.applier.loan().is_some()) {
+            if matches!(self.groups.get(&id), Some(Slot::Running(group)) if group.applier.offload().is_some()) {
                 self.with(id, now, Group::take_back);
                 self.job_done(id);
             }

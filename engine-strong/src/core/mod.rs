@@ -7,7 +7,7 @@
 //! | `group.rs` | `Group`: one replica, from a request to its answer |
 //! | `leadership.rs` | `Leadership`: the leader's view of its followers; dropped with the leadership |
 //! | `applier.rs` | `Applier`: committed entries, the state machine, and whether the replica serves |
-//! | `loan.rs` | `Loan`: the state machine while another task applies entries |
+//! | `offload.rs` | `OffloadedApply`: the state machine while another task applies entries |
 //! | `requests.rs` | writes and reads that wait for an answer |
 //! | `members.rs` | changes of the members |
 //! | `election.rs`, `unsynced.rs` | election timeouts; state that is not durable yet |
@@ -29,9 +29,9 @@ mod ends;
 mod group;
 mod host;
 mod leadership;
-mod loan;
 mod members;
 mod message_check;
+mod offload;
 mod peers;
 mod requests;
 mod snapshot_install;
@@ -43,7 +43,7 @@ mod tests;
 mod unsynced;
 mod wire;
 
-pub(crate) use self::loan::Job;
+pub(crate) use self::offload::Job;
 pub(crate) use self::{
     host::Host,
     peers::Neighbours,

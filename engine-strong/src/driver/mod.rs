@@ -8,12 +8,13 @@ mod sorter;
 use std::{
     future::Future,
     pin::{Pin, pin},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use duet_proto::{EpochId, Error, Hlc, NamespaceId, NodeId, Op};
 use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError};
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,

@@ -86,7 +86,7 @@ mod tests {
 
     impl Write for Output {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -96,11 +96,7 @@ mod tests {
 
     impl Output {
         fn lines_with(&self, what: &str) -> usize {
-            String::from_utf8(self.0.lock().unwrap().clone())
-                .unwrap()
-                .lines()
-                .filter(|line| line.contains(what))
-                .count()
+            String::from_utf8(self.0.lock().clone()).unwrap().lines().filter(|line| line.contains(what)).count()
         }
     }
 
@@ -154,6 +150,6 @@ mod tests {
         let limit = RateLimit::default();
         let log = tracing_subscriber::registry().with(limit.clone());
         tracing::subscriber::with_default(log, || tracing::info!("a line"));
-        limit.0.lock().unwrap().values().next().unwrap().at
+        limit.0.lock().values().next().unwrap().at
     }
 }

@@ -131,15 +131,15 @@ struct Namespace {
 }
 
 impl Namespace {
-    fn told(&self, namespace: NamespaceName) -> Answered {
-        let mut told =
+    fn summary(&self, namespace: NamespaceName) -> Answered {
+        let mut summary =
             Answered { namespace, refused: 0, written: self.writes.ok.load(Relaxed), took: Default::default() };
         for figures in [&self.reads, &self.writes] {
             let errors = figures.errors.lock();
-            told.refused += errors.values().sum::<u64>();
-            told.took.iter_mut().zip(&figures.took).for_each(|(sum, count)| *sum += count.load(Relaxed));
+            summary.refused += errors.values().sum::<u64>();
+            summary.took.iter_mut().zip(&figures.took).for_each(|(sum, count)| *sum += count.load(Relaxed));
         }
-        told
+        summary
     }
 }
 
@@ -218,12 +218,12 @@ impl Requests {
     }
 
     /// Returns the answers by namespace. Namespaces that no longer exist are dropped.
-    pub(crate) fn told(&self, exists: impl Fn(&NamespaceName) -> bool) -> Vec<Answered> {
+    pub(crate) fn summary(&self, exists: impl Fn(&NamespaceName) -> bool) -> Vec<Answered> {
         let mut all = self.inner.namespaces.write();
         all.retain(|name, _| exists(name));
-        let mut told: Vec<Answered> = all.iter().map(|(name, of)| of.told(name.clone())).collect();
-        told.sort_by(|a, b| a.namespace.cmp(&b.namespace));
-        told
+        let mut summary: Vec<Answered> = all.iter().map(|(name, of)| of.summary(name.clone())).collect();
+        summary.sort_by(|a, b| a.namespace.cmp(&b.namespace));
+        summary
     }
 }
 
@@ -333,14 +333,18 @@ mod tests {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
         assert!(!text.contains("made-up") && !text.contains("\"write\"") && !text.contains("malformed"), "{text}");
-        let told = requests.told(|_| true);
+        let summary = requests.summary(|_| true);
         assert_eq!(
-            told.iter().map(|of| (of.namespace.as_str(), of.refused, of.written)).collect::<Vec<_>>(),
+            summary.iter().map(|of| (of.namespace.as_str(), of.refused, of.written)).collect::<Vec<_>>(),
             [("orders", 1, 0)]
         );
         let took = |bound: usize| u64::from(bound == 0 || bound == Answered::BOUNDS_US.len());
-        assert_eq!(told[0].took, std::array::from_fn(took), "one of 50 µs, and one that took longer than all bounds");
-        assert!(requests.told(|name| name.as_str() != "orders").is_empty());
+        assert_eq!(
+            summary[0].took,
+            std::array::from_fn(took),
+            "one of 50 µs, and one that took longer than all bounds"
+        );
+        assert!(requests.summary(|name| name.as_str() != "orders").is_empty());
         assert!(!shown(&requests).contains("orders"), "what is gone is forgotten");
     }
 }

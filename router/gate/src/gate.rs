@@ -19,12 +19,12 @@ use tokio::{
 };
 
 use crate::{
-    Demand, Files, Planted, Policy, Visitor,
+    ClientContext, Demand, Files, Planted, Policy,
     event::bounds,
+    fair_queue::{Demands, FairQueue},
     rate::Rate,
     recorder::Recorder,
     refusals::Refusals,
-    turns::{Demands, Turns},
 };
 
 /// The time for which a refusal waits for news of the catalog. A node that is cut off then decides by its last view.
@@ -67,7 +67,7 @@ pub struct Gate {
     /// The revision of the policy.
     pub(crate) revision: AtomicU64,
     tenants: Mutex<BTreeMap<NamespaceName, Arc<Tenant>>>,
-    visitors: Mutex<Vec<Weak<Visitor>>>,
+    contexts: Mutex<Vec<Weak<ClientContext>>>,
     pub(crate) demands: Demands,
     pub(crate) recorder: Recorder,
     pub(crate) delayed: AtomicU64,
@@ -79,7 +79,7 @@ pub struct Gate {
 #[derive(Debug)]
 pub(crate) struct Tenant {
     id: NamespaceId,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) fair_queue: Arc<FairQueue>,
     pub(crate) requests: Mutex<Rate>,
     pub(crate) changes: Mutex<Rate>,
     pub(crate) watches: AtomicU64,
@@ -108,7 +108,7 @@ impl Gate {
             revision: AtomicU64::new(policy.revision()),
             policy: watch::Sender::new(policy),
             tenants: Mutex::default(),
-            visitors: Mutex::default(),
+            contexts: Mutex::default(),
             demands: Demands::default(),
             recorder: Recorder::new(config.files.clone()),
             delayed: AtomicU64::new(0),
@@ -155,23 +155,23 @@ impl Gate {
 
     /// Admits a connection. Its requests pass through the visitor.
     #[must_use]
-    pub fn visit(self: &Arc<Gate>, requester: Requester) -> Arc<Visitor> {
-        let visitor = Arc::new(Visitor::new(self.clone(), requester));
-        let mut visitors = self.visitors.lock();
-        if visitors.len() == visitors.capacity() {
-            visitors.retain(|visitor| visitor.strong_count() > 0);
-            let left = visitors.len();
-            visitors.reserve(left);
+    pub fn context(self: &Arc<Gate>, requester: Requester) -> Arc<ClientContext> {
+        let context = Arc::new(ClientContext::new(self.clone(), requester));
+        let mut contexts = self.contexts.lock();
+        if contexts.len() == contexts.capacity() {
+            contexts.retain(|context| context.strong_count() > 0);
+            let left = contexts.len();
+            contexts.reserve(left);
         }
-        visitors.push(Arc::downgrade(&visitor));
-        visitor
+        contexts.push(Arc::downgrade(&context));
+        context
     }
 
     /// Returns the connected clients that would lose access if a namespace, or the cluster, were closed.
     #[must_use]
     pub fn ungranted(&self, only: Option<&NamespaceName>) -> Vec<Ungranted> {
-        let visitors: Vec<_> = self.visitors.lock().iter().filter_map(Weak::upgrade).collect();
-        visitors.iter().flat_map(|visitor| visitor.ungranted(only)).collect()
+        let contexts: Vec<_> = self.contexts.lock().iter().filter_map(Weak::upgrade).collect();
+        contexts.iter().flat_map(|context| context.ungranted(only)).collect()
     }
 
     pub(crate) fn tenant(&self, name: &NamespaceName, id: NamespaceId) -> Arc<Tenant> {
@@ -180,7 +180,7 @@ impl Gate {
             return tenant.clone();
         }
         let (requests, changes, watches) = Default::default();
-        let tenant = Arc::new(Tenant { id, turns: Turns::new(id), requests, changes, watches });
+        let tenant = Arc::new(Tenant { id, fair_queue: FairQueue::new(id), requests, changes, watches });
         tenants.insert(name.clone(), tenant.clone());
         tenant
     }

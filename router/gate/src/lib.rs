@@ -9,35 +9,35 @@
 //!
 //! | module | task |
 //! | --- | --- |
-//! | `needs`, `permits` | pure: the rights that a request needs, and those that a user has |
-//! | `realm`, `listing` | pure: changes of the table of rights, and the part of it that a user sees |
-//! | `gate`, `visitor`, `pass` | the state of a node, of a connection, and of a request |
-//! | `rate`, `turns` | quotas over time; a busy namespace waits so that quiet ones need not |
+//! | `needs`, `privileges` | pure: the rights that a request needs, and those that a user has |
+//! | `rights_table`, `listing` | pure: changes of the table of rights, and the part of it that a user sees |
+//! | `gate`, `context`, `permit` | the state of a node, of a connection, and of a request |
+//! | `rate`, `fair_queue` | quotas over time; a busy namespace waits so that quiet ones need not |
 //! | `event`, `refusals`, `recorder` | entries of the audit log, for the catalog and for files |
 //!
 //! The crate decides by a [`Policy`], which is the router's view of the catalog. It knows no engine, so the router itself
 //! checks the quotas of bytes and keys. `specs/teams.md` has the rules and their reasons.
 
+mod context;
 mod event;
+mod fair_queue;
 mod gate;
 mod listing;
 mod needs;
-mod pass;
-mod permits;
+mod permit;
 mod policy;
+mod privileges;
 mod rate;
-mod realm;
 mod recorder;
 mod refusals;
-mod turns;
-mod visitor;
+mod rights_table;
 
+pub use context::{Charge, ClientContext, LeaseKeys};
 pub use event::{describe, escaped, lines};
+pub use fair_queue::Demand;
 pub use gate::{Config, Counts, Gate, Refresh};
 pub use listing::{shown, whoami};
-pub use pass::Pass;
+pub use permit::Permit;
 pub use policy::{Planted, Policy};
-pub use realm::changed;
 pub use recorder::Files;
-pub use turns::Demand;
-pub use visitor::{Charge, LeaseKeys, Visitor};
+pub use rights_table::changed;

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use duet_proto::{
-    Grant, KeyRange, NamedRealm, NamespaceName, PasswordHash, Realm, Requester, Right, Role, User, Who, Whoami,
+    Grant, KeyRange, NamedRightsTable, NamespaceName, PasswordHash, Requester, Right, RightsTable, Role, User, Who,
+    Whoami,
 };
 
 use crate::{
     Policy, needs,
-    permits::{Permits, users},
+    privileges::{Privileges, users},
 };
 
 /// Returns the realms as a client sees them. With `only`, these are the realm of one namespace, and the grants for it in the
@@ -17,13 +18,13 @@ use crate::{
 /// A user sees its own roles, and the grants that it administers. Only an administrator of the cluster sees the hashes of
 /// passwords.
 #[must_use]
-pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&NamespaceName>) -> Vec<NamedRealm> {
-    let (who, nothing, rules) = (&requester.who, Realm::default(), requester.rules_cluster());
+pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&NamespaceName>) -> Vec<NamedRightsTable> {
+    let (who, nothing, rules) = (&requester.who, RightsTable::default(), requester.rules_cluster());
     let cluster = policy.cluster().unwrap_or(&nothing);
     let administered = |name: &NamespaceName| {
-        let permits = Permits::granted(policy, who, name);
+        let privileges = Privileges::granted(policy, who, name);
         let all = rules || matches!(who, Who::Guest(guest) if guest.namespace == *name && !policy.is_closed(name));
-        move |range: &KeyRange| all || permits.covers(Right::Admin, range)
+        move |range: &KeyRange| all || privileges.covers(Right::Admin, range)
     };
     let shared = match only {
         None if rules => cluster.clone(),
@@ -38,21 +39,21 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
         let (administers, me) = (administered(name), users(who, Some(cluster), Some(realm))[1]);
         let realm = match administers(&needs::ALL) {
             true if rules => realm.clone(),
-            true => Realm {
+            true => RightsTable {
                 users: realm.users.iter().map(|(name, user)| (name.clone(), hidden(user))).collect(),
                 ..realm.clone()
             },
             false => Some(part(realm, me, |grant, own| own || administers(&grant.range)))
                 .filter(|part| !part.users.is_empty())?,
         };
-        Some(NamedRealm { namespace: Some(name.clone()), realm })
+        Some(NamedRightsTable { namespace: Some(name.clone()), realm })
     });
-    [NamedRealm { namespace: None, realm: shared }].into_iter().chain(own).collect()
+    [NamedRightsTable { namespace: None, realm: shared }].into_iter().chain(own).collect()
 }
 
 /// Returns the chosen grants with their roles and users. `chosen` learns whether a grant is one of `me`.
-fn part(realm: &Realm, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> Realm {
-    let mut part = Realm { closed: realm.closed, revision: realm.revision, ..Realm::default() };
+fn part(realm: &RightsTable, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> RightsTable {
+    let mut part = RightsTable { closed: realm.closed, revision: realm.revision, ..RightsTable::default() };
     for (role, grants) in &realm.roles {
         let own = me.is_some_and(|me| me.roles.contains(role));
         let found: Vec<Grant> = grants.iter().filter(|grant| chosen(grant, own)).cloned().collect();
@@ -81,14 +82,14 @@ fn hidden(user: &User) -> User {
 #[must_use]
 pub fn whoami(policy: &dyn Policy, requester: &Requester) -> Whoami {
     let (who, cluster) = (&requester.who, policy.cluster());
-    let of = |realm: &Realm, user: &User| -> Vec<Grant> {
+    let of = |realm: &RightsTable, user: &User| -> Vec<Grant> {
         user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten().cloned().collect()
     };
     let mut grants = cluster.zip(users(who, cluster, None)[0]).map_or(Vec::new(), |(realm, user)| of(realm, user));
     for (name, realm) in policy.realms() {
         let Some(user) = users(who, cluster, Some(realm))[1] else { continue };
         let root = || Grant { namespaces: name.into(), range: KeyRange::all(), rights: [Right::Admin].into() };
-        grants.extend(user.roles.contains(Realm::ROOT).then(root).into_iter().chain(of(realm, user)));
+        grants.extend(user.roles.contains(RightsTable::ROOT).then(root).into_iter().chain(of(realm, user)));
     }
     Whoami {
         user: requester.user().map_or_else(|| requester.to_string(), ToOwned::to_owned),

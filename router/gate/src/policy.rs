@@ -1,6 +1,6 @@
 //! What the gate needs of the catalog.
 
-use duet_proto::{NamespaceId, NamespaceName, Realm, Terms};
+use duet_proto::{NamespaceId, NamespaceName, NamespacePolicy, RightsTable};
 
 /// The catalog as of one moment.
 pub trait Policy: Send + Sync + 'static {
@@ -11,10 +11,10 @@ pub trait Policy: Send + Sync + 'static {
     fn id(&self, name: &NamespaceName) -> Option<NamespaceId>;
 
     /// Returns the realm of a namespace. The catalog's own namespace has the realm of the cluster.
-    fn realm(&self, id: NamespaceId) -> Option<&Realm>;
+    fn realm(&self, id: NamespaceId) -> Option<&RightsTable>;
 
     /// Returns the realms of all namespaces that have one, but not that of the cluster.
-    fn realms(&self) -> Vec<(&NamespaceName, &Realm)>;
+    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)>;
 
     /// Returns whether any realm exists. Until then, the cluster has no tenants.
     fn has_rights(&self) -> bool {
@@ -22,15 +22,15 @@ pub trait Policy: Send + Sync + 'static {
     }
 
     /// Returns the terms of a namespace.
-    fn terms(&self, id: NamespaceId) -> Terms;
+    fn terms(&self, id: NamespaceId) -> NamespacePolicy;
 
     /// Returns the realm of the cluster.
-    fn cluster(&self) -> Option<&Realm> {
+    fn cluster(&self) -> Option<&RightsTable> {
         self.realm(NamespaceId::SYSTEM)
     }
 
     /// Returns the realm of a namespace.
-    fn realm_of(&self, name: &NamespaceName) -> Option<&Realm> {
+    fn realm_of(&self, name: &NamespaceName) -> Option<&RightsTable> {
         self.realm(self.id(name).filter(|id| *id != NamespaceId::SYSTEM)?)
     }
 

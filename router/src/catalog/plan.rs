@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Boot, Change, Compare, DiskId, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
-    NodeId, Op, Resource, Retention, Stamp, Terms, check_address, limits,
+    NamespacePolicy, NodeId, Op, Resource, Retention, Stamp, check_address, limits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub(crate) enum Goal {
     /// How long the namespace keeps earlier values.
     History(NamespaceId),
     /// The terms of the namespace.
-    Terms(NamespaceId),
+    Policy(NamespaceId),
     /// A confirmation, once the namespace is deleted.
     Gone(NamespaceName, NamespaceId),
     /// A confirmation.
@@ -129,11 +129,13 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::AddNode { address } => add_node(view, address),
         Admin::RemoveNode { node } => remove_node(view, *node),
         Admin::ChangeRights { name, change } => teams::change_rights(view, name.as_ref(), change),
-        Admin::SetQuota { name, quota } => teams::change_terms(view, name, |terms| Terms { quota: **quota, ..terms }),
-        Admin::SetRecording { name, recording } => {
-            teams::change_terms(view, name, |terms| Terms { recording: *recording, ..terms })
+        Admin::SetQuota { name, quota } => {
+            teams::change_terms(view, name, |terms| NamespacePolicy { quota: **quota, ..terms })
         }
-        Admin::ShowTerms { name } => Ok(Plan::new(Goal::Terms(find(view, name)?.record.id))),
+        Admin::SetRecording { name, recording } => {
+            teams::change_terms(view, name, |terms| NamespacePolicy { recording: *recording, ..terms })
+        }
+        Admin::ShowTerms { name } => Ok(Plan::new(Goal::Policy(find(view, name)?.record.id))),
         Admin::ListNamespaces
         | Admin::ListLate { .. }
         | Admin::ShowRights { .. }
@@ -525,8 +527,8 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
             .delete(key)
             .delete(Key::Revision(record.id))
             .delete(Key::History(record.id))
-            .delete(Key::Realm(record.id))
-            .delete(Key::Terms(record.id));
+            .delete(Key::Rights(record.id))
+            .delete(Key::Policy(record.id));
         return if remembers(view, record.id) { remember_revisions(plan, view, name, record.id) } else { plan };
     }
     let state = NamespaceState::Deleting { gone };

@@ -9,8 +9,8 @@
 //! | `s/` and the namespace's name | [`NamespaceRecord`] |
 //! | `r/` and the namespace's id, twenty digits | [`LastRevision`] |
 //! | `h/` and the namespace's id, twenty digits | [`History`](duet_proto::History) |
-//! | `a/` and the namespace's id, twenty digits | [`Realm`](duet_proto::Realm); that of the cluster has the catalog's id |
-//! | `q/` and the namespace's id, twenty digits | [`Terms`](duet_proto::Terms) |
+//! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::Realm); that of the cluster has the catalog's id |
+//! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::Terms) |
 //! | `u/level` | [`ClusterLevel`] |
 //! | `u/` and the node's id, ten digits | [`BuildRecord`] |
 //!
@@ -420,9 +420,9 @@ pub enum Key {
     /// `u/…`.
     Build(NodeId),
     /// `a/…`.
-    Realm(NamespaceId),
+    Rights(NamespaceId),
     /// `q/…`.
-    Terms(NamespaceId),
+    Policy(NamespaceId),
 }
 
 impl Key {
@@ -436,8 +436,8 @@ impl Key {
             Key::Revision(namespace) => format!("r/{:020}", namespace.0).into(),
             Key::History(namespace) => format!("h/{:020}", namespace.0).into(),
             Key::Reached(name) => format!("d/{name}").into(),
-            Key::Realm(namespace) => format!("a/{:020}", namespace.0).into(),
-            Key::Terms(namespace) => format!("q/{:020}", namespace.0).into(),
+            Key::Rights(namespace) => format!("a/{:020}", namespace.0).into(),
+            Key::Policy(namespace) => format!("q/{:020}", namespace.0).into(),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
         }
@@ -454,8 +454,8 @@ impl Key {
             ("r/", id) => Key::Revision(id.parse().ok()?),
             ("h/", id) => Key::History(id.parse().ok()?),
             ("d/", name) => Key::Reached(name.parse().ok()?),
-            ("a/", id) => Key::Realm(id.parse().ok()?),
-            ("q/", id) => Key::Terms(id.parse().ok()?),
+            ("a/", id) => Key::Rights(id.parse().ok()?),
+            ("q/", id) => Key::Policy(id.parse().ok()?),
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),
             _ => return None,
@@ -571,7 +571,7 @@ mod tests {
         #[test]
         fn keys_read_back(id in any::<u32>(), name in "[a-z0-9._-]{1,20}") {
             let (node, name): (_, NamespaceName) = (NodeId(id), name.parse().unwrap());
-            for key in [Key::Next, Key::Revision(NamespaceId(id.into())), Key::History(NamespaceId(id.into())), Key::Node(node), Key::Reached(name.clone()), Key::Namespace(name), Key::Level, Key::Build(node), Key::Realm(NamespaceId(id.into())), Key::Terms(NamespaceId(id.into()))] {
+            for key in [Key::Next, Key::Revision(NamespaceId(id.into())), Key::History(NamespaceId(id.into())), Key::Node(node), Key::Reached(name.clone()), Key::Namespace(name), Key::Level, Key::Build(node), Key::Rights(NamespaceId(id.into())), Key::Policy(NamespaceId(id.into()))] {
                 prop_assert_eq!(Key::decode(&key.encode()), Some(key));
             }
         }

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use duet_gate::Policy;
-use duet_proto::{History, NamespaceId, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Phase, Realm, Stamp, Terms};
+use duet_proto::{
+    History, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable, Stamp,
+};
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
@@ -50,9 +52,9 @@ pub struct View {
     /// The builds that nodes run.
     pub builds: OrdMap<NodeId, Entry<BuildRecord>>,
     /// The table of rights. The realm of the cluster has the id of the catalog's namespace.
-    pub realms: OrdMap<NamespaceId, Entry<Realm>>,
+    pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
-    pub terms: OrdMap<NamespaceId, Entry<Terms>>,
+    pub terms: OrdMap<NamespaceId, Entry<NamespacePolicy>>,
     /// The number of changes of realms, terms and the ids of names that this view has seen.
     pub policy_revision: u64,
     /// Entries that this build cannot read. While there are any, the node deletes no replica.
@@ -66,7 +68,7 @@ impl View {
         let id = |view: &View| if let Key::Namespace(name) = &decoded { view.id(name) } else { None };
         let before = id(self);
         self.replace(key, decoded.clone(), value);
-        self.policy_revision += u64::from(matches!(decoded, Key::Realm(_) | Key::Terms(_)) || id(self) != before);
+        self.policy_revision += u64::from(matches!(decoded, Key::Rights(_) | Key::Policy(_)) || id(self) != before);
     }
 
     fn replace(&mut self, key: &Bytes, decoded: Key, value: Option<(Stamp, &[u8])>) {
@@ -91,14 +93,15 @@ impl View {
             Key::Reached(name) => read(stamp, bytes).map(|entry| {
                 self.reached.insert(name, entry);
             }),
-            Key::Realm(namespace) => {
+            Key::Rights(namespace) => {
                 // A realm that cannot be read permits nothing.
-                let closed = || Entry { stamp, record: Arc::new(Realm { closed: true, ..Realm::default() }) };
+                let closed =
+                    || Entry { stamp, record: Arc::new(RightsTable { closed: true, ..RightsTable::default() }) };
                 let entry = read(stamp, bytes);
                 self.realms.insert(namespace, entry.clone().unwrap_or_else(|_| closed()));
                 entry.map(drop)
             }
-            Key::Terms(namespace) => read(stamp, bytes).map(|entry| {
+            Key::Policy(namespace) => read(stamp, bytes).map(|entry| {
                 self.terms.insert(namespace, entry);
             }),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
@@ -132,10 +135,10 @@ impl View {
             Key::Reached(name) => {
                 self.reached.remove(name);
             }
-            Key::Realm(namespace) => {
+            Key::Rights(namespace) => {
                 self.realms.remove(namespace);
             }
-            Key::Terms(namespace) => {
+            Key::Policy(namespace) => {
                 self.terms.remove(namespace);
             }
             Key::Level => self.level = None,
@@ -240,11 +243,11 @@ impl Policy for View {
         self.namespace(name).map(|entry| entry.record.id)
     }
 
-    fn realm(&self, id: NamespaceId) -> Option<&Realm> {
+    fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
         self.realms.get(&id).map(|entry| &*entry.record)
     }
 
-    fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
         let own = self.realms.iter().filter(|(id, _)| **id != NamespaceId::SYSTEM);
         own.filter_map(|(id, entry)| Some((self.by_id.get(id)?, &*entry.record))).collect()
     }
@@ -253,7 +256,7 @@ impl Policy for View {
         !self.realms.is_empty()
     }
 
-    fn terms(&self, id: NamespaceId) -> Terms {
+    fn terms(&self, id: NamespaceId) -> NamespacePolicy {
         self.terms.get(&id).map(|entry| *entry.record).unwrap_or_default()
     }
 }

@@ -37,7 +37,7 @@ use tokio::{
 };
 
 use super::{
-    Inner,
+    RouterState,
     reconcile::{LATER, SOON, execute},
     system_group::refuse,
 };
@@ -119,7 +119,7 @@ impl Roll {
 
 /// Waits until this node may have a replica of the catalog, and returns at once if it has one. If
 /// this node has founded the cluster, returns the founders.
-pub(crate) async fn wait(inner: &Inner, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
+pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
     let (me, start) = (inner.config.me, inner.started());
     let before = inner.config.start.founders.clone();
     if before.is_some() || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
@@ -164,7 +164,7 @@ pub(crate) async fn wait(inner: &Inner, link: &mut PeerLink) -> Result<Option<Fo
 }
 
 /// Stores the list of founders before this node founds the cluster.
-async fn store_founders(inner: &Inner, founders: Founders) -> Result<Option<Founders>, Error> {
+async fn store_founders(inner: &RouterState, founders: Founders) -> Result<Option<Founders>, Error> {
     let kept = async { inner.committer.submit(founders_batch(&founders)?).await };
     kept.await.map_err(|error| inner.fatal(&error.into()))?;
     tracing::info!(?founders, "all founders have started; creating the cluster");
@@ -173,7 +173,7 @@ async fn store_founders(inner: &Inner, founders: Founders) -> Result<Option<Foun
 
 /// Answers the questions of other nodes, and asks whether this node still belongs to the cluster.
 /// Runs until the router ends.
-pub(crate) async fn answer(inner: &Inner, founders: &Founders, mut link: PeerLink) -> Error {
+pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
     let (start, mut due) = (inner.started(), Instant::now());
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
@@ -219,7 +219,7 @@ pub(crate) async fn answer(inner: &Inner, founders: &Founders, mut link: PeerLin
 
 /// Tells the other nodes which quiet namespaces are in use here, so that busy ones wait at their gates, too. Runs until the
 /// router ends.
-pub(crate) async fn tell_demands(inner: &Inner, out: mpsc::Sender<(Option<NodeId>, Bytes)>) -> Error {
+pub(crate) async fn broadcast_demands(inner: &RouterState, out: mpsc::Sender<(Option<NodeId>, Bytes)>) -> Error {
     loop {
         let demands = inner.gate.measure().await;
         let view = inner.view();
@@ -232,7 +232,7 @@ pub(crate) async fn tell_demands(inner: &Inner, out: mpsc::Sender<(Option<NodeId
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as
 /// the error.
-fn admit(inner: &Inner, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
+fn admit(inner: &RouterState, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
     let view = inner.view();
     match (plan::register(&view, from, &start, &[]), founders.get(&from)) {
         (Registration::Refused(why), _) => Ok(Message::Never(start, why)),
@@ -247,11 +247,11 @@ fn admit(inner: &Inner, founders: &Founders, from: NodeId, start: Started) -> Re
 }
 
 /// Returns whether this node knows no leader of the catalog's group, or is not a member of it.
-fn has_no_leader(inner: &Inner) -> bool {
+fn has_no_leader(inner: &RouterState) -> bool {
     let (group, me) = (inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST), inner.config.me);
     group.is_none_or(|group| group.leader.is_none() || !(group.voters.contains(&me) || group.learners.contains(&me)))
 }
 
-fn disconnected(inner: &Inner) -> Error {
+fn disconnected(inner: &RouterState) -> Error {
     Error::Unavailable { node: inner.config.me, why: "the connections to the other nodes have ended".into() }
 }

@@ -11,7 +11,7 @@ use duet_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Inner, reconcile::PLAN_TIMEOUT};
+use super::{RouterState, reconcile::PLAN_TIMEOUT};
 use crate::catalog::{Key, View, plan::Plan};
 
 /// The pause between two transactions with refusals.
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The refusals in one transaction.
 const REFUSALS: usize = 256;
 
-impl Inner {
+impl RouterState {
     /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
     /// client. Without one, this node takes a step of its own.
     pub(super) fn audited(&self, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
@@ -60,7 +60,7 @@ impl Inner {
 }
 
 /// Appends the refusals of this node's gate to the log. Runs until the router ends.
-pub(super) async fn write_refusals(inner: &Inner) -> Error {
+pub(super) async fn write_refusals(inner: &RouterState) -> Error {
     loop {
         for events in inner.gate.refusals().await.chunks(REFUSALS) {
             let then = vec![Mutation::put(audit::HEAD, lines(events))];

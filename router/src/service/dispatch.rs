@@ -17,7 +17,7 @@ use duet_proto::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{Inner, reconcile::has_current_replica};
+use super::{RouterState, reconcile::has_current_replica};
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode};
 
 /// A held request is tried again after this time, even without a notification.
@@ -52,7 +52,7 @@ enum Fit {
     Ran(Box<Result<Answer, Error>>),
 }
 
-impl Inner {
+impl RouterState {
     /// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
     /// next epoch.
     pub(crate) async fn dispatch(

@@ -7,7 +7,7 @@ use duet_store::{NodeIdentity, StoreError, level_batch};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    Inner,
+    RouterState,
     reconcile::{LATER, execute},
     system_group::refuse,
 };
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports this node's build, records a higher level on its disk, and raises the cluster's level if
 /// this node leads the system group. Runs until the router ends.
-pub(super) async fn run(inner: &Inner) -> Error {
+pub(super) async fn run(inner: &RouterState) -> Error {
     if inner.config.build.newest == Level::FIRST {
         // Builds of the first release know no levels. Simulations contain such nodes.
         return std::future::pending().await;
@@ -69,7 +69,7 @@ pub(super) async fn run(inner: &Inner) -> Error {
     }
 }
 
-impl Inner {
+impl RouterState {
     /// Refuses a feature that needs a higher level than the cluster has.
     pub(super) async fn needs(&self, level: Level, what: &str, deadline: Instant) -> Result<(), Error> {
         let mut allowed = plan::level::needs(&self.view(), level, what).is_ok();
@@ -84,12 +84,12 @@ impl Inner {
 }
 
 /// Returns whether the catalog has another address for this start of the node.
-fn has_other_address(inner: &Inner, view: &View) -> bool {
+fn has_other_address(inner: &RouterState, view: &View) -> bool {
     let entry = view.nodes.get(&inner.config.me).map(|entry| &entry.record);
     entry.is_some_and(|entry| entry.boot == inner.config.start.boot && entry.address != inner.config.address)
 }
 
-async fn record_level(inner: &Inner, level: Level) -> Result<(), StoreError> {
+async fn record_level(inner: &RouterState, level: Level) -> Result<(), StoreError> {
     let identity = NodeIdentity { cluster: inner.config.cluster.clone(), node: inner.config.me };
     inner.committer.submit(level_batch(&identity, level, &inner.config.build)?).await
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Inner;
+use super::RouterState;
 
 /// Counters since the start of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Metrics {
     }
 }
 
-impl Inner {
+impl RouterState {
     /// Changes the counters. A panic elsewhere cannot leave them half changed, so a poisoned lock
     /// is usable.
     pub(crate) fn count(&self, change: impl FnOnce(&mut Metrics)) {

@@ -4,7 +4,7 @@
 //! | module | task |
 //! | --- | --- |
 //! | `router` | the public interface |
-//! | `inner` | the state of a running router, and its changes of the catalog |
+//! | `state` | the state of a running router, and its changes of the catalog |
 //! | `local_view` | the catalog as this node's replica has applied it |
 //! | `dispatch` | the way of a request to a replica, also during a switch |
 //! | `reconcile` | makes the local replicas match the catalog |
@@ -12,7 +12,7 @@
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `feature_level` | this node's part in raising the feature level |
 //! | `audit` | the entries of the audit log that the catalog gets |
-//! | `space` | the quotas of bytes and keys |
+//! | `reservations` | the quotas of bytes and keys |
 //! | `timestamps` | numbers that rise across the cluster |
 //! | `watch` | the changes after a position, in both modes |
 //! | `switch_status`, `metrics` | reports for operators |
@@ -22,13 +22,13 @@ mod admission;
 mod audit;
 mod dispatch;
 mod feature_level;
-mod inner;
 mod local_view;
 mod metrics;
 mod past;
 mod reconcile;
+mod reservations;
 mod router;
-mod space;
+mod state;
 mod switch_status;
 mod system_group;
 mod timestamps;
@@ -40,7 +40,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use duet_proto::{Error, NodeId};
 use tokio::sync::mpsc;
 
-pub(crate) use self::inner::Inner;
+pub(crate) use self::state::RouterState;
 use self::timestamps::TimestampRequest;
 pub use self::{
     admission::PeerLink,
@@ -50,7 +50,7 @@ pub use self::{
 
 /// Runs the router's tasks. Ends only with an error that an operator must see.
 async fn run(
-    inner: Arc<Inner>,
+    inner: Arc<RouterState>,
     mut link: PeerLink,
     requests: mpsc::UnboundedReceiver<TimestampRequest>,
     mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send,
@@ -73,6 +73,6 @@ async fn run(
         error = feature_level::run(&inner) => error,
         error = timestamps::serve(&inner, requests) => error,
         error = audit::write_refusals(&inner) => error,
-        error = admission::tell_demands(&inner, out) => error,
+        error = admission::broadcast_demands(&inner, out) => error,
     }
 }

@@ -10,13 +10,13 @@ use duet_proto::{
 use duet_store::StoreError;
 use tokio::time::{Instant, sleep};
 
-use super::Inner;
+use super::RouterState;
 use crate::catalog::NamespaceRecord;
 
 /// The pause between two looks for a revision that this member does not have yet.
 const PAUSE: Duration = Duration::from_millis(2);
 
-impl Inner {
+impl RouterState {
     /// Returns a page of the entries as of a revision.
     pub(super) async fn past(
         &self,

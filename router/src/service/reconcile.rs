@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::Queue;
 pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{Inner, system_group};
+use super::{RouterState, system_group};
 use crate::catalog::{
     Entry, NamespaceRecord, View,
     plan::{self, Plan},
@@ -113,10 +113,10 @@ impl EngineError {
 }
 
 /// Reconciles all namespaces until the router ends.
-pub(super) async fn run(inner: &Inner, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
+pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
     let mut known_peers = None;
     let groups = inner.strong.groups().into_iter().map(|group| group.id.namespace);
-    let spaces = inner.eventual.replicas().into_iter().map(|space| space.id.namespace);
+    let spaces = inner.eventual.replicas().into_iter().map(|reservations| reservations.id.namespace);
     // A deleted namespace may have left only late writes.
     let late = inner.eventual.with_stash().unwrap_or_default();
     let mut queue = Queue::default();
@@ -161,7 +161,7 @@ pub(super) async fn run(inner: &Inner, mut peers: impl FnMut(&BTreeMap<NodeId, V
 }
 
 /// Takes the next step for one namespace. Returns when to compare it again.
-async fn reconcile(inner: &Inner, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
+async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
     inner.count(|metrics| metrics.looks += 1);
     if id == NamespaceId::SYSTEM {
         return Ok(Pace::settled(system_group::campaign_for_catalog(inner, track).await?));
@@ -203,7 +203,7 @@ async fn reconcile(inner: &Inner, id: NamespaceId, track: &mut Track) -> Result<
 
 /// Returns whether the replicas of a namespace may be removed. According to `view`, this node is
 /// not a member.
-async fn may_remove(inner: &Inner, view: &View, id: NamespaceId) -> bool {
+async fn may_remove(inner: &RouterState, view: &View, id: NamespaceId) -> bool {
     // An unreadable entry could say that this node is a member.
     if !view.unreadable.is_empty() {
         return false;
@@ -222,14 +222,14 @@ async fn may_remove(inner: &Inner, view: &View, id: NamespaceId) -> bool {
     view.unreadable.is_empty() && view.by_id(id).is_none_or(|(_, record)| !record.holds(inner.config.me))
 }
 
-async fn remove_replicas(inner: &Inner, id: NamespaceId) -> Result<(), EngineError> {
+async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), EngineError> {
     for group in inner.strong.groups_of(id) {
         inner.strong.remove(group.id.namespace, group.id.epoch).await?;
         tracing::info!(namespace = %group.name, id = %group.id, "removed a replica");
     }
-    for space in inner.eventual.replicas_of(id) {
-        inner.eventual.remove(space.id).await?;
-        tracing::info!(namespace = %space.name, id = %space.id, "removed an eventual replica");
+    for reservations in inner.eventual.replicas_of(id) {
+        inner.eventual.remove(reservations.id).await?;
+        tracing::info!(namespace = %reservations.name, id = %reservations.id, "removed an eventual replica");
     }
     inner.strong.end_feed(id);
     Ok(())
@@ -237,7 +237,7 @@ async fn remove_replicas(inner: &Inner, id: NamespaceId) -> Result<(), EngineErr
 
 /// Reports the removal if the deletion of the namespace waits for it. Returns whether there is
 /// nothing to report.
-async fn report_removal(inner: &Inner, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
+async fn report_removal(inner: &RouterState, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
     match plan::replica_deleted(&inner.view(), name, entry, inner.config.me) {
         Some(plan) => {
             execute(inner, &plan).await;
@@ -249,7 +249,7 @@ async fn report_removal(inner: &Inner, name: &NamespaceName, entry: &Entry<Names
 
 /// Executes a plan. Returns false if it failed. The next comparison with the catalog then shows
 /// what to do.
-pub(super) async fn execute(inner: &Inner, plan: &Plan) -> bool {
+pub(super) async fn execute(inner: &RouterState, plan: &Plan) -> bool {
     match inner.execute(plan, Instant::now() + PLAN_TIMEOUT).await {
         Ok(held) => held,
         Err(error) => {

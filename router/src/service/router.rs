@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Inner, Metrics, PeerLink, dispatch::Conditions};
+use super::{Metrics, PeerLink, RouterState, dispatch::Conditions};
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
 /// One of the nodes with which the cluster begins.
@@ -58,7 +58,7 @@ pub struct Config {
 /// Routes requests and administers the catalog. Clones share one router.
 #[derive(Clone)]
 pub struct Router {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<RouterState>,
 }
 
 impl Router {
@@ -84,7 +84,7 @@ impl Router {
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
         let (timestamp_requests, requests) = mpsc::unbounded_channel();
         let inner = Arc::new_cyclic(|me| {
-            Inner::new(config, strong, eventual, clock, committer, timestamp_requests, me.clone())
+            RouterState::new(config, strong, eventual, clock, committer, timestamp_requests, me.clone())
         });
         if let Err(error) = inner.catch_up(u64::MAX) {
             // The future meets the same error and returns it.

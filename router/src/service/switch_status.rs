@@ -2,10 +2,10 @@
 
 use duet_proto::{Error, NamespaceName, NodeId, Response, SwitchInfo, SwitchProgress, SwitchStep};
 
-use super::Inner;
+use super::RouterState;
 use crate::catalog::{NamespaceRecord, NamespaceState, StepRecord, Switch, namespace_info, plan::other_mode};
 
-impl Inner {
+impl RouterState {
     /// Returns the answer to `ShowSwitch`.
     pub(super) fn show_switch(&self, name: &NamespaceName) -> Result<Response, Error> {
         let view = self.view();

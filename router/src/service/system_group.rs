@@ -8,7 +8,7 @@ use duet_store::{Founders, refusal_batch};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Inner,
+    RouterState,
     reconcile::{CAMPAIGNS, PLAN_TIMEOUT, SOON, Track},
 };
 use crate::catalog::plan::{self, Registration};
@@ -16,7 +16,7 @@ use crate::catalog::plan::{self, Registration};
 /// Creates the replica of the catalog. The founders on which the nodes have agreed become the first
 /// voters, whatever the configuration says by now. Without founders, this node joins the group when
 /// its leader adds it.
-pub(super) async fn create(inner: &Inner, founders: &Founders) -> Result<(), GroupError> {
+pub(super) async fn create(inner: &RouterState, founders: &Founders) -> Result<(), GroupError> {
     let spec = GroupSpec {
         namespace: NamespaceId::SYSTEM,
         epoch: Epoch::FIRST,
@@ -30,7 +30,7 @@ pub(super) async fn create(inner: &Inner, founders: &Founders) -> Result<(), Gro
 }
 
 /// Updates the view whenever the local replica of the catalog changes.
-pub(super) async fn follow(inner: &Inner) -> Error {
+pub(super) async fn follow(inner: &RouterState) -> Error {
     let mut changes = inner.strong.subscribe(NamespaceId::SYSTEM);
     loop {
         if let Err(error) = inner.catch_up(u64::MAX) {
@@ -44,7 +44,7 @@ pub(super) async fn follow(inner: &Inner) -> Error {
 
 /// Registers this start of the node in the catalog. Each attempt uses a fresh view: if the disk is
 /// an old copy, the catalog on it may contain this start.
-pub(super) async fn register(inner: &Inner, founders: &Founders) -> Error {
+pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error {
     let (me, start) = (inner.config.me, inner.started());
     let founders: Vec<_> = founders.keys().copied().collect();
     loop {
@@ -83,7 +83,7 @@ pub(super) async fn register(inner: &Inner, founders: &Founders) -> Error {
 /// Records on the disk that the cluster has refused this node, and returns the reason as an error.
 /// Without the record, each further start would raise the boot counter, and an old copy of a disk
 /// would look newer.
-pub(super) async fn refuse(inner: &Inner, why: String) -> Error {
+pub(super) async fn refuse(inner: &RouterState, why: String) -> Error {
     let noted = async { inner.committer.submit(refusal_batch(&why)?).await };
     match noted.await {
         Ok(()) => Error::Unavailable { node: inner.config.me, why },
@@ -94,7 +94,7 @@ pub(super) async fn refuse(inner: &Inner, why: String) -> Error {
 /// Lets the first founder campaign if the group has no leader, so that a starting cluster need not
 /// wait for an election timeout. An existing leader is not disturbed, because its followers refuse
 /// the vote. Returns whether there is nothing more to do.
-pub(super) async fn campaign_for_catalog(inner: &Inner, track: &mut Track) -> Result<bool, GroupError> {
+pub(super) async fn campaign_for_catalog(inner: &RouterState, track: &mut Track) -> Result<bool, GroupError> {
     let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
     let vacant = group.is_none_or(|group| group.leader.is_none());
     if !vacant || inner.founders().first() != Some(&inner.config.me) || track.campaigns() >= CAMPAIGNS {
@@ -110,7 +110,7 @@ pub(super) async fn campaign_for_catalog(inner: &Inner, track: &mut Track) -> Re
 /// Makes the nodes of the cluster the voters of the system group, if this node leads it. Nodes that
 /// have never started are left out, because the others would wait for them. Returns whether there
 /// is nothing more to do.
-pub(super) async fn update_voters(inner: &Inner) -> bool {
+pub(super) async fn update_voters(inner: &RouterState) -> bool {
     let view = inner.view();
     let (Some(group), Some(entry)) =
         (inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST), view.namespace(&NamespaceName::system()))

@@ -18,7 +18,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Inner, Router};
+use super::{Router, RouterState};
 
 /// A request for timestamps that waits.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Router {
 }
 
 /// Serves requests for timestamps until the router ends.
-pub(super) async fn serve(inner: &Inner, mut requests: mpsc::UnboundedReceiver<TimestampRequest>) -> Error {
+pub(super) async fn serve(inner: &RouterState, mut requests: mpsc::UnboundedReceiver<TimestampRequest>) -> Error {
     let mut waiting = Vec::new();
     loop {
         // The sum of all counts must fit the command.

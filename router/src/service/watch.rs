@@ -24,7 +24,7 @@ use duet_store::{Commit, Feed};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Inner, router::Router};
+use super::{RouterState, router::Router};
 use crate::catalog::NamespaceRecord;
 
 /// While a request waits, the node checks this often whether it still gets all changes.
@@ -51,14 +51,14 @@ impl Router {
 
 /// A watch that is being answered.
 struct Run<'a> {
-    inner: &'a Inner,
+    inner: &'a RouterState,
     request: &'a DataRequest,
     record: &'a NamespaceRecord,
     watch: &'a Watch,
     feed: Arc<Feed>,
 }
 
-impl Inner {
+impl RouterState {
     /// Answers a request for changes: at once if there are some, otherwise when there are, or when
     /// the time for holding the request is over.
     pub(super) async fn watch(

@@ -19,7 +19,7 @@ where
     Self::Action: Clone + std::fmt::Debug + PartialEq + Send + Sync + 'static,
 {
     /// Describes a step.
-    fn tell(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
+    fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
 
     /// Returns the ends that must stay reachable.
     fn endings(&self) -> Vec<Ending<Self>>;
@@ -230,7 +230,7 @@ impl Graph {
             model.actions(&before, &mut actions);
             let action = actions.swap_remove(usize::from(index));
             let Some(after) = model.next_state(&before, action.clone()) else { break };
-            told.push(model.tell(&before, &action, &after));
+            told.push(model.describe(&before, &action, &after));
             before = after;
         }
         told

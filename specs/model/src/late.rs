@@ -420,7 +420,7 @@ impl Protocol for Late {
         }]
     }
 
-    fn tell(&self, before: &State, action: &Action, after: &State) -> String {
+    fn describe(&self, before: &State, action: &Action, after: &State) -> String {
         let shown = |record: Option<Record>| match record {
             None => "nothing".to_owned(),
             Some(Record { stamp: (epoch, time), alive }) => {

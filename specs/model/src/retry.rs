@@ -262,7 +262,7 @@ impl Protocol for Retry {
         }]
     }
 
-    fn tell(&self, before: &State, action: &Action, after: &State) -> String {
+    fn describe(&self, before: &State, action: &Action, after: &State) -> String {
         let mode = |epoch: u8| if before.strong(epoch) { "strong" } else { "eventual" };
         let name = |epoch: u8| ["e", "e+1", "e+2"][usize::from(epoch)];
         match *action {

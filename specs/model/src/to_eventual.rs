@@ -401,7 +401,7 @@ impl Protocol for ToEventual {
         ]
     }
 
-    fn tell(&self, before: &State, action: &Action, after: &State) -> String {
+    fn describe(&self, before: &State, action: &Action, after: &State) -> String {
         let shown = |at: u8| match after.members[usize::from(at)].record {
             None => "nothing".to_owned(),
             Some(Record { stamp: (epoch, time), value }) => {

@@ -213,7 +213,7 @@ impl Protocol for Token {
         vec![Ending { name: GOES_ON, reached: |_, state| state.read.is_some(), by: |_, _| true }]
     }
 
-    fn tell(&self, _: &State, action: &Action, after: &State) -> String {
+    fn describe(&self, _: &State, action: &Action, after: &State) -> String {
         let base = if after.base_covers { "with x" } else { "without x, which C alone has" };
         match action {
             Action::Switch => format!("STABLE(strong, e+1), on a base {base}"),

@@ -31,14 +31,14 @@ pub async fn settled(client: &Client, namespace: &str, members: usize) -> Result
             return Ok(replicas);
         }
         if Instant::now() >= deadline {
-            let told: Vec<_> = replicas.iter().map(|(node, replica)| tell(*node, replica)).collect();
+            let told: Vec<_> = replicas.iter().map(|(node, replica)| describe(*node, replica)).collect();
             bail!("the members of {namespace} do not agree: {}", told.join("; "));
         }
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-fn tell(node: u32, replica: &NamespaceStatus) -> String {
+fn describe(node: u32, replica: &NamespaceStatus) -> String {
     let NamespaceStatus { keys, tombstones, digest, eventual, .. } = replica;
     format!("node {node} has {keys} keys, {tombstones} tombstones, digest {digest}, {eventual:?}")
 }

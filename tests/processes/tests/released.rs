@@ -106,7 +106,7 @@ fn teams(cluster: &mut Cluster, port: &Port, release: &Path) -> Result<()> {
     for (user, arguments, said) in [
         ("app-a", &["get", "team-a.orders", "team-a.orders/01"][..], "v01 of team-a.orders"),
         ("app-b", &["get", "team-a.orders", "team-a.orders/01"], "permission denied"),
-        ("app-a", &["put", "team-a.orders", "new", "value"], "quota of 58 keys"),
+        ("app-a", &["put", "team-a.orders", "new", "value"], "quota of keys, 58"),
     ] {
         cluster.certify_client(user, Role::Client)?;
         let files = ["pem", "key"].map(|kind| cluster.path(&format!("{user}.{kind}")));

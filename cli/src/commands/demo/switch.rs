@@ -73,7 +73,7 @@ pub(super) async fn show(
     let live = before.carts.values().filter(|(_, value)| value.is_some()).count() as u64;
     detail(&format!("{} records of step 9 are unchanged, and no deleted key is back", count(live)));
     detail("");
-    verdict.tell(&switches)
+    verdict.print(&switches)
 }
 
 /// Connects a client through each node.

@@ -56,7 +56,7 @@ impl Verdict {
     ///
     /// # Errors
     /// If an acknowledged write is missing, a deleted key is back, or a read was wrong.
-    pub(super) fn tell(&self, switches: &[Watched]) -> Result<(), Failure> {
+    pub(super) fn print(&self, switches: &[Watched]) -> Result<(), Failure> {
         summary(switches);
         let Verdict { tally, found } = self;
         let row = |what: &str, number: u64, more: &str| {

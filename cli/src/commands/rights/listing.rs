@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use duet_client::Client;
-use duet_proto::{Grant, Grantee, KeyRange, NamedRealm, NamespaceName, Pattern, Realm, Right, Role};
+use duet_proto::{Grant, Grantee, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, Role};
 use duet_report::status::word;
 use serde::Serialize;
 use serde_json::json;
@@ -57,7 +57,7 @@ pub(in crate::commands) async fn whoami(client: &Client, printer: Printer) -> Re
 /// Runs `duet grant list`.
 pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
     let realms = client.admin().rights(only.map(NamespaceName::as_str)).await?;
-    let document = |NamedRealm { namespace, realm }: &NamedRealm| {
+    let document = |NamedRightsTable { namespace, realm }: &NamedRightsTable| {
         let users = realm
             .users
             .iter()
@@ -87,10 +87,10 @@ pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer:
 }
 
 /// Returns a row for each grant of each user, and rows for the roles without a user.
-fn rows(NamedRealm { namespace, realm }: &NamedRealm) -> Vec<Vec<String>> {
+fn rows(NamedRightsTable { namespace, realm }: &NamedRightsTable) -> Vec<Vec<String>> {
     let (dash, of) = (|| "–".to_owned(), namespace.as_ref().map_or("cluster", NamespaceName::as_str));
     let grants = |role: &str| {
-        let root = namespace.as_ref().filter(|_| role == Realm::ROOT);
+        let root = namespace.as_ref().filter(|_| role == RightsTable::ROOT);
         let root =
             root.map(|name| Grant { namespaces: name.into(), range: KeyRange::all(), rights: [Right::Admin].into() });
         let grants: Vec<_> = root.iter().chain(realm.roles.get(role).into_iter().flatten()).map(cells).collect();

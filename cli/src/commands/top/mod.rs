@@ -104,7 +104,7 @@ async fn look(client: &Client, begun: Instant) -> Result<Sample, Failure> {
     let mut report = collect::report(client).await?;
     let at = begun.elapsed();
     if let Ok(switches) = timeout(ASIDE, collect::switches(client, &report)).await {
-        report.tell_of(&switches);
+        report.add_switches(&switches);
     }
     Ok(Sample { at, report })
 }

@@ -91,7 +91,7 @@ impl Screen {
     pub(super) fn new(before: Option<&Sample>, now: &Sample) -> Screen {
         let mut report = now.report.clone();
         if let Some(before) = before {
-            report.tell_of_differences(&before.report.differences());
+            report.add_differences(&before.report.differences());
         }
         let report = &report;
         let elapsed = before.map_or(Duration::ZERO, |sample| now.at.saturating_sub(sample.at));

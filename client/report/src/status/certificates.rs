@@ -9,7 +9,7 @@ use super::Report;
 impl Report {
     /// Adds what nodes say of their certificates, at a time in seconds since 1970. `ends` lacks the
     /// nodes of earlier versions.
-    pub fn tell_of_certificates(
+    pub fn add_certificates(
         &mut self,
         answers: &BTreeMap<NodeId, Result<NodeStatus, String>>,
         ends: &BTreeMap<NodeId, Vec<CertificateEnd>>,
@@ -74,7 +74,7 @@ mod tests {
         let mut told = |certificates: CertificateStatus| {
             answers.values_mut().flatten().for_each(|status| status.certificates = certificates.clone());
             let mut report = Report::new(&topology, &answers);
-            report.tell_of_certificates(&answers, &BTreeMap::new(), NOW_S);
+            report.add_certificates(&answers, &BTreeMap::new(), NOW_S);
             (report.problems.len(), report.notes.len(), report.healthy)
         };
         let until = |days: i64| CertificateStatus {
@@ -102,7 +102,7 @@ mod tests {
                 from: until - lifetime_s,
                 until,
             };
-            report.tell_of_certificates(&answers, &BTreeMap::from([(NodeId(1), vec![end])]), NOW_S);
+            report.add_certificates(&answers, &BTreeMap::from([(NodeId(1), vec![end])]), NOW_S);
             [report.problems, report.notes].concat()
         };
         assert_eq!(told(DAY_S, DAY_S / 3), [""; 0], "a day, as step-ca issues it");

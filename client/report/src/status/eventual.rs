@@ -298,7 +298,7 @@ mod tests {
             cluster(Mode::Eventual, [settled(1, 9, one), settled(2, 8, two), settled(3, 9, three)])
         };
         let told = |before: &Report, mut now: Report| {
-            now.tell_of_differences(&before.differences());
+            now.add_differences(&before.differences());
             assert_eq!(now.healthy, now.problems.is_empty());
             now.render()
         };

@@ -16,7 +16,7 @@ const ENOUGH_PACKETS: u64 = 50;
 impl Report {
     /// Adds what the nodes say of their connections to each other. `links` lacks the nodes of earlier
     /// versions.
-    pub fn tell_of_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
+    pub fn add_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
         if !self.exists {
             self.problems.push(
                 "the cluster does not exist yet: it begins when all founders run and reach each other over UDP"
@@ -85,7 +85,7 @@ mod tests {
         let mut report = Report::new(&topology, &answers);
         let mut of: BTreeMap<_, Vec<_>> = BTreeMap::new();
         links.iter().for_each(|(node, peer)| of.entry(NodeId(*node)).or_default().push(peer.clone()));
-        report.tell_of_links(&of);
+        report.add_links(&of);
         assert_eq!(report.healthy, report.problems.is_empty());
         report.problems
     }
@@ -122,7 +122,7 @@ mod tests {
         topology.namespaces.clear();
         topology.nodes.iter_mut().for_each(|node| node.boot = duet_proto::Boot(0));
         let mut report = Report::new(&topology, &answers);
-        report.tell_of_links(&BTreeMap::new());
+        report.add_links(&BTreeMap::new());
         assert!(!report.healthy && report.problems[0].starts_with("the cluster does not exist yet"));
     }
 }

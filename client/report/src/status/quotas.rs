@@ -37,7 +37,7 @@ pub fn used(answers: &EachNode<Vec<Usage>>) -> BTreeMap<&NamespaceName, (Quota, 
 impl Report {
     /// Adds what the nodes say of quotas and recorded requests. A full namespace is a matter of its team, and no problem of the
     /// cluster.
-    pub fn tell_of_usage(&mut self, answers: &EachNode<Vec<Usage>>) {
+    pub fn add_usage(&mut self, answers: &EachNode<Vec<Usage>>) {
         for (name, (quota, used)) in used(answers) {
             self.quotas.insert(name.to_string(), (quota, used));
             let quotas = [

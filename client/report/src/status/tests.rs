@@ -97,7 +97,7 @@ fn a_switch_and_who_is_owed_are_told_and_are_no_problem() {
         owed: vec![(NodeId(3), Epoch(1))],
         history: vec![],
     };
-    report.tell_of(&BTreeMap::from([(NamespaceId(1), info)]));
+    report.add_switches(&BTreeMap::from([(NamespaceId(1), info)]));
     let text = report.render();
     assert!(report.healthy && text.contains("· namespace orders is being switched to eventual: ending: "), "{text}");
     assert!(text.contains("· namespace orders: node 3 may still have late writes of epoch 1;"), "{text}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use duet_proto::{Answer, NamespaceId, NodeId};
 use duet_store::Batch;
 
-use super::{Fault, Group, StepContext, tell_members};
+use super::{Fault, Group, StepContext, notify_members};
 use crate::{
     core::{applier::ApplyResult, wire::Item},
     machine::Applied,
@@ -25,8 +25,8 @@ impl Group {
 
     /// Applies committed entries and answers the writes among them that arrived here.
     pub(super) fn apply(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
-        self.applier.lend(self.id, &self.feed, cx);
-        if self.applier.loan().is_some() {
+        self.applier.offload_apply(self.id, &self.feed, cx);
+        if self.applier.offload().is_some() {
             return Ok(());
         }
         let ApplyResult { applied, members_changed } = self.applier.apply(self.id, &mut self.raw, cx)?;
@@ -86,7 +86,7 @@ impl Group {
             if let Some(index) = self.raw.store().newly_replicated(matched) {
                 self.raw.mut_store().set_replicated(index);
                 let item = Item::Replicated { term: self.raw.raft.term, index };
-                tell_members(self.id, &self.raw, &item, cx);
+                notify_members(self.id, &self.raw, &item, cx);
             }
             unneeded = leadership.unneeded_until(&self.raw, cx);
         }

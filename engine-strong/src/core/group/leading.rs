@@ -6,7 +6,7 @@ use duet_proto::{NodeId, QuorumView};
 use raft::StateRole;
 use tokio::time::Instant;
 
-use super::{Group, StepContext, tell_members};
+use super::{Group, StepContext, notify_members};
 use crate::{
     Config, GroupError, MembersChange,
     core::{members, peers::Peers, wire::Item},
@@ -119,7 +119,7 @@ impl Group {
             });
         if done {
             self.asleep = true;
-            tell_members(self.id, &self.raw, &Item::Sleep { term: self.raw.raft.term, last }, cx);
+            notify_members(self.id, &self.raw, &Item::Sleep { term: self.raw.raft.term, last }, cx);
         }
     }
 

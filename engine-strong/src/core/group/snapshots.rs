@@ -129,7 +129,7 @@ impl Group {
         if let Some(place) = machine.place() {
             self.feed.restart(place);
         }
-        machine.tell_amount(&self.feed);
+        machine.publish_amount(&self.feed);
         self.applier.serve(machine);
         self.check_all = true;
         cx.metrics.snapshots_installed += 1;

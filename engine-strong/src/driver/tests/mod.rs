@@ -15,7 +15,7 @@ use super::*;
 use crate::GroupSpec;
 
 mod epochs;
-mod loans;
+mod offloading;
 mod replicas;
 mod requests;
 
@@ -66,10 +66,10 @@ struct Cluster {
 async fn carry(from: u32, bulk: bool, mut out: mpsc::Receiver<(NodeId, Bytes)>, cuts: Cuts, inlets: Inlets) {
     while let Some((to, bytes)) = out.recv().await {
         tokio::time::sleep(Duration::from_micros(200)).await;
-        if cuts.lock().unwrap().contains(&(from, to.0)) {
+        if cuts.lock().contains(&(from, to.0)) {
             continue;
         }
-        let inlet = inlets.lock().unwrap().get(&to.0).cloned();
+        let inlet = inlets.lock().get(&to.0).cloned();
         if let Some(Inlet { sorter, raft, bulk: pieces }) = inlet {
             let (drivers, queues) =
                 if bulk { (sorter.bulk(&bytes), pieces) } else { (sorter.raft(NodeId(from), &bytes), raft) };
@@ -104,7 +104,7 @@ impl Cluster {
         let (raft_to, raft_in) = (0..sorter.drivers()).map(|_| mpsc::channel(4096)).unzip();
         let (bulk_to, bulk_in) = (0..sorter.drivers()).map(|_| mpsc::channel(16)).unzip();
         let inlet = Inlet { sorter: sorter.clone(), raft: raft_to, bulk: bulk_to };
-        self.inlets.lock().unwrap().insert(id, inlet);
+        self.inlets.lock().insert(id, inlet);
         tokio::spawn(carry(id, false, raft, self.cuts.clone(), self.inlets.clone()));
         tokio::spawn(carry(id, true, bulk, self.cuts.clone(), self.inlets.clone()));
         let mut config = Config::new(NodeId(id), Boot(boot));
@@ -112,7 +112,7 @@ impl Cluster {
         (self.configure)(&mut config);
         let hung = self.hung.clone();
         let committer = Committer::start_task(store.clone(), move || {
-            Duration::from_micros(if hung.lock().unwrap().contains(&id) { u64::from(u32::MAX) } else { 300 })
+            Duration::from_micros(if hung.lock().contains(&id) { u64::from(u32::MAX) } else { 300 })
         });
         let clock = NodeClock::new(Arc::new(Wall), 500);
         let disk = DiskGuard::new(store.clone(), RESERVE);
@@ -126,7 +126,7 @@ impl Cluster {
     /// Cuts the power of a node and returns its disk.
     fn crash(&mut self, id: u32, seed: u64) -> (Arc<MemoryStore>, u64) {
         let node = self.nodes.remove(&id).unwrap();
-        self.inlets.lock().unwrap().remove(&id);
+        self.inlets.lock().remove(&id);
         node.task.abort();
         (node.store.crash(seed), node.boot)
     }
@@ -136,14 +136,14 @@ impl Cluster {
     }
 
     fn isolate(&self, id: u32) {
-        let mut cuts = self.cuts.lock().unwrap();
+        let mut cuts = self.cuts.lock();
         for other in 1..=9 {
             cuts.extend([(id, other), (other, id)]);
         }
     }
 
     fn heal(&self) {
-        self.cuts.lock().unwrap().clear();
+        self.cuts.lock().clear();
     }
 
     fn handle(&self, id: u32) -> Handle {

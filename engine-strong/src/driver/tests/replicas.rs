@@ -380,7 +380,7 @@ async fn a_failed_sync_ends_the_engine() {
 async fn a_leader_whose_disk_does_not_answer_lets_others_lead() {
     let (mut cluster, leader) = three(|_| {}).await;
     let [a, b] = others(leader);
-    cluster.hung.lock().unwrap().insert(leader);
+    cluster.hung.lock().insert(leader);
     let began = Instant::now();
     cluster.put(a, "k", "v").await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());

@@ -8,10 +8,10 @@ mod sharing;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duet_gate::{Charge, Config, Gate, Pass, Policy, Visitor};
+use duet_gate::{Charge, ClientContext, Config, Gate, Permit, Policy};
 use duet_proto::{
-    Admin, Error, Grant, Grantee, Guest, KeyRange, LeaseId, Mutation, NamespaceId, NamespaceName, NodeId, Op,
-    PasswordHash, Proof, Realm, Requester, Right, RightsChange, Role, Terms, Who,
+    Admin, Error, Grant, Grantee, Guest, KeyRange, LeaseId, Mutation, NamespaceId, NamespaceName, NamespacePolicy,
+    NodeId, Op, PasswordHash, Proof, Requester, Right, RightsChange, RightsTable, Role, Who,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -23,8 +23,8 @@ const NAMES: [&str; 4] = ["_system", "a.one", "a.two", "b.one"];
 struct Catalog {
     revision: u64,
     names: [NamespaceName; 4],
-    realms: BTreeMap<NamespaceId, Realm>,
-    terms: Terms,
+    realms: BTreeMap<NamespaceId, RightsTable>,
+    terms: NamespacePolicy,
 }
 
 impl Policy for Catalog {
@@ -36,15 +36,15 @@ impl Policy for Catalog {
         self.names.iter().position(|known| known == name).map(|at| NamespaceId(NamespaceId::SYSTEM.0 + at as u64))
     }
 
-    fn realm(&self, id: NamespaceId) -> Option<&Realm> {
+    fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
         self.realms.get(&id)
     }
 
-    fn realms(&self) -> Vec<(&NamespaceName, &Realm)> {
+    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
         self.names.iter().filter_map(|name| Some((name, self.realm_of(name)?))).collect()
     }
 
-    fn terms(&self, _: NamespaceId) -> Terms {
+    fn terms(&self, _: NamespaceId) -> NamespacePolicy {
         self.terms
     }
 }
@@ -56,8 +56,12 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
-        let catalog =
-            Catalog { revision: 0, names: NAMES.map(name), realms: BTreeMap::new(), terms: Terms::default() };
+        let catalog = Catalog {
+            revision: 0,
+            names: NAMES.map(name),
+            realms: BTreeMap::new(),
+            terms: NamespacePolicy::default(),
+        };
         let config = Config { fair: true, ..Config::default() };
         Node {
             gate: Gate::new(
@@ -91,13 +95,13 @@ impl Node {
         self.change(Some(namespaces).filter(|name| !name.contains('*')), change).unwrap();
     }
 
-    fn client(&self, user: &str) -> Arc<Visitor> {
-        self.gate.visit(Requester { who: Who::Client { name: user.into(), role: Role::Client }, address: None })
+    fn client(&self, user: &str) -> Arc<ClientContext> {
+        self.gate.context(Requester { who: Who::Client { name: user.into(), role: Role::Client }, address: None })
     }
 
-    fn guest(&self, namespace: &str, user: Option<(&str, Proof)>) -> Arc<Visitor> {
+    fn guest(&self, namespace: &str, user: Option<(&str, Proof)>) -> Arc<ClientContext> {
         let guest = Guest { namespace: name(namespace), user: user.map(|(user, proof)| (user.into(), proof)) };
-        self.gate.visit(Requester { who: Who::Guest(guest), address: None })
+        self.gate.context(Requester { who: Who::Guest(guest), address: None })
     }
 }
 
@@ -116,15 +120,15 @@ fn put(key: &'static str) -> Op {
 /// The keys of each lease.
 const LEASES: [&[&str]; 3] = [&[], &["a"], &["ab", "b"]];
 
-async fn enter(visitor: &Visitor, namespace: &str, op: &Op) -> Result<Pass, Error> {
+async fn enter(context: &ClientContext, namespace: &str, op: &Op) -> Result<Permit, Error> {
     let keys = |lease: LeaseId| -> BoxFuture<'_, _> {
         Box::pin(async move { Ok(LEASES[lease.0 as usize].iter().copied().map(Bytes::from).collect()) })
     };
-    visitor.enter(&name(namespace), op, Charge::Request, &keys, soon()).await
+    context.enter(&name(namespace), op, Charge::Request, &keys, soon()).await
 }
 
-async fn outcome(visitor: &Visitor, namespace: &str, op: &Op) -> &'static str {
-    enter(visitor, namespace, op).await.map_or_else(|error| error.code(), |_| "ok")
+async fn outcome(context: &ClientContext, namespace: &str, op: &Op) -> &'static str {
+    enter(context, namespace, op).await.map_or_else(|error| error.code(), |_| "ok")
 }
 
 fn hash(salt: char) -> PasswordHash {
@@ -135,8 +139,8 @@ fn hash(salt: char) -> PasswordHash {
 async fn without_grants_only_the_role_of_the_certificate_counts() {
     let (node, compact) = (Node::new(), Op::Compact { revision: 1 });
     let admin =
-        node.gate.visit(Requester { who: Who::Client { name: "ops".into(), role: Role::Admin }, address: None });
-    let all = [node.gate.visit(Requester::node(NodeId(2))), admin, node.client("app"), node.guest("a.one", None)];
+        node.gate.context(Requester { who: Who::Client { name: "ops".into(), role: Role::Admin }, address: None });
+    let all = [node.gate.context(Requester::node(NodeId(2))), admin, node.client("app"), node.guest("a.one", None)];
     for (namespace, op, expected) in [
         ("a.one", put("k"), ["ok", "ok", "ok", "ok"]),
         ("b.one", put("k"), ["ok", "ok", "ok", "permission_denied"]),
@@ -144,12 +148,12 @@ async fn without_grants_only_the_role_of_the_certificate_counts() {
         ("_system", Op::Get { key: "k".into() }, ["ok", "ok", "unauthorized", "unauthorized"]),
         ("unknown", put("k"), ["ok", "namespace_not_found", "namespace_not_found", "permission_denied"]),
     ] {
-        for (visitor, expected) in all.iter().zip(expected) {
+        for (context, expected) in all.iter().zip(expected) {
             assert_eq!(
-                outcome(visitor, namespace, &op).await,
+                outcome(context, namespace, &op).await,
                 expected,
                 "{}: {op:?} in {namespace}",
-                visitor.requester()
+                context.requester()
             );
         }
     }
@@ -282,14 +286,14 @@ fn a_realm_refuses_what_would_harm_the_nodes() {
 #[tokio::test]
 async fn closing_would_cost_the_clients_that_have_used_more_than_their_grants() {
     let mut node = Node::new();
-    let visitors = ["granted", "beyond", "later", "idle", "gone"].map(|user| node.client(user));
+    let contexts = ["granted", "beyond", "later", "idle", "gone"].map(|user| node.client(user));
     node.grant("a.*", "granted", Right::Write, "x");
     node.grant("a.*", "beyond", Right::Write, "x");
-    for (visitor, key) in [(0, "x"), (1, "y"), (1, "x"), (2, "x"), (4, "x")] {
-        enter(&visitors[visitor], "a.one", &put(key)).await.unwrap();
+    for (context, key) in [(0, "x"), (1, "y"), (1, "x"), (2, "x"), (4, "x")] {
+        enter(&contexts[context], "a.one", &put(key)).await.unwrap();
     }
     node.grant("a.one", "later", Right::Write, "x");
-    let [_granted, _beyond, _later, _idle, gone] = visitors;
+    let [_granted, _beyond, _later, _idle, gone] = contexts;
     drop(gone);
     let losing = |only: Option<&str>| {
         Vec::from_iter(node.gate.ungranted(only.map(name).as_ref()).into_iter().filter_map(|client| client.user))

@@ -219,8 +219,8 @@ proptest! {
             }
             for (user, namespace, (op, needs)) in requests {
                 let expected = if naive.permits(USERS[user], namespace, &needs) { "ok" } else { "permission_denied" };
-                for visitor in [&clients[user], &node.guest(namespace, Some((USERS[user], Proof::Certificate)))] {
-                    prop_assert_eq!(runtime.block_on(outcome(visitor, namespace, &op)), expected, "{:?} with {:?}", op, naive);
+                for context in [&clients[user], &node.guest(namespace, Some((USERS[user], Proof::Certificate)))] {
+                    prop_assert_eq!(runtime.block_on(outcome(context, namespace, &op)), expected, "{:?} with {:?}", op, naive);
                 }
                 prop_assert_eq!(clients[user].sees(&name(namespace)), naive.permits(USERS[user], namespace, &Vec::new()));
             }

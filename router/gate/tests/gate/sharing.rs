@@ -54,12 +54,12 @@ async fn share(workers: usize, travel: Duration, with_quiet: bool, has_rights: b
     });
     let (from, until) = (Instant::now() + Duration::from_secs(2), Instant::now() + Duration::from_secs(4));
     let client = |namespace: &'static str, begin: Instant| {
-        let (visitor, server) = (node.client(namespace), server.clone());
+        let (context, server) = (node.client(namespace), server.clone());
         async move {
             let mut times = Vec::new();
             sleep_until(begin).await;
             while Instant::now() < until {
-                let (began, _pass) = (Instant::now(), enter(&visitor, namespace, &put("k")).await.unwrap());
+                let (began, _permit) = (Instant::now(), enter(&context, namespace, &put("k")).await.unwrap());
                 let worker = server.acquire().await;
                 sleep(Duration::from_millis(1)).await;
                 drop(worker);

@@ -1,7 +1,7 @@
 //! Plans that change rights and terms.
 
 use duet_gate::Policy;
-use duet_proto::{Error, Level, NamespaceId, NamespaceName, Realm, RightsChange, Terms};
+use duet_proto::{Error, Level, NamespaceId, NamespaceName, NamespacePolicy, RightsChange, RightsTable};
 
 use super::{Goal, Plan, find, level, protect};
 use crate::catalog::{Key, View};
@@ -9,21 +9,21 @@ use crate::catalog::{Key, View};
 /// Plans a change of the realm of a namespace, or of the cluster.
 pub(super) fn change_rights(view: &View, name: Option<&NamespaceName>, change: &RightsChange) -> Result<Plan, Error> {
     let (id, plan) = begin(view, name, |_| Goal::Done)?;
-    let nothing = Realm::default();
+    let nothing = RightsTable::default();
     let before = view.realm(id).unwrap_or(&nothing);
     let after = duet_gate::changed(before, name, change)?;
-    Ok(if after == *before { plan } else { plan.replace(Key::Realm(id), view.realms.get(&id), &after) })
+    Ok(if after == *before { plan } else { plan.replace(Key::Rights(id), view.realms.get(&id), &after) })
 }
 
 /// Plans a change of the terms of a namespace.
 pub(super) fn change_terms(
     view: &View,
     name: &NamespaceName,
-    change: impl FnOnce(Terms) -> Terms,
+    change: impl FnOnce(NamespacePolicy) -> NamespacePolicy,
 ) -> Result<Plan, Error> {
-    let (id, plan) = begin(view, Some(name), Goal::Terms)?;
+    let (id, plan) = begin(view, Some(name), Goal::Policy)?;
     let after = change(view.terms(id));
-    Ok(if after == view.terms(id) { plan } else { plan.replace(Key::Terms(id), view.terms.get(&id), &after) })
+    Ok(if after == view.terms(id) { plan } else { plan.replace(Key::Policy(id), view.terms.get(&id), &after) })
 }
 
 /// Returns the id of a namespace, and a plan that fails if the namespace is deleted meanwhile.

@@ -23,7 +23,7 @@ use super::{EngineError, Pace, Track, strong_replicas::sealed};
 use crate::{
     catalog::{NamespaceRecord, View},
     failpoint::failpoint,
-    service::Inner,
+    service::RouterState,
 };
 
 /// Up to this many tombstones are deleted while writes wait. The group deletes larger numbers
@@ -37,14 +37,14 @@ const SEAL_WAIT: Duration = Duration::from_secs(5);
 /// Takes the next step for a replica of an earlier epoch. If the result is [`Pace::AtOnce`] or
 /// less, the replica of the current epoch must wait.
 pub(super) async fn advance(
-    inner: &Inner,
+    inner: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     track: &Track,
 ) -> Result<Pace, EngineError> {
-    if let Some(space) = earlier_replica(inner, record) {
-        return from_eventual(inner, view, name, record, &space).await;
+    if let Some(reservations) = earlier_replica(inner, record) {
+        return from_eventual(inner, view, name, record, &reservations).await;
     }
     match inner.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
         Some(group) => from_strong(inner, name, record, &group, track).await,
@@ -53,20 +53,20 @@ pub(super) async fn advance(
 }
 
 async fn from_eventual(
-    inner: &Inner,
+    inner: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
-    space: &EventualReplicaInfo,
+    reservations: &EventualReplicaInfo,
 ) -> Result<Pace, EngineError> {
-    let id = space.id;
+    let id = reservations.id;
     // A group has taken the records over. The catalog may be further by now, if the node has crashed in between.
     if inner.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
         inner.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
-    if let Some(why) = &space.failed {
+    if let Some(why) = &reservations.failed {
         if record.owed.contains(&(inner.config.me, id.epoch)) {
             // The replica may have writes that no other member has. After a restart it may be
             // readable, or an operator gives it up.
@@ -98,7 +98,7 @@ async fn from_eventual(
 /// Removes the replica of an earlier epoch that is not the base of the current one. Its records
 /// stay only if the replica of the current epoch uses them already.
 async fn remove_and_join(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     id: EpochId,
@@ -116,21 +116,22 @@ async fn remove_and_join(
 }
 
 /// Returns whether this node has the replica of the current epoch.
-pub(in crate::service) fn has_current_replica(inner: &Inner, record: &NamespaceRecord) -> bool {
-    let space = EpochId { namespace: record.id, epoch: record.epoch };
-    inner.strong.group(record.id, record.epoch).is_some() || inner.eventual.replica(space).is_some()
+pub(in crate::service) fn has_current_replica(inner: &RouterState, record: &NamespaceRecord) -> bool {
+    let reservations = EpochId { namespace: record.id, epoch: record.epoch };
+    inner.strong.group(record.id, record.epoch).is_some() || inner.eventual.replica(reservations).is_some()
 }
 
 /// Returns whether a failed replica, which may have late writes, occupies the place of the current
 /// one.
-pub(super) fn is_blocked(inner: &Inner, record: &NamespaceRecord) -> bool {
-    earlier_replica(inner, record).is_some_and(|space| space.failed.is_some()) && !has_current_replica(inner, record)
+pub(super) fn is_blocked(inner: &RouterState, record: &NamespaceRecord) -> bool {
+    earlier_replica(inner, record).is_some_and(|reservations| reservations.failed.is_some())
+        && !has_current_replica(inner, record)
 }
 
 /// Creates the group of the current epoch over the records of the eventual replica. `view` is the catalog that has
 /// `record`.
 async fn open_group(
-    inner: &Inner,
+    inner: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
@@ -182,7 +183,7 @@ async fn open_group(
 }
 
 async fn from_strong(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
@@ -251,6 +252,6 @@ fn not_the_base(record: &NamespaceRecord, why: String) -> EngineError {
 }
 
 /// Returns the eventual replica of an earlier epoch, if this node still has one.
-pub(super) fn earlier_replica(inner: &Inner, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
-    inner.eventual.replicas_of(record.id).into_iter().find(|space| space.id.epoch < record.epoch)
+pub(super) fn earlier_replica(inner: &RouterState, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
+    inner.eventual.replicas_of(record.id).into_iter().find(|reservations| reservations.id.epoch < record.epoch)
 }

@@ -11,7 +11,7 @@ use crate::{
         plan::{self, MembershipReport, ReplicaReport, ReportTime},
     },
     failpoint::failpoint,
-    service::Inner,
+    service::RouterState,
 };
 
 /// The revision of everything that a namespace has before its first strong epoch.
@@ -21,14 +21,14 @@ const FIRST_REVISION: u64 = 1;
 /// mode have no coordinator: each node moves its own replica to the state in the entry and reports
 /// the result there.
 pub(super) async fn reconcile(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     track: &Track,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let Some(space) = inner.eventual.replica(id) else {
+    let Some(reservations) = inner.eventual.replica(id) else {
         if !inner.is_registered() {
             // See `strong_replicas::reconcile`.
             return Ok(Pace::Soon);
@@ -36,14 +36,14 @@ pub(super) async fn reconcile(
         create(inner, name, record).await?;
         return Ok(Pace::Soon);
     };
-    if space.failed.is_some() {
+    if reservations.failed.is_some() {
         // A failed replica takes no part in a switch, but this node can still end an attempt that
         // takes too long.
         report_switch(inner, name, entry, &ReplicaReport::Nothing, track).await;
         let switching = matches!(record.state, NamespaceState::Switching(_));
         return Ok(Pace::settled(!switching));
     }
-    if space.version < record.version {
+    if reservations.version < record.version {
         inner.eventual.set_members(id, record.engine_members()).await?;
     }
     if record.state == NamespaceState::Stable && record.fence_generation == 0 {
@@ -85,7 +85,7 @@ pub(super) async fn reconcile(
 /// Sets or lifts the fence as the entry says. If the fence has a later generation than the entry,
 /// the view is old, and the fence stays (rule 5 of `specs/switch-rules.md`).
 async fn update_fence(
-    inner: &Inner,
+    inner: &RouterState,
     record: &NamespaceRecord,
     id: EpochId,
     standing: Standing,
@@ -120,7 +120,7 @@ async fn update_fence(
 
 /// Returns the state of the replica for a report about a switch.
 fn replica_report(
-    inner: &Inner,
+    inner: &RouterState,
     record: &NamespaceRecord,
     switch: &Switch,
     standing: Standing,
@@ -139,7 +139,7 @@ fn replica_report(
 
 /// Waits until the replica or the entry changes, at most for [`AT_ONCE`].
 async fn wait_for_change(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     news: impl Future<Output = ()>,
@@ -155,7 +155,7 @@ async fn wait_for_change(
 /// Reports the state of a replica during a switch. If the report completes a step, also takes the
 /// next one.
 pub(super) async fn report_switch(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     report: &ReplicaReport,
@@ -191,7 +191,11 @@ pub(super) async fn report_switch(
     }
 }
 
-async fn create(inner: &Inner, name: &NamespaceName, record: &NamespaceRecord) -> Result<(), EventualReplicaError> {
+async fn create(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+) -> Result<(), EventualReplicaError> {
     // If the epoch has a base, `epoch_transition` creates the replicas over it. This one joins
     // without data.
     let founds = record.starts(inner.config.me) && record.base.is_none();

@@ -15,7 +15,7 @@ use super::{EngineError, Pace, epoch_transition, execute};
 use crate::{
     catalog::{Entry, NamespaceRecord, plan},
     failpoint::failpoint,
-    service::Inner,
+    service::RouterState,
 };
 
 /// Late writes in one proposal.
@@ -29,7 +29,7 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 
 /// Takes the next step for the late writes of a strong namespace that was eventual before.
 pub(super) async fn reconcile(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: &GroupInfo,
@@ -57,7 +57,7 @@ pub(super) async fn reconcile(
 /// Drops the late writes of an epoch that the namespace no longer expects. The group may have
 /// deleted the tombstones that would protect newer deletions from them.
 async fn drop_unexpected(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     epoch: Epoch,
@@ -80,7 +80,7 @@ async fn drop_unexpected(
 
 /// Proposes the oldest late writes. After the last ones, reports that all are delivered.
 async fn deliver(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     stashed: Vec<(Bytes, duet_proto::Record)>,
@@ -130,7 +130,7 @@ async fn deliver(
 /// before it is done. The members began the epoch with different numbers of tombstones, so
 /// afterwards each member that still has some continues.
 async fn drop_tombstones(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,

@@ -18,7 +18,7 @@ use crate::{
         plan::{self, ReplicaReport},
     },
     failpoint::failpoint,
-    service::Inner,
+    service::RouterState,
 };
 
 /// Time limit for a proposal of the seal. Afterwards it is proposed again.
@@ -29,7 +29,7 @@ const LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Takes the next step for the replica of a strong namespace.
 pub(super) async fn reconcile(
-    inner: &Inner,
+    inner: &RouterState,
     view: &View,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
@@ -83,7 +83,7 @@ pub(super) async fn reconcile(
 /// The leader proposes that. The other members check again later, because the leader may fail before
 /// it is done. They are done when their own replica has applied the setting.
 async fn configure(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
@@ -110,7 +110,7 @@ async fn configure(
 }
 
 async fn create(
-    inner: &Inner,
+    inner: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
@@ -147,7 +147,7 @@ async fn create(
 /// Ends a strong epoch. The leader proposes the seal, or after a while another member. Each member
 /// that has applied it reports its data.
 async fn end_epoch(
-    inner: &Inner,
+    inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: &GroupInfo,
@@ -179,6 +179,10 @@ async fn end_epoch(
 }
 
 /// Returns the final state of a strong epoch, if its seal is applied here.
-pub(super) fn sealed(inner: &Inner, record: &NamespaceRecord, epoch: Epoch) -> Result<Option<State>, EngineError> {
+pub(super) fn sealed(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    epoch: Epoch,
+) -> Result<Option<State>, EngineError> {
     Ok(inner.strong.state(record.id, epoch)?.filter(|state| state.sealed.is_some()))
 }

@@ -194,7 +194,7 @@ impl<const N: usize> Protocol for ToStrong<N> {
         ]
     }
 
-    fn tell(&self, before: &State<N>, action: &Action, after: &State<N>) -> String {
+    fn describe(&self, before: &State<N>, action: &Action, after: &State<N>) -> String {
         let held = |at: u8| after.members[usize::from(at)].held.named(write);
         match *action {
             Action::Write(at) if self.copies == 1 => {
@@ -208,7 +208,7 @@ impl<const N: usize> Protocol for ToStrong<N> {
             Action::Push(from, to) => format!("{} pushes to {}, which syncs: {}", node(from), node(to), held(to)),
             Action::Acknowledge(item) => format!("{} is acknowledged: enough copies", write(item)),
             Action::Note(at) => format!("{} reads its frontier: {}", node(at), held(at)),
-            Action::Follow(at) => self.tell_follow(at, after),
+            Action::Follow(at) => self.describe_follow(at, after),
             Action::Lift(at) => format!("{} sees the newer attempt and lifts its fence", node(at)),
             Action::Ack(at) => format!(
                 "{} acknowledges the seal: {}",
@@ -224,10 +224,10 @@ impl<const N: usize> Protocol for ToStrong<N> {
             }
             Action::Lose => "the answer is lost".to_owned(),
             Action::Report(at) => format!("{} reports {}", node(at), held(at)),
-            Action::Step(step) => format!("coordinator: {}", step.tell(&after.catalog)),
+            Action::Step(step) => format!("coordinator: {}", step.describe(&after.catalog)),
             Action::Look => "a second coordinator reads the entry, and is slow".to_owned(),
             Action::Blind(step) => {
-                format!("the second coordinator, from what it read: {}", step.tell(&after.catalog))
+                format!("the second coordinator, from what it read: {}", step.describe(&after.catalog))
             }
             Action::Abort => "operator: --abort".to_owned(),
             Action::Exclude(at) => format!("operator: --without {}", node(at)),
@@ -260,7 +260,7 @@ impl<const N: usize> Protocol for ToStrong<N> {
 }
 
 impl<const N: usize> ToStrong<N> {
-    fn tell_follow(&self, at: u8, after: &State<N>) -> String {
+    fn describe_follow(&self, at: u8, after: &State<N>) -> String {
         let member = &after.members[usize::from(at)];
         match member.stage {
             Stage::Based => format!("{} sees the activation: {} is its base", node(at), member.held.named(write)),

@@ -207,7 +207,7 @@ impl Member {
 
 impl Step {
     /// Describes the step and the entry after it.
-    pub(super) fn tell<const N: usize>(self, after: &Catalog<N>) -> String {
+    pub(super) fn describe<const N: usize>(self, after: &Catalog<N>) -> String {
         match (self, after.phase) {
             (_, Phase::Frozen { base }) => format!("the base set is {}", base.named(node)),
             (_, Phase::Strong { base, content }) => {

@@ -95,7 +95,7 @@ struct Peer {
 }
 
 impl Peer {
-    fn tell(&self, to: usize, what: u8, round: u64) -> io::Result<()> {
+    fn notify(&self, to: usize, what: u8, round: u64) -> io::Result<()> {
         let mut message = [0; MESSAGE];
         message[0] = what;
         message[1..9].copy_from_slice(&round.to_le_bytes());
@@ -116,7 +116,7 @@ fn committer(file: &File, rounds: &mpsc::Receiver<u64>, told: &Peer, me: usize) 
         file.write_all_at(&[1; WRITE as usize], at)?;
         at = (at + WRITE) % (FILE - WRITE);
         file.sync_data()?;
-        told.tell(me, SYNCED, round)?;
+        told.notify(me, SYNCED, round)?;
     }
     Ok(())
 }
@@ -134,18 +134,18 @@ fn node(me: usize, peer: &Peer, request: Request, commit: &mpsc::Sender<u64>) ->
                 if request.syncs() {
                     sync(round)?;
                 }
-                request.told().iter().try_for_each(|follower| peer.tell(*follower, APPEND, round))?;
+                request.told().iter().try_for_each(|follower| peer.notify(*follower, APPEND, round))?;
             }
             APPEND if request.syncs() => sync(round)?,
-            APPEND => peer.tell(LEADER, ACCEPTED, round)?,
-            SYNCED if me != LEADER => peer.tell(LEADER, ACCEPTED, round)?,
+            APPEND => peer.notify(LEADER, ACCEPTED, round)?,
+            SYNCED if me != LEADER => peer.notify(LEADER, ACCEPTED, round)?,
             SYNCED | ACCEPTED => vote = round == asked,
             _ => return Ok(()),
         }
         if vote {
             votes += 1;
             if votes == request.votes() {
-                peer.tell(CLIENT, DONE, round)?;
+                peer.notify(CLIENT, DONE, round)?;
             }
         }
     }
@@ -197,11 +197,11 @@ fn measure(request: Request, other: usize, args: &Args) -> Result<Histogram<u64>
     let mut times = Histogram::new(3)?;
     for round in 1..=u64::from(args.requests) {
         let asked = Instant::now();
-        client.tell(LEADER, ASK, round)?;
+        client.notify(LEADER, ASK, round)?;
         while client.hear()? != (DONE, round) {}
         times.record(asked.elapsed().as_micros() as u64)?;
     }
-    [LEADER, FOLLOWERS[0], FOLLOWERS[1]].iter().try_for_each(|node| client.tell(*node, STOP, 0))?;
+    [LEADER, FOLLOWERS[0], FOLLOWERS[1]].iter().try_for_each(|node| client.notify(*node, STOP, 0))?;
     for thread in threads {
         thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     }

@@ -195,7 +195,7 @@ impl Samples {
     /// # Errors
     /// If the file cannot be written.
     pub(crate) fn conclude(&self, options: &Options, name: &str, figures: &[Figure]) -> Result<()> {
-        println!("{}", "");
+        println!();
         println!("{}", figures::table(self, figures));
         for ((case, system), reports) in &self.0 {
             for (round, report) in (1..).zip(reports) {

@@ -32,7 +32,14 @@ impl Story {
         self.1
     }
 
-    fn tell(&mut self, client: u32, called: i64, epoch: u32, told: (Step, Option<Stamp>), reads: Reads) -> Verdicts {
+    fn observe(
+        &mut self,
+        client: u32,
+        called: i64,
+        epoch: u32,
+        told: (Step, Option<Stamp>),
+        reads: Reads,
+    ) -> Verdicts {
         let (step, stamp) = told;
         let operation = Operation { client, called, returned: Some(called + 5), step, stamp };
         let epoch = Epoch(epoch);
@@ -42,7 +49,7 @@ impl Story {
     fn write(&mut self, client: u32, value: Option<Value>, stamp: Stamp) {
         let (called, step) = (self.now(), Step::write(1, value));
         self.0.begin(&step, called);
-        self.tell(client, called, stamp.epoch.0, (step, Some(stamp)), vec![]).unwrap();
+        self.observe(client, called, stamp.epoch.0, (step, Some(stamp)), vec![]).unwrap();
     }
 
     fn unknown(&mut self, client: u32, value: Option<Value>) {
@@ -53,7 +60,7 @@ impl Story {
 
     fn read(&mut self, client: u32, epoch: u32, found: Option<(Stamp, Value)>) -> Verdicts {
         let called = self.now();
-        self.tell(client, called, epoch, (Step::default(), None), vec![(1, found)])
+        self.observe(client, called, epoch, (Step::default(), None), vec![(1, found)])
     }
 
     fn judge(&self, without: &[u32]) -> Verdicts {
@@ -120,11 +127,11 @@ fn a_strong_epoch_is_linearizable_over_its_base() {
     stale.read(4, 2, Some((at(1, 6, 1), 11))).unwrap();
     refuses(stale.judge(&[]), "in epoch 2: key 1: a read");
     let (called, none) = (story.now(), Step::compare_and_set(1, Expected::Absent, Some(13), Some(false)));
-    story.tell(3, called, 2, (none, None), vec![]).unwrap();
+    story.observe(3, called, 2, (none, None), vec![]).unwrap();
     assert_eq!(story.judge(&[]), Ok(()));
     let (called, gone) = (story.now(), Step::compare_and_set(1, Expected::Absent, Some(14), Some(true)));
     story.0.begin(&gone, called);
-    story.tell(3, called, 2, (gone, Some(at(2, 9, 1))), vec![]).unwrap();
+    story.observe(3, called, 2, (gone, Some(at(2, 9, 1))), vec![]).unwrap();
     refuses(story.judge(&[]), "epoch 2 is not linearizable");
 }
 
@@ -202,7 +209,7 @@ fn a_write_runs_once_in_the_epoch_that_answers() {
     let mut story = Story::default();
     let (called, step) = (story.now(), Step::write(1, Some(10)));
     story.0.begin(&step, called);
-    refuses(story.tell(1, called, 2, (step, Some(at(1, 5, 1))), vec![]), "got the version");
+    refuses(story.observe(1, called, 2, (step, Some(at(1, 5, 1))), vec![]), "got the version");
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn token(seen: &[(u32, u64)]) -> Token {
 struct Story(Journal, i64);
 
 impl Story {
-    fn tell(&mut self, session: u32, token: Token, act: Act) -> Result<(), String> {
+    fn observe(&mut self, session: u32, token: Token, act: Act) -> Result<(), String> {
         self.1 += 10;
         if let Act::Write { key, value, .. } = act {
             self.0.begin(key, value, self.1);
@@ -25,11 +25,11 @@ impl Story {
     }
 
     fn write(&mut self, session: u32, key: Key, value: Option<Value>, stamp: Option<Stamp>) {
-        self.tell(session, token(&[]), Act::Write { key, value, stamp }).unwrap();
+        self.observe(session, token(&[]), Act::Write { key, value, stamp }).unwrap();
     }
 
     fn read(&mut self, session: u32, seen: Token, key: Key, found: Option<(Stamp, Value)>) -> Result<(), String> {
-        self.tell(session, seen, Act::Read { key, found })?;
+        self.observe(session, seen, Act::Read { key, found })?;
         self.0.sessions_hold()
     }
 }
@@ -80,12 +80,15 @@ fn each_stamp_belongs_to_one_write_above_its_token() {
     let mut story = Story::default();
     story.write(1, 1, Some(10), Some(at(5, 1)));
     let again = Act::Write { key: 1, value: Some(11), stamp: Some(at(5, 1)) };
-    assert!(story.tell(1, token(&[]), again).is_err());
+    assert!(story.observe(1, token(&[]), again).is_err());
     let below = Act::Write { key: 1, value: Some(12), stamp: Some(at(6, 2)) };
-    assert!(story.tell(1, token(&[(1, 6)]), below).is_err());
-    assert!(story.tell(1, token(&[]), Act::Read { key: 2, found: Some((at(9, 1), 10)) }).is_err(), "another key's");
+    assert!(story.observe(1, token(&[(1, 6)]), below).is_err());
     assert!(
-        story.tell(1, token(&[]), Act::Read { key: 1, found: Some((at(9, 1), 99)) }).is_err(),
+        story.observe(1, token(&[]), Act::Read { key: 2, found: Some((at(9, 1), 10)) }).is_err(),
+        "another key's"
+    );
+    assert!(
+        story.observe(1, token(&[]), Act::Read { key: 1, found: Some((at(9, 1), 99)) }).is_err(),
         "no client wrote this value"
     );
 }

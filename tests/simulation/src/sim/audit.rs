@@ -17,7 +17,7 @@ use duet_store::{Family, View, layout, memory::MemoryStore};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{task::JoinHandle, time::sleep};
 
-use super::sessions::{Space, parse_key, parse_value};
+use super::sessions::{TestedNamespace, parse_key, parse_value};
 use crate::checker::{
     Key, Value,
     eventual::{Holding, Memory},
@@ -65,7 +65,7 @@ impl Disks {
     ///
     /// # Errors
     /// If the state of one member contradicts itself.
-    pub(super) fn holdings(&self, space: &Space) -> Result<BTreeMap<NodeId, Holding>, String> {
+    pub(super) fn holdings(&self, space: &TestedNamespace) -> Result<BTreeMap<NodeId, Holding>, String> {
         let disks = self.lock().clone();
         let mut holdings = BTreeMap::new();
         for (node, disk) in disks {
@@ -145,7 +145,7 @@ pub(super) struct Auditor {
 
 impl Auditor {
     /// Starts the task.
-    pub(super) fn start(disks: Disks, spaces: Vec<Arc<Space>>) -> Auditor {
+    pub(super) fn start(disks: Disks, spaces: Vec<Arc<TestedNamespace>>) -> Auditor {
         let stop = Arc::new(Mutex::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
@@ -172,7 +172,11 @@ impl Auditor {
 }
 
 /// Checks all disks once.
-fn look(disks: &Disks, space: &Space, memories: &mut BTreeMap<(NamespaceId, NodeId), Memory>) -> Result<(), String> {
+fn look(
+    disks: &Disks,
+    space: &TestedNamespace,
+    memories: &mut BTreeMap<(NamespaceId, NodeId), Memory>,
+) -> Result<(), String> {
     let holdings = disks.holdings(space)?;
     let mut journal = space.journal();
     for (node, holding) in &holdings {

@@ -11,7 +11,7 @@ use super::{
     Bug, Fault, Finding, Plan, RECOVERY, Report, World,
     audit::Auditor,
     fingerprint, judge,
-    sessions::{self, Space, Tally},
+    sessions::{self, Tally, TestedNamespace},
     simulate, workload,
 };
 
@@ -139,7 +139,12 @@ async fn drive(plan: &EventualPlan, planted: Option<Bug>) -> Result<EventualRepo
 
 /// Waits until all members have the same data and claim all of it, owe each other nothing, and have
 /// forgotten all tombstones.
-async fn settle(world: &World, space: &Arc<Space>, deadline: Instant, did: &mut [u64; 4]) -> Result<(), String> {
+async fn settle(
+    world: &World,
+    space: &Arc<TestedNamespace>,
+    deadline: Instant,
+    did: &mut [u64; 4],
+) -> Result<(), String> {
     loop {
         match unsettled(world, space, did).await? {
             None => return Ok(()),
@@ -152,7 +157,7 @@ async fn settle(world: &World, space: &Arc<Space>, deadline: Instant, did: &mut 
 }
 
 /// Returns the work that is still open, or an error if it can never end.
-async fn unsettled(world: &World, space: &Space, did: &mut [u64; 4]) -> Result<Option<String>, String> {
+async fn unsettled(world: &World, space: &TestedNamespace, did: &mut [u64; 4]) -> Result<Option<String>, String> {
     let holdings = world.disks().holdings(space)?;
     if holdings.len() != space.members.len() {
         return Ok(Some(format!("only the nodes {:?} of {:?} have a replica", holdings.keys(), space.members)));
@@ -210,7 +215,7 @@ async fn unsettled(world: &World, space: &Space, did: &mut [u64; 4]) -> Result<O
 
 /// Checks the final state. No acknowledged write is missing, no delete was undone, each session has
 /// seen what it had to, and clients read the same data as on the disks.
-async fn at_the_end(world: &mut World, plan: &EventualPlan, space: &Space) -> Result<(), String> {
+async fn at_the_end(world: &mut World, plan: &EventualPlan, space: &TestedNamespace) -> Result<(), String> {
     let found = sessions::read_everything(world, plan, space, Instant::now() + RECOVERY).await?;
     let holdings = world.disks().holdings(space)?;
     let told = |what: String| format!("{}: {what}", space.name);

@@ -38,7 +38,7 @@ const OBSERVER: u32 = 101;
 const FIRST: u32 = 110;
 
 /// A namespace under test.
-pub(super) struct Space {
+pub(super) struct TestedNamespace {
     pub(super) name: String,
     pub(super) id: NamespaceId,
     pub(super) epoch: Epoch,
@@ -47,7 +47,7 @@ pub(super) struct Space {
     journal: Mutex<Journal>,
 }
 
-impl Space {
+impl TestedNamespace {
     /// Returns the journal of the writes.
     pub(super) fn journal(&self) -> MutexGuard<'_, Journal> {
         self.journal.lock()
@@ -55,7 +55,7 @@ impl Space {
 }
 
 /// Creates the namespaces of a plan, before the first fault.
-pub(super) async fn create(world: &mut World, plan: &EventualPlan) -> Result<Vec<Arc<Space>>, String> {
+pub(super) async fn create(world: &mut World, plan: &EventualPlan) -> Result<Vec<Arc<TestedNamespace>>, String> {
     let client = world.client(OBSERVER, Role::Admin).await?;
     let admin = client.admin().timeout(Duration::from_secs(30));
     let mut spaces = Vec::new();
@@ -64,7 +64,14 @@ pub(super) async fn create(world: &mut World, plan: &EventualPlan) -> Result<Vec
         let new = NewNamespace { copies: *copies, replicas: Some(*replicas), ..NewNamespace::eventual() };
         let info = admin.create_namespace(&name, new).await.map_err(|e| format!("create {name}: {e}"))?;
         let (id, epoch, members) = (info.id, info.epoch, info.members);
-        spaces.push(Arc::new(Space { name, id, epoch, copies: *copies, members, journal: Mutex::default() }));
+        spaces.push(Arc::new(TestedNamespace {
+            name,
+            id,
+            epoch,
+            copies: *copies,
+            members,
+            journal: Mutex::default(),
+        }));
     }
     Ok(spaces)
 }
@@ -87,7 +94,11 @@ pub struct Tally {
 }
 
 /// Starts the sessions of a plan, with the same number for each namespace.
-pub(super) async fn start(world: &mut World, plan: &EventualPlan, spaces: &[Arc<Space>]) -> Result<Sessions, String> {
+pub(super) async fn start(
+    world: &mut World,
+    plan: &EventualPlan,
+    spaces: &[Arc<TestedNamespace>],
+) -> Result<Sessions, String> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut workers = Vec::new();
     let mut number = 0;
@@ -138,7 +149,7 @@ impl Sessions {
 pub(super) async fn read_everything(
     world: &mut World,
     plan: &EventualPlan,
-    space: &Space,
+    space: &TestedNamespace,
     deadline: Instant,
 ) -> Result<Vec<(Key, Option<(Stamp, Value)>)>, String> {
     let client = loop {
@@ -170,7 +181,7 @@ struct Worker {
     keys: u16,
     deletes_percent: u32,
     rng: ChaCha8Rng,
-    space: Arc<Space>,
+    space: Arc<TestedNamespace>,
     ways: Vec<Namespace>,
     tokens: Vec<Token>,
     clock: Box<dyn Fn() -> i64 + Send + Sync>,
@@ -248,14 +259,14 @@ impl Worker {
             (None, Some(value)) if self.timed => self.unanswered.push((at, key, value)),
             (None, _) => {}
         }
-        self.tell(Some(self.number), called, Act::Write { key, value, stamp })
+        self.observe(Some(self.number), called, Act::Write { key, value, stamp })
     }
 
     async fn get(&mut self, way: &Namespace, key: Key) -> Result<(), String> {
         let (called, told) = ((self.clock)(), way.get(name(key)).await);
         let Some(found) = self.answer(told)? else { return Ok(()) };
         let found = found.map(|held| Ok::<_, String>((held.stamp, parse_value(&held.value)?))).transpose()?;
-        self.tell(Some(self.number), called, Act::Read { key, found })
+        self.observe(Some(self.number), called, Act::Read { key, found })
     }
 
     /// Reads without the guarantees of the session, and does not add the result to its token.
@@ -263,7 +274,7 @@ impl Worker {
         let (called, told) = ((self.clock)(), way.session(false).get(name(key)).await);
         let Some(found) = self.answer(told)? else { return Ok(()) };
         let found = found.map(|held| Ok::<_, String>((held.stamp, parse_value(&held.value)?))).transpose()?;
-        self.tell(None, called, Act::Read { key, found })
+        self.observe(None, called, Act::Read { key, found })
     }
 
     async fn scan(&mut self, way: &Namespace) -> Result<(), String> {
@@ -273,7 +284,7 @@ impl Worker {
         for key in 0..self.keys {
             let entry = entries.iter().find(|entry| entry.key == name(key));
             let found = entry.map(|entry| Ok::<_, String>((entry.stamp, parse_value(&entry.value)?))).transpose()?;
-            self.tell(Some(self.number), called, Act::Read { key, found })?;
+            self.observe(Some(self.number), called, Act::Read { key, found })?;
         }
         Ok(())
     }
@@ -293,7 +304,7 @@ impl Worker {
         }
     }
 
-    fn tell(&self, session: Option<u32>, called: i64, act: Act) -> Result<(), String> {
+    fn observe(&self, session: Option<u32>, called: i64, act: Act) -> Result<(), String> {
         let (returned, tokens) = ((self.clock)(), self.tokens.clone());
         let told = self.space.journal().told(Event { session, called, returned, tokens, act });
         told.map_err(|what| format!("{}: {what}", self.space.name))

@@ -12,8 +12,8 @@ use std::{
 };
 
 use duet_client::{
-    Admin, Client, ClientError, Error, Grant, Grantee, KeyRange, Namespace, NewNamespace, Quota, QuotaLimit, Right,
-    Terms,
+    Admin, Client, ClientError, Error, Grant, Grantee, KeyRange, Namespace, NamespacePolicy, NewNamespace, Quota,
+    QuotaLimit, Right,
     audit::{AuditEvent, Chain},
 };
 use duet_proto::{NodeId, Role};
@@ -259,7 +259,7 @@ async fn name_is_used_again(admin: &Admin, visitor: &Namespace) -> Result<(), St
     let admin = admin.timeout(RECOVERY);
     admin.delete_namespace(name).await.map_err(text)?;
     admin.create_namespace(name, NewNamespace::strong()).await.map_err(text)?;
-    if retry(async || admin.terms(name).await).await? != Terms::default() {
+    if retry(async || admin.terms(name).await).await? != NamespacePolicy::default() {
         return Err("a new namespace has the quota of a deleted one".into());
     }
     until(async || match visitor.get("k").await {

@@ -107,7 +107,7 @@ fn gap(answers: &[Instant], from: Instant, to: Instant) -> Duration {
     pairs.map(|pair| pair[1] - pair[0]).max().unwrap_or(to - from)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
     mutex.lock()
 }
 

@@ -8,19 +8,19 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Admin, Denial, Error, KeyRange, LeaseId, Missing, NamespaceName, Op, QuotaLimit, Requester, Right, Role, Terms,
-    Ungranted, Who,
+    Admin, Denial, Error, KeyRange, LeaseId, Missing, NamespaceName, NamespacePolicy, Op, QuotaLimit, Requester,
+    Right, Role, Ungranted, Who,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Gate, Pass, Planted,
+    Gate, Permit, Planted,
     event::{action, describe},
     gate::Tenant,
     needs::{self, AdminNeed},
-    permits::Permits,
+    privileges::Privileges,
     rate::Pace,
     whoami,
 };
@@ -43,9 +43,9 @@ pub enum Charge {
 
 /// The client of one connection.
 #[derive(Debug)]
-pub struct Visitor {
+pub struct ClientContext {
     client: Arc<Client>,
-    seats: Mutex<BTreeMap<NamespaceName, Arc<Seat>>>,
+    namespaces: Mutex<BTreeMap<NamespaceName, Arc<NamespaceAccess>>>,
 }
 
 #[derive(Debug)]
@@ -56,23 +56,23 @@ pub(crate) struct Client {
 
 /// Everything that decides the requests of one client in one namespace, as of one revision of the policy.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct NamespaceAccess {
     pub(crate) client: Arc<Client>,
     pub(crate) name: NamespaceName,
     revision: u64,
     /// `None` if the policy has no such namespace.
     pub(crate) tenant: Option<Arc<Tenant>>,
-    pub(crate) terms: Terms,
-    pub(crate) takes_turns: bool,
-    granted: Permits,
+    pub(crate) terms: NamespacePolicy,
+    pub(crate) is_queued: bool,
+    granted: Privileges,
     is_open: bool,
     /// In an open namespace: rights that requests have needed although they were not granted, for reading and for writing.
     used: Arc<Mutex<[Option<Missing>; 2]>>,
 }
 
-impl Visitor {
-    pub(crate) fn new(gate: Arc<Gate>, requester: Requester) -> Visitor {
-        Visitor { client: Arc::new(Client { gate, requester }), seats: Mutex::default() }
+impl ClientContext {
+    pub(crate) fn new(gate: Arc<Gate>, requester: Requester) -> ClientContext {
+        ClientContext { client: Arc::new(Client { gate, requester }), namespaces: Mutex::default() }
     }
 
     /// Returns who the client is.
@@ -93,35 +93,35 @@ impl Visitor {
         charge: Charge,
         lease_keys: LeaseKeys<'_>,
         deadline: Instant,
-    ) -> Result<Pass, Error> {
+    ) -> Result<Permit, Error> {
         // The node that a guest is connected to has decided already.
         if matches!(self.requester().who, Who::Node(_)) {
-            return Ok(Pass::default());
+            return Ok(Permit::default());
         }
-        let (mut seat, mut has_leases) = (self.seat(name), false);
-        if seat.tenant.is_none() || seat.decide(op, |_, _| has_leases = true).is_err() || has_leases {
+        let (mut access, mut has_leases) = (self.access(name), false);
+        if access.tenant.is_none() || access.decide(op, |_, _| has_leases = true).is_err() || has_leases {
             // This is rare. The box keeps the future of all other requests small.
-            seat = Box::pin(self.look_closer(name, op, lease_keys, deadline)).await?;
+            access = Box::pin(self.authorize_slow(name, op, lease_keys, deadline)).await?;
         }
-        let (mut pass, place) = Pass::begin(seat, op, charge)?;
+        let (mut permit, place) = Permit::begin(access, op, charge)?;
         if let Some(place) = place {
-            Box::pin(pass.wait(place, deadline)).await?;
+            Box::pin(permit.wait(place, deadline)).await?;
         }
-        Ok(pass)
+        Ok(permit)
     }
 
     /// Decides by the latest policy, and by the keys of leases.
-    async fn look_closer(
+    async fn authorize_slow(
         &self,
         name: &NamespaceName,
         op: &Op,
         lease_keys: LeaseKeys<'_>,
         deadline: Instant,
-    ) -> Result<Arc<Seat>, Error> {
-        let (seat, mut leases) =
-            (self.latest(name, deadline, |seat| seat.decide(op, |_, _| ()).is_ok()).await?, Vec::new());
-        let mut decided = seat.decide(op, |right, lease| leases.push((right, lease)));
-        if decided.is_ok() && seat.tenant.is_none() {
+    ) -> Result<Arc<NamespaceAccess>, Error> {
+        let (access, mut leases) =
+            (self.latest(name, deadline, |access| access.decide(op, |_, _| ()).is_ok()).await?, Vec::new());
+        let mut decided = access.decide(op, |right, lease| leases.push((right, lease)));
+        if decided.is_ok() && access.tenant.is_none() {
             return Err(Error::NamespaceNotFound { name: name.clone() });
         }
         leases.sort_unstable();
@@ -129,12 +129,12 @@ impl Visitor {
         while decided.is_ok()
             && let Some((right, lease)) = leases.pop()
         {
-            if !lease_keys(lease).await?.iter().all(|key| seat.granted.covers_key(right, key)) {
-                decided = Err(seat.denied(Missing::Lease(right, lease)));
+            if !lease_keys(lease).await?.iter().all(|key| access.granted.covers_key(right, key)) {
+                decided = Err(access.denied(Missing::Lease(right, lease)));
             }
         }
-        decided.map_err(|error| seat.refuse(action(op), error))?;
-        Ok(seat)
+        decided.map_err(|error| access.refuse(action(op), error))?;
+        Ok(access)
     }
 
     /// Returns the seat in a namespace. If that is unknown or the seat does not suffice, the catalog may have news.
@@ -142,16 +142,16 @@ impl Visitor {
         &self,
         name: &NamespaceName,
         deadline: Instant,
-        suffices: impl Fn(&Seat) -> bool,
-    ) -> Result<Arc<Seat>, Error> {
-        let (seat, gate) = (self.seat(name), &self.client.gate);
-        match suffices(&seat) {
-            true if seat.tenant.is_some() => return Ok(seat),
+        suffices: impl Fn(&NamespaceAccess) -> bool,
+    ) -> Result<Arc<NamespaceAccess>, Error> {
+        let (access, gate) = (self.access(name), &self.client.gate);
+        match suffices(&access) {
+            true if access.tenant.is_some() => return Ok(access),
             // The namespace may exist, and be closed.
             true => (gate.refresh)(deadline).await?,
             false => gate.catch_up().await,
         }
-        Ok(self.seat(name))
+        Ok(self.access(name))
     }
 
     /// Checks a request for administration.
@@ -170,12 +170,13 @@ impl Visitor {
             }
             AdminNeed::SomeGrant | AdminNeed::Cluster => Err(unauthorized()),
             AdminNeed::Any(name) => {
-                self.latest(name, deadline, |seat| seat.administer(None).is_ok()).await?.administer(None)
+                self.latest(name, deadline, |access| access.administer(None).is_ok()).await?.administer(None)
             }
             AdminNeed::Keys(name, range) => {
-                let seat = self.latest(name, deadline, |seat| seat.administer(Some(range)).is_ok()).await?;
-                seat.administer(Some(range))
-                    .and_then(|()| if admin.is_write() { seat.count_change() } else { Ok(()) })
+                let access = self.latest(name, deadline, |access| access.administer(Some(range)).is_ok()).await?;
+                access
+                    .administer(Some(range))
+                    .and_then(|()| if admin.is_write() { access.count_change() } else { Ok(()) })
             }
         };
         decided.map_err(|error| gate.refuse(requester, admin.namespace(), describe(admin).0, error))
@@ -186,9 +187,9 @@ impl Visitor {
     /// # Errors
     /// [`Error::Denied`] or [`Error::Unauthorized`].
     pub async fn administers(&self, name: &NamespaceName, action: &str, deadline: Instant) -> Result<(), Error> {
-        let decide = |seat: &Seat| seat.administer(Some(&needs::ALL));
-        let seat = self.latest(name, deadline, |seat| decide(seat).is_ok()).await?;
-        decide(&seat).map_err(|error| seat.refuse(action, error))
+        let decide = |access: &NamespaceAccess| access.administer(Some(&needs::ALL));
+        let access = self.latest(name, deadline, |access| decide(access).is_ok()).await?;
+        decide(&access).map_err(|error| access.refuse(action, error))
     }
 
     /// Returns whether the client may know of a namespace.
@@ -197,7 +198,7 @@ impl Visitor {
         let (policy, requester) = (self.client.gate.policy(), self.requester());
         requester.rules_cluster()
             || !policy.is_closed(name)
-            || !Permits::granted(&*policy, &requester.who, name).is_empty()
+            || !Privileges::granted(&*policy, &requester.who, name).is_empty()
     }
 
     /// Checks that the client may know of a namespace.
@@ -205,7 +206,7 @@ impl Visitor {
     /// # Errors
     /// [`Error::Denied`].
     pub fn see(&self, name: &NamespaceName) -> Result<(), Error> {
-        if self.sees(name) { Ok(()) } else { Err(self.seat(name).denied(Missing::Any)) }
+        if self.sees(name) { Ok(()) } else { Err(self.access(name).denied(Missing::Any)) }
     }
 
     /// Waits for the changes of a watch that has passed, but only as long as the client may read its range.
@@ -224,9 +225,9 @@ impl Visitor {
         }
         let (mut policies, mut changes) = (gate.policy.subscribe(), std::pin::pin!(changes));
         loop {
-            let seat = self.seat(name);
-            if !seat.is_open && !seat.granted.covers(Right::Read, range) {
-                return Err(seat.refuse("watch", seat.denied(Missing::Keys(Right::Read, range.clone()))));
+            let access = self.access(name);
+            if !access.is_open && !access.granted.covers(Right::Read, range) {
+                return Err(access.refuse("watch", access.denied(Missing::Keys(Right::Read, range.clone()))));
             }
             tokio::select! {
                 biased;
@@ -236,36 +237,36 @@ impl Visitor {
         }
     }
 
-    fn seat(&self, name: &NamespaceName) -> Arc<Seat> {
+    fn access(&self, name: &NamespaceName) -> Arc<NamespaceAccess> {
         let Client { gate, requester } = &*self.client;
-        let mut seats = self.seats.lock();
-        let known = seats.get(name);
-        let is_current = |seat: &&Arc<Seat>| {
-            seat.revision == gate.revision.load(Relaxed) || gate.has_planted(Planted::RightsOfFirstRequest)
+        let mut namespaces = self.namespaces.lock();
+        let known = namespaces.get(name);
+        let is_current = |access: &&Arc<NamespaceAccess>| {
+            access.revision == gate.revision.load(Relaxed) || gate.has_planted(Planted::RightsOfFirstRequest)
         };
-        if let Some(seat) = known.filter(is_current) {
-            return seat.clone();
+        if let Some(access) = known.filter(is_current) {
+            return access.clone();
         }
         let policy = gate.policy();
         let id = policy.id(name);
         let is_stranger = matches!(&requester.who, Who::Guest(guest) if guest.namespace != *name);
-        let seat = Arc::new(Seat {
+        let access = Arc::new(NamespaceAccess {
             client: self.client.clone(),
             name: name.clone(),
             revision: policy.revision(),
             tenant: id.map(|id| gate.tenant(name, id)),
             terms: id.map(|id| policy.terms(id)).unwrap_or_default(),
-            takes_turns: gate.config.fair && policy.has_rights(),
-            granted: Permits::granted(&*policy, &requester.who, name),
+            is_queued: gate.config.fair && policy.has_rights(),
+            granted: Privileges::granted(&*policy, &requester.who, name),
             is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,
-            used: known.map(|seat| seat.used.clone()).unwrap_or_default(),
+            used: known.map(|access| access.used.clone()).unwrap_or_default(),
         });
         // A client can invent any number of names.
         match id {
-            Some(_) => seats.insert(name.clone(), seat.clone()),
-            None => seats.remove(name),
+            Some(_) => namespaces.insert(name.clone(), access.clone()),
+            None => namespaces.remove(name),
         };
-        seat
+        access
     }
 
     fn is_granted(&self) -> bool {
@@ -280,24 +281,25 @@ impl Visitor {
         }
         let lost =
             |needed| Ungranted { user: requester.user().map(ToOwned::to_owned), address: requester.address, needed };
-        let names: Vec<NamespaceName> = self.seats.lock().keys().cloned().collect();
+        let names: Vec<NamespaceName> = self.namespaces.lock().keys().cloned().collect();
         if names.is_empty() && only.is_none() && matches!(requester.who, Who::Client { .. }) && !self.is_granted() {
             return vec![lost(None)];
         }
-        let seats = names.iter().filter(|name| only.is_none_or(|only| only == *name)).map(|name| self.seat(name));
-        let needed = seats.filter(|seat| seat.is_open).flat_map(|seat| {
-            let used = seat.used.lock().clone();
+        let namespaces =
+            names.iter().filter(|name| only.is_none_or(|only| only == *name)).map(|name| self.access(name));
+        let needed = namespaces.filter(|access| access.is_open).flat_map(|access| {
+            let used = access.used.lock().clone();
             let lacks = |missing: &Missing| match missing {
-                Missing::Keys(right, range) => !seat.granted.covers(*right, range),
-                _ => seat.granted.is_empty(),
+                Missing::Keys(right, range) => !access.granted.covers(*right, range),
+                _ => access.granted.is_empty(),
             };
-            Vec::from_iter(used.into_iter().flatten().filter(lacks).map(|missing| seat.denial(missing)))
+            Vec::from_iter(used.into_iter().flatten().filter(lacks).map(|missing| access.denial(missing)))
         });
         needed.map(Some).map(lost).collect()
     }
 }
 
-impl Seat {
+impl NamespaceAccess {
     /// Decides an operation. The caller must still check the keys of the leases that `leased` gets.
     fn decide(&self, op: &Op, leased: impl FnMut(Right, LeaseId)) -> Result<(), Error> {
         let requester = &self.client.requester;

@@ -43,7 +43,7 @@ pub(crate) struct Demands {
 
 #[derive(Debug, Default)]
 struct DemandState {
-    here: BTreeMap<NamespaceId, Arc<Turns>>,
+    here: BTreeMap<NamespaceId, Arc<FairQueue>>,
     /// For each node, the two smallest demands, and when they were measured.
     least: BTreeMap<NodeId, (Vec<Demand>, Instant)>,
 }
@@ -67,13 +67,13 @@ impl Demands {
     pub(crate) fn measure(&self, me: NodeId, now: Instant) -> Vec<Demand> {
         let mut all = std::mem::take(&mut self.state.lock().here);
         let mut least = Vec::with_capacity(all.len());
-        all.retain(|namespace, turns| {
-            turns.measure(now).map(|requests| least.push(Demand { requests, namespace: *namespace })).is_some()
+        all.retain(|namespace, fair_queue| {
+            fair_queue.measure(now).map(|requests| least.push(Demand { requests, namespace: *namespace })).is_some()
         });
         least.sort_unstable();
         least.truncate(2);
         self.note(me, least.clone(), now);
-        all.values().for_each(|turns| turns.limit(self.beside(turns.namespace, now), now));
+        all.values().for_each(|fair_queue| fair_queue.limit(self.beside(fair_queue.namespace, now), now));
         self.state.lock().here.append(&mut all);
         least
     }
@@ -81,17 +81,17 @@ impl Demands {
 
 /// The requests of one namespace.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct FairQueue {
     namespace: NamespaceId,
-    line: Mutex<Line>,
+    state: Mutex<QueueState>,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct QueueState {
     /// The weight of the running requests, and that of the waiting ones.
     running: u32,
     waiting: u32,
-    queue: VecDeque<(u32, oneshot::Sender<Turn>)>,
+    queue: VecDeque<(u32, oneshot::Sender<QueueSlot>)>,
     /// The sum of the demands that requests have found since the last measurement, and the number of these requests.
     found: (u64, u64),
     /// The highest recent average, and when it was measured. `None` if the namespace is not in use.
@@ -105,90 +105,94 @@ struct Line {
 
 /// The right of a request to run. The next one may run when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    turns: Arc<Turns>,
+pub(crate) struct QueueSlot {
+    fair_queue: Arc<FairQueue>,
     weight: u32,
     /// When the request may begin, if it is one of a window.
     pub(crate) begins: Option<Instant>,
 }
 
-impl Turns {
-    pub(crate) fn new(namespace: NamespaceId) -> Arc<Turns> {
-        Arc::new(Turns { namespace, line: Mutex::default() })
+impl FairQueue {
+    pub(crate) fn new(namespace: NamespaceId) -> Arc<FairQueue> {
+        Arc::new(FairQueue { namespace, state: Mutex::default() })
     }
 
     /// Returns the turn of a request, or its place in the line.
-    pub(crate) fn take(self: &Arc<Turns>, weight: u32, demands: &Demands) -> Result<Turn, oneshot::Receiver<Turn>> {
-        let mut line = self.line.lock();
-        if !std::mem::replace(&mut line.is_listed, true) {
-            line.beside = demands.beside(self.namespace, Instant::now());
+    pub(crate) fn take(
+        self: &Arc<FairQueue>,
+        weight: u32,
+        demands: &Demands,
+    ) -> Result<QueueSlot, oneshot::Receiver<QueueSlot>> {
+        let mut state = self.state.lock();
+        if !std::mem::replace(&mut state.is_listed, true) {
+            state.beside = demands.beside(self.namespace, Instant::now());
             demands.state.lock().here.insert(self.namespace, self.clone());
             demands.used.notify_one();
         }
-        let demand = line.running + line.waiting + weight;
-        line.found = (line.found.0 + u64::from(demand), line.found.1 + 1);
-        if line.window.is_none() && line.is_busy(demand) {
-            line.window = Some(Window::new(Instant::now()));
+        let demand = state.running + state.waiting + weight;
+        state.found = (state.found.0 + u64::from(demand), state.found.1 + 1);
+        if state.window.is_none() && state.is_busy(demand) {
+            state.window = Some(Window::new(Instant::now()));
         }
-        if line.queue.is_empty() && line.has_room(weight) {
-            return Ok(self.begin(&mut line, weight, Duration::ZERO));
+        if state.queue.is_empty() && state.has_room(weight) {
+            return Ok(self.begin(&mut state, weight, Duration::ZERO));
         }
-        let (tell, turn) = oneshot::channel();
-        line.waiting += weight;
-        line.queue.push_back((weight, tell));
-        Err(turn)
+        let (tell, slot) = oneshot::channel();
+        state.waiting += weight;
+        state.queue.push_back((weight, tell));
+        Err(slot)
     }
 
-    fn begin(self: &Arc<Turns>, line: &mut Line, weight: u32, pause: Duration) -> Turn {
-        line.running += weight;
-        Turn { turns: self.clone(), weight, begins: line.window.as_ref().map(|_| Instant::now() + pause) }
+    fn begin(self: &Arc<FairQueue>, state: &mut QueueState, weight: u32, pause: Duration) -> QueueSlot {
+        state.running += weight;
+        QueueSlot { fair_queue: self.clone(), weight, begins: state.window.as_ref().map(|_| Instant::now() + pause) }
     }
 
     /// Changes the line, and then lets the requests run for which it has room.
-    fn change(self: &Arc<Turns>, change: impl FnOnce(&mut Line)) {
+    fn change(self: &Arc<FairQueue>, change: impl FnOnce(&mut QueueState)) {
         let mut next = Vec::new();
-        let mut line = self.line.lock();
-        change(&mut line);
-        while line.queue.front().is_some_and(|(weight, _)| line.has_room(*weight))
-            && let Some((weight, tell)) = line.queue.pop_front()
+        let mut state = self.state.lock();
+        change(&mut state);
+        while state.queue.front().is_some_and(|(weight, _)| state.has_room(*weight))
+            && let Some((weight, tell)) = state.queue.pop_front()
         {
-            line.waiting -= weight;
+            state.waiting -= weight;
             if !tell.is_closed() {
-                let pause = line.window.as_ref().map(|window| window.pause(line.beside)).unwrap_or_default();
-                next.push((tell, self.begin(&mut line, weight, pause)));
+                let pause = state.window.as_ref().map(|window| window.pause(state.beside)).unwrap_or_default();
+                next.push((tell, self.begin(&mut state, weight, pause)));
             }
         }
         // A turn that nobody receives ends at once, and needs the lock for that.
-        drop(line);
-        next.into_iter().for_each(|(tell, turn)| drop(tell.send(turn)));
+        drop(state);
+        next.into_iter().for_each(|(tell, slot)| drop(tell.send(slot)));
     }
 
     /// Returns the recent demand, unless the namespace is no longer in use.
     fn measure(&self, now: Instant) -> Option<u32> {
-        let line = &mut *self.line.lock();
-        let (sum, requests) = std::mem::take(&mut line.found);
-        let average = sum.checked_div(requests).map_or(line.running + line.waiting, |average| average as u32);
-        line.demand = line.demand.filter(|(_, at)| now < *at + IN_USE);
-        if average > 0 && line.demand.is_none_or(|(demand, at)| average >= demand || now >= at + IN_USE / 2) {
-            line.demand = Some((average, now));
+        let state = &mut *self.state.lock();
+        let (sum, requests) = std::mem::take(&mut state.found);
+        let average = sum.checked_div(requests).map_or(state.running + state.waiting, |average| average as u32);
+        state.demand = state.demand.filter(|(_, at)| now < *at + IN_USE);
+        if average > 0 && state.demand.is_none_or(|(demand, at)| average >= demand || now >= at + IN_USE / 2) {
+            state.demand = Some((average, now));
         }
-        if line.demand.is_none() {
-            *line = Line::default();
+        if state.demand.is_none() {
+            *state = QueueState::default();
         }
-        line.demand.map(|(demand, _)| demand)
+        state.demand.map(|(demand, _)| demand)
     }
 
     /// Begins or ends the waiting, according to the smallest demand of another namespace.
-    fn limit(self: &Arc<Turns>, beside: Option<u32>, now: Instant) {
-        self.change(|line| {
-            line.beside = beside;
-            let is_busy = line.demand.is_some_and(|(demand, _)| line.is_busy(demand));
-            line.window = is_busy.then(|| line.window.take().unwrap_or_else(|| Window::new(now)));
+    fn limit(self: &Arc<FairQueue>, beside: Option<u32>, now: Instant) {
+        self.change(|state| {
+            state.beside = beside;
+            let is_busy = state.demand.is_some_and(|(demand, _)| state.is_busy(demand));
+            state.window = is_busy.then(|| state.window.take().unwrap_or_else(|| Window::new(now)));
         });
     }
 }
 
-impl Line {
+impl QueueState {
     fn is_busy(&self, demand: u32) -> bool {
         demand > FREE && self.beside.is_some_and(|beside| demand > BUSY.saturating_mul(beside))
     }
@@ -199,11 +203,11 @@ impl Line {
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
-        self.turns.change(|line| {
-            line.running -= self.weight;
-            if let Some((window, began)) = line.window.as_mut().zip(self.begins) {
+        self.fair_queue.change(|state| {
+            state.running -= self.weight;
+            if let Some((window, began)) = state.window.as_mut().zip(self.begins) {
                 window.note(began, Instant::now());
             }
         });

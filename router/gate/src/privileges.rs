@@ -1,7 +1,7 @@
 //! The rights of one client in one namespace.
 
 use bytes::Bytes;
-use duet_proto::{Guest, KeyRange, Missing, NamespaceName, Op, Proof, Realm, Right, User, Who};
+use duet_proto::{Guest, KeyRange, Missing, NamespaceName, Op, Proof, Right, RightsTable, User, Who};
 
 use crate::{
     Policy,
@@ -10,12 +10,16 @@ use crate::{
 
 /// For each right, the ranges that have it: sorted, and with a gap between any two.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Permits([Vec<KeyRange>; 3]);
+pub(crate) struct Privileges([Vec<KeyRange>; 3]);
 
 /// Returns the entries that are the client's user: in the realm of the cluster, and in that of a namespace.
 ///
 /// A namespace's user with a password is a user of its own. One without a password is the cluster's user of that name.
-pub(crate) fn users<'a>(who: &Who, cluster: Option<&'a Realm>, own: Option<&'a Realm>) -> [Option<&'a User>; 2] {
+pub(crate) fn users<'a>(
+    who: &Who,
+    cluster: Option<&'a RightsTable>,
+    own: Option<&'a RightsTable>,
+) -> [Option<&'a User>; 2] {
     let (name, proof) = match who {
         Who::Client { name, .. } => (name, Proof::Certificate),
         Who::Guest(Guest { user: Some((name, proof)), .. }) => (name, *proof),
@@ -44,30 +48,30 @@ pub(crate) fn has_no_key(range: &KeyRange) -> bool {
     range.end.as_ref().is_some_and(|end| *end <= range.start || end[..] == [0])
 }
 
-impl Permits {
+impl Privileges {
     /// Returns the rights that were granted to a client. In an open namespace, it has more.
-    pub(crate) fn granted(policy: &dyn Policy, who: &Who, name: &NamespaceName) -> Permits {
-        let mut permits = Permits::default();
+    pub(crate) fn granted(policy: &dyn Policy, who: &Who, name: &NamespaceName) -> Privileges {
+        let mut privileges = Privileges::default();
         match who {
-            Who::Guest(guest) if guest.namespace != *name || name.is_system() => return permits,
+            Who::Guest(guest) if guest.namespace != *name || name.is_system() => return privileges,
             Who::Guest(Guest { user: Some((_, Proof::File)), .. }) => {
-                permits.add([Right::Read, Right::Write], &needs::ALL)
+                privileges.add([Right::Read, Right::Write], &needs::ALL)
             }
             _ => {}
         }
         let realms = [policy.cluster(), policy.realm_of(name)];
         let [shared, local] = users(who, realms[0], realms[1]);
-        if local.is_some_and(|user| user.roles.contains(Realm::ROOT)) {
-            permits.add([Right::Admin], &needs::ALL);
+        if local.is_some_and(|user| user.roles.contains(RightsTable::ROOT)) {
+            privileges.add([Right::Admin], &needs::ALL);
         }
         for (realm, user) in realms.into_iter().zip([shared, local]).filter_map(|(realm, user)| realm.zip(user)) {
             let grants = user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten();
             for grant in grants.filter(|grant| grant.namespaces.matches(name)) {
-                permits.add(grant.rights.iter().copied(), &grant.range);
+                privileges.add(grant.rights.iter().copied(), &grant.range);
             }
         }
-        permits.0.iter_mut().for_each(merge);
-        permits
+        privileges.0.iter_mut().for_each(merge);
+        privileges
     }
 
     fn add(&mut self, rights: impl IntoIterator<Item = Right>, range: &KeyRange) {

@@ -14,7 +14,7 @@ use duet_proto::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::Inner;
+use super::RouterState;
 use crate::catalog::NamespaceRecord;
 
 /// The size of an element's row beside its key, its name and its value, in bytes.
@@ -49,16 +49,16 @@ impl Growth {
 
 /// The growth of the writes under way, for each namespace.
 #[derive(Debug, Default)]
-pub(super) struct Space(Mutex<BTreeMap<NamespaceId, Growth>>);
+pub(super) struct QuotaReservations(Mutex<BTreeMap<NamespaceId, Growth>>);
 
 /// The space of a write under way.
 pub(super) struct Reserved<'a> {
-    space: &'a Space,
+    reservations: &'a QuotaReservations,
     id: NamespaceId,
     growth: Growth,
 }
 
-impl Space {
+impl QuotaReservations {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
         self.0.lock()
     }
@@ -84,13 +84,13 @@ impl Space {
             return Err(QuotaLimit::Keys(limit));
         }
         all.insert(id, then);
-        Ok(Reserved { space: self, id, growth })
+        Ok(Reserved { reservations: self, id, growth })
     }
 }
 
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        let mut all = self.space.lock();
+        let mut all = self.reservations.lock();
         let rest =
             all.remove(&self.id).unwrap_or_default() + Growth { bytes: -self.growth.bytes, keys: -self.growth.keys };
         if rest != Growth::default() {
@@ -99,7 +99,7 @@ impl Drop for Reserved<'_> {
     }
 }
 
-impl Inner {
+impl RouterState {
     /// Returns how much data this node has of a namespace.
     pub(super) fn amount(&self, id: NamespaceId) -> Amount {
         self.strong.feed(id).amount()
@@ -123,11 +123,11 @@ impl Inner {
             replaced.push(read);
             None
         });
-        if let Ok(reserved) = self.space.reserve(record.id, quota, most, stored) {
+        if let Ok(reserved) = self.reservations.reserve(record.id, quota, most, stored) {
             planted_bug!(
                 self,
                 SpaceNotReserved,
-                return Ok(Reserved { space: &self.space, id: record.id, growth: Growth::default() })
+                return Ok(Reserved { reservations: &self.reservations, id: record.id, growth: Growth::default() })
             );
             return Ok(reserved);
         }
@@ -143,7 +143,7 @@ impl Inner {
         }
         let mut sizes = sizes.into_iter();
         let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-        let reserved = self.space.reserve(record.id, quota, exact, stored);
+        let reserved = self.reservations.reserve(record.id, quota, exact, stored);
         reserved.map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
     }
 

@@ -28,7 +28,7 @@ use crate::{
     error,
     room::Room,
     service::{Answers, Api},
-    space::Space,
+    space::EtcdNamespace,
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
@@ -53,9 +53,9 @@ const REMOVALS: usize = 10;
 
 /// The line for a lock or an election.
 #[derive(Clone, Debug)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     api: Api,
-    space: Space,
+    space: EtcdNamespace,
     /// What all keys of the line begin with.
     prefix: Bytes,
     /// The memory for watches.
@@ -64,7 +64,7 @@ pub(crate) struct Line {
 
 /// The key of a client that has the turn.
 #[derive(Clone, Debug)]
-pub(crate) struct Turn {
+pub(crate) struct Holder {
     pub(crate) header: Option<ResponseHeader>,
     pub(crate) key: Bytes,
     /// The revision in which the key was created.
@@ -84,25 +84,25 @@ struct Place {
     earlier: bool,
 }
 
-impl Line {
+impl WaitQueue {
     /// Returns the line of a name. Only strong namespaces have lines.
-    pub(crate) async fn new(api: &Api, space: &Space, name: &Bytes) -> Result<Line, Status> {
+    pub(crate) async fn new(api: &Api, space: &EtcdNamespace, name: &Bytes) -> Result<WaitQueue, Status> {
         // This node learns of a switch with its next answer.
         if space.mode().await? == Mode::Eventual && space.now(&space.reading(false)).await?.mode == Mode::Eventual {
             return Err(only_strong(space));
         }
         let prefix = [name, &b"/"[..]].concat().into();
-        Ok(Line { api: api.clone(), space: space.clone(), prefix, room: Room::default() })
+        Ok(WaitQueue { api: api.clone(), space: space.clone(), prefix, room: Room::default() })
     }
 
     /// Uses the memory of a connection for its watches.
-    pub(crate) fn within(self, room: &Room) -> Line {
-        Line { room: room.within(), ..self }
+    pub(crate) fn within(self, room: &Room) -> WaitQueue {
+        WaitQueue { room: room.within(), ..self }
     }
 
     /// Waits until the client with this lease has the turn. If the caller stops waiting, the client leaves the line.
     /// `expired` is the error for a lease that ends meanwhile.
-    pub(crate) async fn wait(self, lease: i64, value: Bytes, expired: fn() -> Status) -> Result<Turn, Status> {
+    pub(crate) async fn wait(self, lease: i64, value: Bytes, expired: fn() -> Status) -> Result<Holder, Status> {
         let (mut sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let mut place = None;
@@ -121,9 +121,9 @@ impl Line {
         lease: i64,
         value: Bytes,
         expired: fn() -> Status,
-        client: &mut oneshot::Sender<Result<Turn, Status>>,
+        client: &mut oneshot::Sender<Result<Holder, Status>>,
         place: &mut Option<Place>,
-    ) -> Result<Turn, Status> {
+    ) -> Result<Holder, Status> {
         let lease = match lease {
             0 => self.space.grant(LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await?.id,
             lease => lease,
@@ -136,20 +136,20 @@ impl Line {
                 taken => place.insert(taken?),
             };
             // Without the key, the lease has ended, or an earlier call of the client has removed it.
-            while let Some((line, at)) = self.find(&place.write.key).await? {
+            while let Some((wait_queue, at)) = self.find(&place.write.key).await? {
                 let Some(before) = at.checked_sub(1) else {
-                    let (key, created) = (place.write.key.clone(), line.kvs[at].create_revision);
-                    return Ok(Turn { header: line.header, key, created, lease });
+                    let (key, created) = (place.write.key.clone(), wait_queue.kvs[at].create_revision);
+                    return Ok(Holder { header: wait_queue.header, key, created, lease });
                 };
                 if place.earlier {
                     // A switch of the mode and back may have given the key another revision.
-                    place.created = line.kvs[at].create_revision;
+                    place.created = wait_queue.kvs[at].create_revision;
                     self.renew(place).await?;
                     continue;
                 }
                 let deletion = WatchCreateRequest {
-                    key: line.kvs[before].key.clone(),
-                    start_revision: revision(line.header.as_ref()) + 1,
+                    key: wait_queue.kvs[before].key.clone(),
+                    start_revision: revision(wait_queue.header.as_ref()) + 1,
                     filters: vec![FilterType::Noput.into()],
                     ..WatchCreateRequest::default()
                 };
@@ -193,9 +193,9 @@ impl Line {
 
     /// Returns all clients in the line, and the number of those before a key. Returns `None` if the key is not there.
     async fn find(&self, key: &Bytes) -> Result<Option<(RangeResponse, usize)>, Status> {
-        let line = self.read(self.everyone()).await?;
-        let at = line.kvs.iter().position(|entry| entry.key == *key);
-        Ok(at.map(|at| (line, at)))
+        let wait_queue = self.read(self.everyone()).await?;
+        let at = wait_queue.kvs.iter().position(|entry| entry.key == *key);
+        Ok(at.map(|at| (wait_queue, at)))
     }
 
     /// Removes the key of a client, unless a later call of the client has written it.
@@ -222,8 +222,8 @@ impl Line {
 
     /// Returns the client that has the turn, and the header of the answer.
     pub(crate) async fn first(&self) -> Result<(Option<ResponseHeader>, Option<KeyValue>), Status> {
-        let mut line = self.read(RangeRequest { keys_only: false, limit: 1, ..self.everyone() }).await?;
-        Ok((line.header, line.kvs.pop()))
+        let mut wait_queue = self.read(RangeRequest { keys_only: false, limit: 1, ..self.everyone() }).await?;
+        Ok((wait_queue.header, wait_queue.kvs.pop()))
     }
 
     /// Returns the request for all clients in the line, in the order of their places.
@@ -335,7 +335,7 @@ pub(crate) fn uncoded(status: Status) -> Status {
     }
 }
 
-fn only_strong(space: &Space) -> Status {
+fn only_strong(space: &EtcdNamespace) -> Status {
     let name = space.name();
     error::unsupported(format!(
         "locks and elections need a strong namespace, and {name} is eventual; switch it with: \

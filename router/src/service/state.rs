@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, space::Space,
+    Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, reservations::QuotaReservations,
     timestamps::TimestampRequest, write_ids::WriteIds,
 };
 use crate::catalog::{
@@ -36,14 +36,14 @@ use crate::catalog::{
 /// Pause before a write of unknown outcome is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) struct Inner {
+pub(crate) struct RouterState {
     pub(crate) config: Config,
     pub(crate) strong: Strong,
     pub(crate) eventual: Eventual,
     pub(crate) clock: Arc<NodeClock>,
     pub(crate) committer: Committer,
     pub(crate) gate: Arc<Gate>,
-    pub(super) space: Space,
+    pub(super) reservations: QuotaReservations,
     pub(super) local_view: LocalView,
     /// Notified when a local replica was created or removed, or accepts writes again.
     pub(crate) replicas_changed: Notify,
@@ -72,7 +72,7 @@ pub(crate) struct Inner {
 /// Returns the nodes to which this one is connected.
 pub(super) type Connected = Box<dyn Fn() -> Vec<NodeId> + Send + Sync>;
 
-impl Inner {
+impl RouterState {
     pub(super) fn new(
         config: Config,
         strong: Strong,
@@ -80,8 +80,8 @@ impl Inner {
         clock: Arc<NodeClock>,
         committer: Committer,
         timestamp_requests: mpsc::UnboundedSender<TimestampRequest>,
-        me: Weak<Inner>,
-    ) -> Inner {
+        me: Weak<RouterState>,
+    ) -> RouterState {
         let (node, time) = (config.me, clock.clone());
         let refresh: Refresh = Box::new(move |deadline| {
             let inner = me.upgrade().ok_or_else(|| Error::Unavailable { node, why: "it has stopped".into() });
@@ -89,9 +89,9 @@ impl Inner {
         });
         let planted = if let Some(crate::Planted::Gate(bug)) = config.planted { Some(bug) } else { None };
         let gate = duet_gate::Config { planted, ..config.gate.clone() };
-        Inner {
+        RouterState {
             gate: Gate::new(node, gate, Arc::new(View::default()), move || time.now_ms(), refresh),
-            space: Space::default(),
+            reservations: QuotaReservations::default(),
             tenants: tokio::sync::Mutex::default(),
             required: watch::Sender::new(config.start.level),
             timestamp_requests,
@@ -272,7 +272,7 @@ impl Inner {
             Goal::Done | Goal::Again => Ok(Response::Done),
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
             Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
-            Goal::Terms(id) => Ok(Response::Terms(Box::new(view.terms(id)))),
+            Goal::Policy(id) => Ok(Response::Policy(Box::new(view.terms(id)))),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);
                 found.map(Response::Node).ok_or(Error::NodeNotFound { node })

@@ -23,7 +23,7 @@ use super::{
 use crate::machine::{Applied, Machine, needed_leases};
 
 /// The group's claim to its machine.
-pub(super) struct Loan {
+pub(super) struct OffloadedApply {
     stage: Arc<Mutex<Stage>>,
     /// Whether the machine had leases when it was lent.
     pub(super) has_leases: bool,
@@ -60,7 +60,7 @@ pub(super) struct Returned {
     pub(super) visible: bool,
 }
 
-impl Loan {
+impl OffloadedApply {
     /// Adds a job to the output of the step. The entries must contain only writes of clients.
     pub(super) fn new(
         id: EpochId,
@@ -68,15 +68,15 @@ impl Loan {
         entries: Vec<Entry>,
         feed: Arc<Feed>,
         cx: &mut StepContext<'_>,
-    ) -> Loan {
+    ) -> OffloadedApply {
         let (has_leases, may_inherit_leases) = (machine.has_leases(), machine.may_inherit_leases());
         let work = Work { machine, entries, store: cx.store.clone(), feed, newest: cx.config.newest };
         let stage = Arc::new(Mutex::new(Stage::Waiting(work)));
         cx.jobs.push(Job { id, stage: stage.clone() });
-        Loan { stage, has_leases, may_inherit_leases }
+        OffloadedApply { stage, has_leases, may_inherit_leases }
     }
 
-    /// Returns whether [`Loan::end`] would return at once.
+    /// Returns whether [`OffloadedApply::end`] would return at once.
     pub(super) fn is_done(&self) -> bool {
         self.stage.try_lock().is_some_and(|stage| matches!(*stage, Stage::Done(_)))
     }
@@ -92,7 +92,7 @@ impl Loan {
     }
 }
 
-impl Drop for Loan {
+impl Drop for OffloadedApply {
     /// Cancels the job. After the end of a replica, its writes could bring deleted rows back.
     fn drop(&mut self) {
         *lock_across_writes(&self.stage) = Stage::Over;

@@ -11,7 +11,7 @@ use crate::{
 
 /// The terms of a namespace. Only an administrator of the cluster changes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct NamespacePolicy {
     /// The quotas.
     pub quota: Quota,
     /// The record of requests.
@@ -111,7 +111,7 @@ pub struct Usage {
     /// The namespace.
     pub namespace: NamespaceName,
     /// Its terms.
-    pub terms: Terms,
+    pub terms: NamespacePolicy,
     /// The data, if the node is a member.
     pub amount: Option<Amount>,
     /// The open watches.

@@ -16,7 +16,7 @@ fn start_put(handle: Handle, key: &'static str) -> tokio::task::JoinHandle<Resul
 
 /// Returns a single node whose machine is lent for a put, and will be until someone asks for it. Raft's
 /// next tick is far.
-async fn lent() -> Cluster {
+async fn offloaded() -> Cluster {
     let cluster = Cluster::start(&[1], |config| {
         offload::<300>(config);
         config.tick = Duration::from_secs(1);
@@ -57,7 +57,7 @@ async fn reads_see_all_writes_however_late_the_task_is() {
 
 #[tokio::test(start_paused = true)]
 async fn the_log_grows_while_the_task_applies() {
-    let cluster = lent().await;
+    let cluster = offloaded().await;
     let entries = rows(&cluster, Family::RaftLog);
     let put = start_put(cluster.handle(1), "next");
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -68,15 +68,15 @@ async fn the_log_grows_while_the_task_applies() {
 
 #[tokio::test(start_paused = true)]
 async fn the_status_and_local_reads_take_the_machine_back() {
-    assert_eq!(lent().await.handle(1).status(NS).await.unwrap().keys, 1);
+    assert_eq!(offloaded().await.handle(1).status(NS).await.unwrap().keys, 1);
     let get = DataRequest { consistency: Consistency::Local, ..request(Op::Get { key: "k".into() }) };
-    let answer = lent().await.handle(1).call(NS, E1, get, in_seconds(5)).await.unwrap();
+    let answer = offloaded().await.handle(1).call(NS, E1, get, in_seconds(5)).await.unwrap();
     assert!(matches!(answer.outcome, Outcome::Value(Some(_))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_job_of_a_removed_replica_writes_nothing() {
-    let cluster = lent().await;
+    let cluster = offloaded().await;
     cluster.handle(1).remove(NS, E1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!((rows(&cluster, Family::Data), rows(&cluster, Family::Namespace)), (0, 0));

@@ -1,11 +1,11 @@
 //! Changes of a realm.
 
 use duet_proto::{
-    Error, Grant, Grantee, NamespaceName, PasswordHash, Realm, RightsChange, RightsFault, User, limits,
+    Error, Grant, Grantee, NamespaceName, PasswordHash, RightsChange, RightsFault, RightsTable, User, limits,
     readable::size,
 };
 
-use crate::permits::{has_no_key, normal};
+use crate::privileges::{has_no_key, normal};
 
 /// The highest cost of a password's hash. Each step doubles the time of a login, which is about a second at this one.
 const COST: u8 = 14;
@@ -15,7 +15,11 @@ const COST: u8 = 14;
 ///
 /// # Errors
 /// [`Error::Rights`], or [`Error::InvalidRequest`] for a change that is never valid.
-pub fn changed(before: &Realm, name: Option<&NamespaceName>, change: &RightsChange) -> Result<Realm, Error> {
+pub fn changed(
+    before: &RightsTable,
+    name: Option<&NamespaceName>,
+    change: &RightsChange,
+) -> Result<RightsTable, Error> {
     let mut realm = before.clone();
     match change.clone() {
         RightsChange::SetClosed(closed) => realm.closed = closed,
@@ -32,7 +36,7 @@ pub fn changed(before: &Realm, name: Option<&NamespaceName>, change: &RightsChan
         RightsChange::DeleteRole(role) if !realm.roles.contains_key(&role) => Err(RightsFault::RoleNotFound(role))?,
         RightsChange::DeleteRole(role) => delete_role(&mut realm, &role),
         RightsChange::GiveRole { user, role } => {
-            let exists = realm.roles.contains_key(&role) || role == Realm::ROOT && name.is_some();
+            let exists = realm.roles.contains_key(&role) || role == RightsTable::ROOT && name.is_some();
             let user = find(&mut realm, user)?;
             user.roles.insert(if exists { role } else { Err(RightsFault::RoleNotFound(role))? });
         }
@@ -41,25 +45,25 @@ pub fn changed(before: &Realm, name: Option<&NamespaceName>, change: &RightsChan
         }
         RightsChange::Grant { to, grant, replaces } => add_grant(&mut realm, to, grant, replaces)?,
         RightsChange::Revoke { from, grant, within } => revoke(&mut realm, &from, &grant, within)?,
-        RightsChange::Replace(other) => realm = Realm { revision: realm.revision, ..other },
+        RightsChange::Replace(other) => realm = RightsTable { revision: realm.revision, ..other },
     }
     check(&realm, name)?;
     realm.revision += u64::from(realm != *before);
     Ok(realm)
 }
 
-fn find(realm: &mut Realm, user: String) -> Result<&mut User, RightsFault> {
+fn find(realm: &mut RightsTable, user: String) -> Result<&mut User, RightsFault> {
     realm.users.get_mut(&user).ok_or(RightsFault::UserNotFound(user))
 }
 
-fn delete_role(realm: &mut Realm, role: &str) {
+fn delete_role(realm: &mut RightsTable, role: &str) {
     realm.roles.remove(role);
     for user in realm.users.values_mut() {
         user.roles.remove(role);
     }
 }
 
-fn add_grant(realm: &mut Realm, to: Grantee, mut grant: Grant, replaces: bool) -> Result<(), RightsFault> {
+fn add_grant(realm: &mut RightsTable, to: Grantee, mut grant: Grant, replaces: bool) -> Result<(), RightsFault> {
     let role = to.role();
     if let Grantee::User(user) = to {
         let user = realm.users.entry(user).or_default();
@@ -79,7 +83,7 @@ fn add_grant(realm: &mut Realm, to: Grantee, mut grant: Grant, replaces: bool) -
     Ok(())
 }
 
-fn revoke(realm: &mut Realm, from: &Grantee, revoked: &Grant, within: bool) -> Result<(), RightsFault> {
+fn revoke(realm: &mut RightsTable, from: &Grantee, revoked: &Grant, within: bool) -> Result<(), RightsFault> {
     let (role, range) = (from.role(), normal(&revoked.range));
     let grants = realm.roles.get_mut(&role).ok_or_else(|| match from {
         Grantee::User(_) => RightsFault::NotGranted(role.clone()),
@@ -104,7 +108,7 @@ fn revoke(realm: &mut Realm, from: &Grantee, revoked: &Grant, within: bool) -> R
     Ok(())
 }
 
-fn check(realm: &Realm, name: Option<&NamespaceName>) -> Result<(), Error> {
+fn check(realm: &RightsTable, name: Option<&NamespaceName>) -> Result<(), Error> {
     let invalid = |why: String| Err(Error::InvalidRequest { why });
     let own_roles =
         realm.roles.keys().map(|role| role.strip_prefix("user:").filter(|user| !user.is_empty()).unwrap_or(role));

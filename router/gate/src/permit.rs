@@ -10,12 +10,12 @@ use tokio::{
 
 use crate::{
     Charge,
+    context::NamespaceAccess,
     event::{action, with_keys},
+    fair_queue::QueueSlot,
     gate::Tenant,
     needs::always_works,
     rate::Pace,
-    turns::Turn,
-    visitor::Seat,
 };
 
 /// So many written bytes weigh as much as a small request.
@@ -27,52 +27,53 @@ const GUEST_FACTOR: u32 = 2;
 
 /// A request that may run. It keeps its turn, or its place among the watches, until it is dropped.
 #[derive(Debug, Default)]
-pub struct Pass {
+pub struct Permit {
     /// `None` for a request of a node.
-    seat: Option<Arc<Seat>>,
-    turn: Option<Turn>,
+    access: Option<Arc<NamespaceAccess>>,
+    slot: Option<QueueSlot>,
     is_watch: bool,
     action: &'static str,
     /// The entry of a recorded request.
     event: Option<Box<AuditEvent>>,
 }
 
-impl Pass {
+impl Permit {
     /// Checks the quotas of an operation that has the rights. If it must wait, also returns its place in the line.
     pub(crate) fn begin(
-        seat: Arc<Seat>,
+        access: Arc<NamespaceAccess>,
         op: &Op,
         charge: Charge,
-    ) -> Result<(Pass, Option<oneshot::Receiver<Turn>>), Error> {
-        let (mut pass, mut place) = (Pass::default(), None);
-        let (Some(tenant), gate) = (&seat.tenant, &seat.client.gate) else { return Ok((pass, None)) };
-        pass.event = event(&seat, op)?;
-        within_quotas(&seat, tenant, op, charge).map_err(|quota| seat.refuse(action(op), seat.exceeded(quota)))?;
-        (pass.is_watch, pass.action) = (op.watch().is_some(), action(op));
+    ) -> Result<(Permit, Option<oneshot::Receiver<QueueSlot>>), Error> {
+        let (mut permit, mut place) = (Permit::default(), None);
+        let (Some(tenant), gate) = (&access.tenant, &access.client.gate) else { return Ok((permit, None)) };
+        permit.event = event(&access, op)?;
+        within_quotas(&access, tenant, op, charge)
+            .map_err(|quota| access.refuse(action(op), access.exceeded(quota)))?;
+        (permit.is_watch, permit.action) = (op.watch().is_some(), action(op));
         // A renewal that waits could cost the lease.
-        if seat.takes_turns && !pass.is_watch && !matches!(op, Op::Lease { .. }) {
-            let factor = if matches!(seat.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
-            (pass.turn, place) = match tenant.turns.take(factor * weight(op), &gate.demands) {
-                Ok(turn) => (Some(turn), None),
+        if access.is_queued && !permit.is_watch && !matches!(op, Op::Lease { .. }) {
+            let factor = if matches!(access.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
+            (permit.slot, place) = match tenant.fair_queue.take(factor * weight(op), &gate.demands) {
+                Ok(slot) => (Some(slot), None),
                 Err(place) => (None, Some(place)),
             };
         }
-        pass.seat = Some(seat);
-        if pass.is_watch {
-            pass.record("ok");
+        permit.access = Some(access);
+        if permit.is_watch {
+            permit.record("ok");
         }
-        Ok((pass, place))
+        Ok((permit, place))
     }
 
     /// Waits for the turn.
-    pub(crate) async fn wait(&mut self, place: oneshot::Receiver<Turn>, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn wait(&mut self, place: oneshot::Receiver<QueueSlot>, deadline: Instant) -> Result<(), Error> {
         let began = Instant::now();
-        self.seat.iter().for_each(|seat| _ = seat.client.gate.delayed.fetch_add(1, Relaxed));
-        self.turn = timeout_at(deadline, place).await.ok().and_then(Result::ok);
-        if let Some(turn) = &mut self.turn {
-            if let Some(begins) = turn.begins.filter(|begins| *begins > Instant::now()) {
+        self.access.iter().for_each(|access| _ = access.client.gate.delayed.fetch_add(1, Relaxed));
+        self.slot = timeout_at(deadline, place).await.ok().and_then(Result::ok);
+        if let Some(slot) = &mut self.slot {
+            if let Some(begins) = slot.begins.filter(|begins| *begins > Instant::now()) {
                 sleep_until(begins).await;
-                turn.begins = Some(Instant::now());
+                slot.begins = Some(Instant::now());
             }
             return Ok(());
         }
@@ -84,32 +85,33 @@ impl Pass {
 
     /// Ends the request. `error` is its error, if it has failed.
     pub fn end(mut self, error: Option<&Error>) {
-        if let (Some(seat), Some(error @ Error::QuotaExceeded { .. })) = (&self.seat, error) {
-            seat.refuse(self.action, error.clone());
+        if let (Some(access), Some(error @ Error::QuotaExceeded { .. })) = (&self.access, error) {
+            access.refuse(self.action, error.clone());
         }
         self.record(error.map_or("ok", Error::code));
     }
 
     fn record(&mut self, outcome: &str) {
-        if let Some((mut event, seat)) = self.event.take().zip(self.seat.as_ref()) {
+        if let Some((mut event, access)) = self.event.take().zip(self.access.as_ref()) {
             event.outcome = outcome.into();
-            seat.client.gate.recorder.add(&seat.name, &event, seat.terms.recording.when_full);
+            access.client.gate.recorder.add(&access.name, &event, access.terms.recording.when_full);
         }
     }
 }
 
-impl Drop for Pass {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.record("outcome_unknown");
-        if let Some(tenant) = self.seat.as_ref().filter(|_| self.is_watch).and_then(|seat| seat.tenant.as_ref()) {
+        if let Some(tenant) = self.access.as_ref().filter(|_| self.is_watch).and_then(|access| access.tenant.as_ref())
+        {
             tenant.watches.fetch_sub(1, Relaxed);
         }
     }
 }
 
 /// Returns the entry of an operation that must be recorded.
-fn event(seat: &Seat, op: &Op) -> Result<Option<Box<AuditEvent>>, Error> {
-    let (recording, gate) = (seat.terms.recording, &seat.client.gate);
+fn event(access: &NamespaceAccess, op: &Op) -> Result<Option<Box<AuditEvent>>, Error> {
+    let (recording, gate) = (access.terms.recording, &access.client.gate);
     let is_recorded = match recording.requests {
         Recorded::Off => false,
         Recorded::Writes => op.is_write(),
@@ -119,17 +121,17 @@ fn event(seat: &Seat, op: &Op) -> Result<Option<Box<AuditEvent>>, Error> {
         return Ok(None);
     }
     if recording.when_full == WhenFull::Refuse
-        && let Some(fault) = gate.recorder.fault(&seat.name)
+        && let Some(fault) = gate.recorder.fault(&access.name)
     {
-        let why = format!("it must record the requests of {} for the audit, and cannot: {fault}", seat.name);
-        return Err(seat.refuse(action(op), Error::Unavailable { node: gate.node, why }));
+        let why = format!("it must record the requests of {} for the audit, and cannot: {fault}", access.name);
+        return Err(access.refuse(action(op), Error::Unavailable { node: gate.node, why }));
     }
-    Ok(Some(Box::new(with_keys(gate.event(&seat.client.requester, Some(&seat.name), action(op)), op))))
+    Ok(Some(Box::new(with_keys(gate.event(&access.client.requester, Some(&access.name), action(op)), op))))
 }
 
 /// Counts an operation, or returns the quota that it would exceed.
-fn within_quotas(seat: &Seat, tenant: &Tenant, op: &Op, charge: Charge) -> Result<(), QuotaLimit> {
-    let (quota, watch) = (seat.terms.quota, op.watch());
+fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Charge) -> Result<(), QuotaLimit> {
+    let (quota, watch) = (access.terms.quota, op.watch());
     let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
     if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues)
         && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
