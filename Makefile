@@ -72,10 +72,12 @@ endif
 
 # For instrumented programs, Rust lets the linker keep unused functions. These call parts of RocksDB that are not compiled.
 PRUNE := -Clink-arg=-Wl,--gc-sections
+# With the default of one counter for each indirect call, instrumented programs run out of them, and warn about it.
+COUNTERS := -Cllvm-args=-vp-counters-per-site=8
 # Build scripts and macros also write counts. These go to another folder and are not used.
 profile: test-programs ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
-	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw $(PRUNE)) -p duet-node -p duet-cli
+	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw $(PRUNE) $(COUNTERS)) -p duet-node -p duet-cli
 	tools/profile/train $(TRAIN)/release $(BIN)
 	tools/profile/counts $(TRAIN)/raw tools/profile
 	$(if $(LAYOUT),$(MAKE) layout)
@@ -129,9 +131,11 @@ test-programs: build
 
 # .config/nextest.toml says which tests are left to `make test-all`.
 NEXTEST := cargo nextest run $(EVERYTHING) --tests
-NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|only_root|the_user_reads_the_key/)
+NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|only_root|the_user_reads_the_key/) - test(disk::a_damaged)
+# Returns the option that selects some tests.
+SELECT = -E '($(1))$(if $(WITHOUT_ROOT), - ($(NEEDS_ROOT)))'
 run-tests: test-deps test-programs
-	$(NEXTEST) $(if $(WITHOUT_ROOT),-E 'not $(NEEDS_ROOT)')
+	$(NEXTEST) $(call SELECT,all())
 	cargo test $(EVERYTHING) --doc
 
 # The last release, from the repository's history. It shares the compiled dependencies of `make build`. Its own crates get
@@ -150,7 +154,7 @@ $(RELEASED_BUILD)/debug/duet:
 test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, other languages' clients, the browser, Kubernetes, the benchmarks and an upgrade
 	@sh tools/deps all
 	tools/go-programs
-	DUET_EVENTUAL_FROM=30 DUET_EVENTUAL_SEEDS=170 $(NEXTEST) --ignore-default-filter -E 'not default() | test(/^seeded::/)'
+	DUET_EVENTUAL_FROM=30 DUET_EVENTUAL_SEEDS=170 $(NEXTEST) --ignore-default-filter $(call SELECT,not default() | test(/^seeded::/))
 
 upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
 	$(NEXTEST) --ignore-default-filter --no-capture -E 'binary(processes) & test(/^upgrade::/)'

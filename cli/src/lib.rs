@@ -14,6 +14,8 @@
 //! Scripts rely on the names of commands, the exit codes and the JSON documents, which
 //! `docs/command-line.md` describes. Retries, leaders and sessions are the task of the client
 //! library.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod args;
 mod commands;

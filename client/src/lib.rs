@@ -134,11 +134,11 @@ pub use duet_proto::{
     CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Denial, Digest,
     Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Grant, Grantee,
     GroupRole, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level,
-    MemberProgress, Missing, Mode, NamedRightsTable, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy,
-    NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView,
-    Quota, QuotaLimit, Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault,
-    RightsTable, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Token, Topology,
-    TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
+    LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, NamedRightsTable, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern,
+    Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, Recorded, Recording, Resource, Retention, Revisions, Right,
+    RightsChange, RightsFault, RightsTable, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast, SwitchProgress,
+    SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};
@@ -158,7 +158,7 @@ pub use token::{InvalidSessionToken, SessionToken};
 pub use txn::Txn;
 pub use typed::{Counter, Map, Set};
 pub use watch::{Changes, Event, InvalidWatchCursor, NewWatch, WatchCursor};
-pub use within::{LocalNamespace, LocalNode, LocalTerm};
+pub use within::LocalNode;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Error, Mode, NamespaceId, NamespaceName, NodeId, Request, Response, frame::RequestFrame};
+use duet_proto::{Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response, frame::RequestFrame};
 use duet_transport::BoxFuture;
 use parking_lot::Mutex;
 
@@ -80,28 +80,6 @@ impl Client {
             if is_write { Error::OutcomeUnknown { why } } else { unavailable(why) }
         })
     }
-}
-
-/// What a node itself knows of the term of a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LocalTerm {
-    /// The term.
-    Known(u64),
-    /// Only the members of the namespace know it.
-    Elsewhere,
-    /// The feature level of the cluster is too low for terms.
-    Untold,
-}
-
-/// What a node itself knows of a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LocalNamespace {
-    /// Its id. A later namespace with the same name has another one.
-    pub id: NamespaceId,
-    /// Its mode.
-    pub mode: Mode,
-    /// Whether it keeps a history while it is strong.
-    pub history: bool,
 }
 
 /// A request to a local node. It runs in the task of its caller. Nobody locks the mutex; with it, references to the

@@ -52,6 +52,8 @@
 //!
 //! The rules are in `specs/eventual-engine.md`, each with the timeline that it prevents. The model
 //! in `tests/model/` checks them, and it must find each planted bug.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod config;
 mod core;

@@ -82,7 +82,7 @@ impl Config {
         Config {
             node,
             boot,
-            newest: Level::CLOCKS,
+            newest: Level::NEWEST,
             tick: Duration::from_millis(50),
             election: 12..20,
             heartbeat: 2,

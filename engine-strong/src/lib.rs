@@ -38,6 +38,8 @@
 //!
 //! The design is in `specs/strong-engine.md`. It follows Ongaro, "Consensus: Bridging Theory and
 //! Practice" (2014).
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod config;
 mod core;
@@ -49,7 +51,7 @@ mod planted;
 pub mod snapshot;
 
 pub use config::{Config, Offload};
-pub use driver::{FrameSink, PeerLink, Sorter, StrongEngine};
+pub use driver::{PeerLink, Sorter, StrongEngine};
 pub use handle::{Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Recall};
 pub use machine::PastPage;
 pub use planted::Planted;

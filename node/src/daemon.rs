@@ -29,9 +29,10 @@ use tokio::{
 use crate::{
     Node, Parts, StartError,
     config::{ConfigError, Resolved, TlsFiles},
-    etcd, http,
+    http,
     log::Level,
     rotate::{self, Rotation},
+    service::NodeHost,
     systemd, web,
 };
 
@@ -388,12 +389,12 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         }));
     }
     let ((stop_fronts, fronts_stopped), mut fronts) = (watch::channel(false), Vec::new());
-    let client = || node.own_client(tls.clone()).map_err(|error| Failure::Failed(error.to_string()));
+    let host = Arc::new(NodeHost::new(&node));
     if let Some(server) = etcd {
-        fronts.push(tokio::spawn(etcd::serve(node.clone(), server, client()?, fronts_stopped.clone())));
+        fronts.push(tokio::spawn(server.run(host.clone(), fronts_stopped.clone())));
     }
     if let Some(front) = web {
-        fronts.push(tokio::spawn(web::serve(node.clone(), front, client()?, tls.clone(), fronts_stopped)));
+        fronts.push(tokio::spawn(web::serve(host, front, tls.clone(), fronts_stopped)));
     }
     drop(starting);
     systemd::ready();

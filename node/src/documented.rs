@@ -13,9 +13,9 @@ use bytes::Bytes;
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip, ReplicaGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
-    Boot, ClusterName, Consistency, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc, MemberProgress, Mode,
-    Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Op, PeerStatus, Phase,
-    QuorumHealth, Request, Response,
+    Boot, ClusterName, Consistency, Constraint, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc,
+    MemberProgress, Mode, Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus,
+    Op, Operation, PeerStatus, Phase, QuorumHealth,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_store::{
@@ -75,15 +75,18 @@ fn replica(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 }
 
 /// Returns a request to a namespace.
-pub(crate) fn asks(namespace: &str, op: Op) -> Request {
-    Request::Data(DataRequest {
-        namespace: namespace.parse().unwrap(),
-        epoch: Epoch(1),
-        op,
-        attempt: None,
-        tokens: Vec::new(),
-        consistency: Consistency::Local,
-    })
+pub(crate) fn asks(namespace: &str, op: Op) -> Operation {
+    Operation::Data(
+        DataRequest {
+            namespace: namespace.parse().unwrap(),
+            epoch: Epoch(1),
+            op,
+            attempt: None,
+            tokens: Vec::new(),
+            consistency: Consistency::Local,
+        },
+        Constraint::None,
+    )
 }
 
 fn tls() -> Tls {
@@ -113,7 +116,7 @@ fn text() -> String {
     }));
     for op in [Op::Get { key: Bytes::from_static(b"k") }, Op::Write { mutation: Mutation::delete("k") }] {
         let asked = metrics.requests.asked(&asks("orders", op), |_| true);
-        metrics.requests.answered(&asked, &Response::Done, Duration::from_millis(1));
+        metrics.requests.answered(&asked, None, Duration::from_millis(1));
     }
     let eventual = EventualStatus { frontier: vec![(NodeId(2), Hlc::from_millis(1))], ..EventualStatus::default() };
     let orders: NamespaceName = "orders".parse().unwrap();

@@ -5,8 +5,8 @@
 //!                                                ├─► Node::start ─► a running node
 //!  store, network, clock, certificate: Parts ────┘
 //!
-//!  client ─► transport ─► serve: role, deadline ─► router ─► engine ─► answer ─► transport ─► client
-//!  peer   ─► transport lane ─────────────────────────────► engine
+//!  client ─► QUIC, etcd's API, console ─► Service::call ─► router ─► engine
+//!  peer   ─► transport lane ─────────────────────────────────────────► engine
 //! ```
 //!
 //! [`Node::start`] connects all parts: the transport, the router and both engines. Messages between
@@ -24,6 +24,8 @@
 //!
 //! The crate does not know the meaning of requests (`router` and the engines do) or of bytes on the
 //! wire and on disk (`transport`, `proto` and `store` do). It makes no decision about consistency.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod certificates;
 mod clocks;
@@ -31,15 +33,15 @@ pub mod config;
 pub mod daemon;
 #[cfg(test)]
 mod documented;
-mod etcd;
 mod http;
 pub mod log;
 mod metrics;
 mod node;
 pub mod probe;
+mod quic;
 mod rotate;
 mod scrub;
-mod serve;
+mod service;
 mod settings;
 mod status_line;
 pub mod systemd;
@@ -48,4 +50,5 @@ mod web;
 mod wiring;
 
 pub use node::{Node, Parts, StartError};
+pub use service::Service;
 pub use settings::Planted;

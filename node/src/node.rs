@@ -13,12 +13,12 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Client, ClientError};
+use duet_client::ClientError;
 use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Process,
+    NodeStatus, Operation, Process,
 };
 use duet_router::{Router, View};
 use duet_store::{
@@ -41,9 +41,9 @@ use crate::{
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
-    etcd,
-    metrics::{Busy, Drivers, Durable, Metrics, Seen, Teams},
-    scrub, serve,
+    metrics::{Busy, CountedRequest, Drivers, Durable, Metrics, Seen, Teams},
+    quic, scrub,
+    service::{Forwarder, Service},
     settings::{self, Settings},
     wiring,
 };
@@ -94,6 +94,9 @@ pub enum StartError {
     /// The endpoint did not start.
     #[error(transparent)]
     Endpoint(#[from] duet_transport::StartError),
+    /// The client for other members did not start.
+    #[error(transparent)]
+    Forwarder(#[from] ClientError),
 }
 
 /// A running node. Clones share it. It runs until [`Node::stop`] or [`Node::kill`]; dropping it
@@ -117,8 +120,8 @@ struct Inner {
     router: Router,
     metrics: Metrics,
     certificates: Certificates,
-    /// The client of the services for etcd clients and browsers, if the node has one of them.
-    own_client: OnceLock<Client>,
+    /// Set at the start. It refers to the node, so it is made after it.
+    forwarder: OnceLock<Forwarder>,
     stopping: AtomicBool,
     /// Completes when the transport has received all messages of the engines.
     engines_drained: Shared<oneshot::Receiver<()>>,
@@ -142,8 +145,9 @@ impl fmt::Debug for WeakNode {
 }
 
 impl WeakNode {
-    pub(crate) fn upgrade(&self) -> Option<Node> {
-        self.inner.upgrade().map(|inner| Node { inner })
+    pub(crate) fn upgrade(&self) -> Result<Node, Error> {
+        let stopped = || Error::Unavailable { node: self.id, why: "it has stopped".into() };
+        self.inner.upgrade().map(|inner| Node { inner }).ok_or_else(stopped)
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -183,7 +187,7 @@ impl Node {
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
         let time = TimeSource::new(move || time.now_ms());
-        let endpoint = settings::endpoint(&config, tls, seed, network, build, process, time);
+        let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let drivers = drivers.unwrap_or(DRIVERS);
         let (link, strong_pumps) = wiring::strong(endpoint.peers(), drivers);
@@ -243,7 +247,7 @@ impl Node {
                 router,
                 metrics,
                 certificates,
-                own_client: OnceLock::new(),
+                forwarder: OnceLock::new(),
                 stopping: AtomicBool::new(false),
                 engines_drained: engines_drained.shared(),
                 failure: OnceLock::new(),
@@ -252,6 +256,8 @@ impl Node {
                 config,
             }),
         };
+        let forwarder = Forwarder::new(node.downgrade(), tls, network, seed)?;
+        node.inner.forwarder.get_or_init(|| forwarder);
         let engines = async move {
             join(strong_pumps, eventual_pumps).await;
             drop(draining);
@@ -269,7 +275,7 @@ impl Node {
             async move { committer.failed().await.to_string() }
         });
         node.run("the scrubber", scrub::run(node.inner.eventual.clone(), node.inner.config.timing.scrub));
-        node.run("the client service", serve::accept(node.clone()).map(|()| "it ended unexpectedly".into()));
+        node.run("the client service", quic::accept(node.clone()).map(|()| "it ended unexpectedly".into()));
         let address = node.inner.config.advertise.as_str();
         tracing::info!(node = node.inner.config.node.0, boot = boot.0, listen = %node.listen(), address, "serving");
         Ok(node)
@@ -398,16 +404,26 @@ impl Node {
     pub fn renew(&self, tls: &Tls) -> Result<(), duet_transport::StartError> {
         self.inner.endpoint.renew(tls)?;
         self.inner.certificates.renewed(tls);
-        if let Some(Err(error)) = self.inner.own_client.get().map(|client| client.renew(tls.clone())) {
+        if let Err(error) = self.forwarder().and_then(|forwarder| forwarder.renew(tls.clone())) {
             tracing::error!(%error, "the services for etcd clients and browsers keep the old certificate for other members");
         }
         Ok(())
     }
 
-    /// Returns the client for the services in this process. Its certificate is renewed with the node's.
-    pub(crate) fn own_client(&self, tls: Tls) -> Result<Client, ClientError> {
-        let client = etcd::client(self, tls)?;
-        Ok(self.inner.own_client.get_or_init(|| client).clone())
+    /// Returns the service for clients.
+    #[must_use]
+    pub fn service(&self) -> Service<'_> {
+        Service::new(self)
+    }
+
+    pub(crate) fn forwarder(&self) -> Result<&Forwarder, Error> {
+        let starting = || Error::Unavailable { node: self.inner.config.node, why: "it is starting".into() };
+        self.inner.forwarder.get().ok_or_else(starting)
+    }
+
+    /// Begins to count a request in the metrics.
+    pub(crate) fn count_request(&self, operation: &Operation) -> CountedRequest<'_> {
+        self.inner.metrics.count_request(operation, |name| self.router().view().namespace(name).is_some())
     }
 
     /// Returns the state of the certificates.

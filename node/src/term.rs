@@ -8,8 +8,7 @@
 //!   id of the namespace (24 bits) · epoch (16 bits) · term of the group (24 bits)
 //! ```
 
-use duet_client::LocalTerm;
-use duet_proto::{Epoch, Error, Level, Mode, NamespaceId, NamespaceName};
+use duet_proto::{Epoch, Error, Level, LocalTerm, Mode, NamespaceId, NamespaceName};
 
 use crate::Node;
 

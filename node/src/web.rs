@@ -1,39 +1,28 @@
-//! Connects the console with the node. Each user gets a client whose requests all pass this node's gate.
+//! Connects the console with the node. Each user gets a client whose requests are all calls of this node's service.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, LocalNode};
 use duet_console::{Authenticator, Session};
-use duet_front::{Caller, Front, Service, Stream, Users};
-use duet_gate::{ClientContext, Gate};
+use duet_front::{Call, Caller, Front, Host, Origin, Protocol, Route, Stream, Users};
+use duet_gate::{Charge, ClientContext};
 use duet_proto::{NodeId, Request, Requester, Response, Who};
 use duet_transport::Tls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{
-    Node,
-    etcd::stopped,
-    node::WeakNode,
-    serve::{answer_within, pass_on},
-};
-
 /// The number of sessions that are kept. A user whose session was dropped gets another one.
 const SESSIONS: usize = 256;
 
-/// Serves browsers until `stop` has a value. `client` has the rights of the node.
-pub(crate) async fn serve(node: Node, front: Front, client: Client, tls: Tls, stop: watch::Receiver<bool>) {
-    let (gate, users) = (node.router().gate().clone(), front.users());
-    let console = Console { node: node.downgrade(), gate, users, client, tls, sessions: Mutex::default() };
-    drop(node);
+/// Serves browsers until `stop` has a value.
+pub(crate) async fn serve(host: Arc<dyn Host>, front: Front, tls: Tls, stop: watch::Receiver<bool>) {
+    let console = Console { host, users: front.users(), tls, sessions: Mutex::default() };
     front.run(Browsers(Arc::new(console)), stop).await;
 }
 
 struct Console {
-    node: WeakNode,
-    gate: Arc<Gate>,
+    host: Arc<dyn Host>,
     users: Arc<Users>,
-    client: Client,
     /// A client needs certificates. That of a session opens no connection with them.
     tls: Tls,
     /// The latest is first.
@@ -42,7 +31,7 @@ struct Console {
 
 struct Browsers(Arc<Console>);
 
-impl Service for Browsers {
+impl Protocol for Browsers {
     async fn serve(
         &self,
         stream: impl Stream,
@@ -65,18 +54,17 @@ struct Browser {
 
 impl Authenticator for Browser {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
-        let Console { node, gate, client, tls, sessions, .. } = &*self.console;
+        let Console { host, tls, sessions, .. } = &*self.console;
+        let gate = host.gate();
         let (who, address) = (duet_front::person(token, &self.caller, &*gate.policy())?, self.caller.address);
         let mut sessions = sessions.lock();
         let known = sessions.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
         let session = match known.and_then(|at| sessions.remove(at)) {
             Some((_, _, session)) => session,
             None => {
-                let context = gate.context(Requester { who: who.clone(), address: Some(address) });
-                let way = Way { node: node.clone(), context, client: client.clone(), to: node.id() };
-                Arc::new(Session::new(
-                    Client::builder().within(node.id(), Arc::new(way)).tls(tls.clone()).build().ok()?,
-                ))
+                let client = gate.context(Requester { who: who.clone(), address: Some(address) });
+                let connection = Arc::new(UserConnection { host: host.clone(), client, to: host.id() });
+                Arc::new(Session::new(Client::builder().within(host.id(), connection).tls(tls.clone()).build().ok()?))
             }
         };
         sessions.truncate(SESSIONS - 1);
@@ -90,7 +78,7 @@ impl Authenticator for Browser {
 
     fn log_in<'a>(&'a self, user: &'a str, password: &'a str) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
-            let Console { gate, users, .. } = &*self.console;
+            let (gate, users) = (self.console.host.gate(), &self.console.users);
             gate.catch_up().await;
             let token = users.log_in(user, password, &*gate.policy()).await;
             token.inspect_err(|denied| self.caller.note_refusal(gate, "log in", Some(user), *denied)).ok()
@@ -98,33 +86,29 @@ impl Authenticator for Browser {
     }
 }
 
-/// A node, as a user's client reaches it through this node.
+/// A user's connection to one node, through the service of this node.
 #[derive(Clone, Debug)]
-struct Way {
-    node: WeakNode,
-    context: Arc<ClientContext>,
-    client: Client,
+struct UserConnection {
+    host: Arc<dyn Host>,
+    client: Arc<ClientContext>,
     to: NodeId,
 }
 
-impl LocalNode for Way {
+impl LocalNode for UserConnection {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
-        let Way { node: weak, context, client, to } = self.clone();
-        Box::pin(async move {
-            let Some(node) = weak.upgrade() else { return Response::Error(stopped(weak.id())) };
-            if to == weak.id() {
-                return answer_within(&node, &context, &request, timeout).await;
-            }
-            let send = move |request| async move { client.pass_on(to, request, timeout).await };
-            pass_on(&node, &context, request, timeout, send).await.unwrap_or_else(Response::Error)
-        })
+        let UserConnection { host, client, to } = self.clone();
+        let answer = async move {
+            let call = Call { operation: request.try_into()?, route: Route::Node(to), timeout };
+            host.call(Origin::Client(&client, Charge::Request), call).await
+        };
+        Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
     }
 
     fn now_ms(&self) -> u64 {
-        self.node.upgrade().map_or(0, |node| node.now_ms())
+        self.host.now_ms()
     }
 
     fn way_to(&self, to: NodeId) -> Option<Arc<dyn LocalNode>> {
-        Some(Arc::new(Way { to, ..self.clone() }))
+        Some(Arc::new(UserConnection { to, ..self.clone() }))
     }
 }

@@ -11,15 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::{PeerLink as EventualLink, Sorter as EventualSorter};
-use duet_engine_strong::{FrameSink, PeerLink as StrongLink, Sorter as StrongSorter};
-use duet_proto::NodeId;
+use duet_engine_strong::{PeerLink as StrongLink, Sorter as StrongSorter};
+use duet_proto::{NodeId, frame::FrameSink};
 use duet_router::PeerLink as RouterLink;
-use duet_transport::{Lane, Peers};
-use futures::{FutureExt, StreamExt, future::join, stream::FuturesUnordered};
+use duet_transport::{Lane, Peers, SendError};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::sync::mpsc;
 
-/// Frames with pushes and anti-entropy.
-const SYNC_OUT: usize = 1024;
 /// Frames with gossip.
 const GOSSIP_OUT: usize = 64;
 /// Pieces of snapshots, of up to 256 KiB each.
@@ -34,11 +32,7 @@ type Frames = mpsc::Receiver<(NodeId, Bytes)>;
 /// Connects the strong engine to its lanes. The future sends its snapshots, and ends with the
 /// engine.
 pub(crate) fn strong(peers: &Peers, drivers: usize) -> (StrongLink, impl Future<Output = ()> + Send + 'static) {
-    let to = peers.clone();
-    let raft_out = FrameSink::new(move |node, frame| {
-        // If the peer cannot be reached or its queue is full, Raft repeats the messages that still matter.
-        let _ = to.try_send(node, Lane::Raft, frame);
-    });
+    let raft_out = sink(peers, Lane::Raft);
     let (bulk_out, bulk) = mpsc::channel(BULK_OUT);
     let sorter = StrongSorter::new(drivers);
     let (frames, pieces) = (sorter.clone(), sorter.clone());
@@ -57,19 +51,17 @@ pub(crate) fn strong(peers: &Peers, drivers: usize) -> (StrongLink, impl Future<
     (link, send_in_order(bulk, send))
 }
 
-/// Connects the eventual engine to its lanes. The future sends its messages, and ends with the
+/// Connects the eventual engine to its lanes. The future sends its gossip, and ends with the
 /// engine.
 pub(crate) fn eventual(peers: &Peers, drivers: usize) -> (EventualLink, impl Future<Output = ()> + Send + 'static) {
-    let (sync_out, sync) = mpsc::channel(SYNC_OUT);
+    let sync_out = sink(peers, Lane::Sync);
     let (gossip_out, gossip) = mpsc::channel(GOSSIP_OUT);
     let sorter = EventualSorter::new(drivers);
     let frames = sorter.clone();
     let sync_in = peers.sort_incoming(Lane::Sync, sorter.drivers(), move |from, frame| frames.sync(from, frame));
     let (sync_in, gossip_in) = (sync_in.unwrap_or_default(), incoming(peers, Lane::Gossip));
     let link = EventualLink { sync_out, sync_in, gossip_out, gossip_in, sorter };
-    let pumps =
-        join(send_or_drop(Lane::Sync, sync, peers.clone()), send_or_drop(Lane::Gossip, gossip, peers.clone()));
-    (link, pumps.map(drop))
+    (link, send_or_drop(Lane::Gossip, gossip, peers.clone()))
 }
 
 /// Connects the router to its lane. The future sends its messages, and ends with the router.
@@ -86,6 +78,13 @@ pub(crate) fn router(peers: &Peers) -> (RouterLink, impl Future<Output = ()> + S
         }
     };
     (link, pump)
+}
+
+/// Returns the sink for a lane. If a peer cannot be reached or its queue is full, the frame is dropped. The engines repeat
+/// the messages that still matter.
+fn sink(peers: &Peers, lane: Lane) -> FrameSink {
+    let peers = peers.clone();
+    FrameSink::new(move |node, frame| !matches!(peers.try_send(node, lane, frame), Err(SendError::Full)))
 }
 
 fn incoming(peers: &Peers, lane: Lane) -> Frames {

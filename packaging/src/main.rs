@@ -8,6 +8,8 @@
 //! ```
 //!
 //! This is a program of its own, so that the installed programs do not contain the code for it.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod manual;
 

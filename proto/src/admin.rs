@@ -123,7 +123,7 @@ pub enum Admin {
     },
     /// Changes the table of rights. This and all later requests exist from protocol version 3 on.
     ChangeRights {
-        /// The namespace whose realm changes, or `None` for that of the cluster.
+        /// The namespace whose rights table changes, or `None` for that of the cluster.
         name: Option<NamespaceName>,
         /// The change.
         change: Box<RightsChange>,

@@ -156,6 +156,12 @@ pub enum Action {
     },
     /// Reads or changes a counter, a set or a map. From protocol version 3 on.
     Typed(TypedAction),
+    /// Ends the batch with [`Error::Aborted`], and undoes the actions before it. It belongs into a part of an `If`. For
+    /// strong namespaces, from protocol version 4 on.
+    Abort {
+        /// A number that the error repeats, so that the sender knows which abort was reached.
+        reason: u32,
+    },
 }
 
 /// A condition of a batch. For a range of several keys, it must hold for each one that exists.
@@ -300,16 +306,22 @@ impl Action {
     pub fn is_write(&self) -> bool {
         match self {
             Action::Put { .. } | Action::Update { .. } | Action::Delete { .. } => true,
-            Action::Read { .. } | Action::If { .. } => false,
+            Action::Read { .. } | Action::If { .. } | Action::Abort { .. } => false,
             Action::Typed(action) => action.is_write(),
         }
     }
 
-    /// Returns whether the action concerns a typed value.
-    pub(crate) fn is_typed(&self) -> bool {
+    /// Returns the lowest protocol version that has this action.
+    pub(crate) fn version(&self) -> u32 {
         match self {
-            Action::If { conditions, .. } => conditions.iter().any(|it| matches!(it.test, Test::Element(..))),
-            action => matches!(action, Action::Typed(_)),
+            Action::Abort { .. } => 4,
+            Action::Typed(_) => 3,
+            Action::If { conditions, .. } if conditions.iter().any(|it| matches!(it.test, Test::Element(..))) => 3,
+            Action::Read { .. }
+            | Action::Put { .. }
+            | Action::Update { .. }
+            | Action::Delete { .. }
+            | Action::If { .. } => 2,
         }
     }
 
@@ -332,6 +344,7 @@ impl Action {
             Action::Put { key, .. } | Action::Update { key, .. } => (Some(key), &[]),
             Action::If { conditions, .. } => (None, conditions),
             Action::Typed(action) => (Some(action.key()), &[]),
+            Action::Abort { .. } => (None, &[]),
         };
         key.into_iter().chain(conditions.iter().filter_map(|condition| condition.range.only_key()))
     }
@@ -382,6 +395,7 @@ pub(crate) fn validate(actions: &[Action], value_max: usize) -> Result<(), Error
                 lifetime.iter().try_for_each(check_lifetime)?;
             }
             Action::Typed(action) => bytes += action.validate(value_max)?,
+            Action::Abort { .. } => {}
             Action::If { conditions, .. } => {
                 for Condition { range, test } in conditions {
                     range.only_key().map_or_else(|| range.validate(), check_key)?;

@@ -363,6 +363,12 @@ pub enum Error {
     /// The table of rights cannot be changed in this way.
     #[error(transparent)]
     Rights(#[from] RightsFault),
+    /// The batch has reached an [`Action::Abort`](crate::Action::Abort), and changed nothing. From protocol version 4 on.
+    #[error("the batch has reached its abort with the reason {reason}, and changed nothing")]
+    Aborted {
+        /// The number in the action.
+        reason: u32,
+    },
 }
 
 impl Error {
@@ -376,6 +382,7 @@ impl Error {
     #[must_use]
     pub fn for_version(self, version: u32) -> Error {
         match self {
+            Error::Aborted { .. } if version < 4 => Error::InvalidRequest { why: self.to_string() },
             _ if version >= 3 => self,
             Error::QuotaExceeded { .. } if self.class() == Class::Retry => {
                 Error::Overloaded { why: self.to_string() }
@@ -421,6 +428,7 @@ impl Error {
             | E::Denied(_)
             | E::QuotaExceeded { .. }
             | E::Rights(_)
+            | E::Aborted { .. }
             | E::Malformed { .. } => Class::Caller,
             E::DiskFull { .. } | E::Corrupt { .. } | E::Internal { .. } | E::NeedsUpgrade { .. } => Class::Fatal,
             E::OutcomeUnknown { .. } | E::NotEnoughCopies { .. } => Class::Unknown,
@@ -467,6 +475,7 @@ impl Error {
             E::Denied(_) => "permission_denied",
             E::QuotaExceeded { .. } => "quota_exceeded",
             E::Rights(fault) => fault.code(),
+            E::Aborted { .. } => "aborted",
         }
     }
 }

@@ -5,18 +5,21 @@
 //! all versions that it speaks, and the node takes the highest one that both speak. The decoder is
 //! incremental and has a limit for its buffer.
 
+use std::{fmt, sync::Arc};
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Error, Request, Resource, Response};
+use crate::{Error, NodeId, Request, Resource, Response};
 
 /// The highest version of the client protocol that this build speaks. It speaks all versions from 1
 /// on.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 /// The same for the protocol between nodes.
 pub const PEER_VERSION: u32 = 3;
 /// ALPN of connections from clients, the highest version first.
-pub const ALPN_CLIENT: [&[u8]; VERSION as usize] = [b"duet-client/3", b"duet-client/2", b"duet-client/1"];
+pub const ALPN_CLIENT: [&[u8]; VERSION as usize] =
+    [b"duet-client/4", b"duet-client/3", b"duet-client/2", b"duet-client/1"];
 /// ALPN of connections between nodes, the highest version first.
 pub const ALPN_PEER: [&[u8]; PEER_VERSION as usize] = [b"duet-peer/3", b"duet-peer/2", b"duet-peer/1"];
 /// The length of the header before a body, in bytes.
@@ -27,6 +30,29 @@ pub const HEADER: usize = 4;
 #[must_use]
 pub fn version_of(names: &[&[u8]], name: &[u8]) -> Option<u32> {
     (1..).zip(names.iter().rev()).find(|(_, known)| **known == name).map(|(version, _)| version)
+}
+
+/// Hands frames to the transport within the task of an engine's driver, because a task in between would delay every
+/// request. Clones share the function.
+#[derive(Clone)]
+pub struct FrameSink(Arc<dyn Fn(NodeId, Bytes) -> bool + Send + Sync>);
+
+impl FrameSink {
+    /// Wraps a function that must not wait. It may drop frames, and returns `false` if the cause is a full queue.
+    pub fn new(send: impl Fn(NodeId, Bytes) -> bool + Send + Sync + 'static) -> FrameSink {
+        FrameSink(Arc::new(send))
+    }
+
+    /// Sends a frame to a node. Returns `false` if the frame was dropped because the queue is full.
+    pub fn send(&self, to: NodeId, frame: Bytes) -> bool {
+        (self.0)(to, frame)
+    }
+}
+
+impl fmt::Debug for FrameSink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FrameSink").finish_non_exhaustive()
+    }
 }
 
 /// The first frame of a stream, in both directions.
@@ -165,7 +191,7 @@ mod tests {
     fn names_stand_for_versions() {
         assert_eq!(version_of(&ALPN_PEER, b"duet-peer/1"), Some(1));
         assert_eq!(version_of(&ALPN_PEER, b"duet-peer/3"), Some(PEER_VERSION));
-        assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/3"), Some(VERSION));
+        assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/4"), Some(VERSION));
         assert_eq!(version_of(&ALPN_CLIENT, b"duet-peer/1"), None);
     }
 

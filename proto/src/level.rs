@@ -29,6 +29,10 @@ impl Level {
     pub const TYPES: Level = Level::CLOCKS;
     /// The same level, for rights, quotas and the audit log.
     pub const TEAMS: Level = Level::CLOCKS;
+    /// A batch can [abort](crate::Action::Abort).
+    pub const ABORTS: Level = Level(4);
+    /// The highest level that this build supports.
+    pub const NEWEST: Level = Level::ABORTS;
 
     /// Returns the next level.
     #[must_use]
@@ -58,7 +62,7 @@ impl Build {
     /// Returns this build, with the levels that it supports.
     #[must_use]
     pub fn new(version: impl Into<String>) -> Build {
-        Build { version: version.into(), oldest: Level::FIRST, newest: Level::CLOCKS }
+        Build { version: version.into(), oldest: Level::FIRST, newest: Level::NEWEST }
     }
 
     /// Returns the first release. Its nodes do not report their build.

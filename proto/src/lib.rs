@@ -7,6 +7,8 @@
 //! This crate has no I/O, clocks, randomness, tasks or locks: functions that need the time take it
 //! as an argument. Catalog entries are in `router`, Raft messages in `engine-strong`, and
 //! anti-entropy messages in `engine-eventual`.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod address;
 mod admin;
@@ -22,6 +24,7 @@ mod into_bytes;
 mod level;
 pub mod limits;
 mod op;
+mod operation;
 mod planted;
 mod policy;
 mod range;
@@ -53,6 +56,7 @@ pub use ids::{
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
+pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
 pub use policy::{Amount, NamespacePolicy, Quota, QuotaLimit, Recorded, Recording, Usage, WhenFull};
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};

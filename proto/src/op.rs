@@ -356,7 +356,7 @@ impl Op {
             Action::Put { lifetime, .. } => ends(lifetime),
             Action::Update { lifetime, .. } => lifetime.as_ref().is_some_and(ends),
             Action::Typed(action) => matches!(action, TypedAction::Expire { after_ms: Some(_), .. }),
-            Action::Read { .. } | Action::Delete { .. } | Action::If { .. } => false,
+            Action::Read { .. } | Action::Delete { .. } | Action::If { .. } | Action::Abort { .. } => false,
         })
     }
 
@@ -369,14 +369,9 @@ impl Op {
             | Op::Write { .. }
             | Op::CompareAndSet { .. }
             | Op::Transaction { .. } => 1,
-            Op::Batch { actions } if actions.iter().any(Action::is_typed) => 3,
+            Op::Batch { actions } => actions.iter().map(Action::version).max().unwrap_or(2),
             Op::Items(_) | Op::WatchAll(_) => 3,
-            Op::Batch { .. }
-            | Op::Watch(_)
-            | Op::Lease { .. }
-            | Op::Leases { .. }
-            | Op::Past { .. }
-            | Op::Compact { .. } => 2,
+            Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
         }
     }
 
@@ -396,9 +391,9 @@ impl Op {
     pub fn is_conditional(&self) -> bool {
         match self {
             Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Compact { .. } => true,
-            Op::Batch { actions } => {
-                actions.iter().any(|action| matches!(action, Action::If { .. } | Action::Update { .. }))
-            }
+            Op::Batch { actions } => actions
+                .iter()
+                .any(|action| matches!(action, Action::If { .. } | Action::Update { .. } | Action::Abort { .. })),
             Op::Get { .. }
             | Op::Scan { .. }
             | Op::Past { .. }

@@ -1,4 +1,4 @@
-//! The terms on which a team uses a namespace: its quotas, and the record of its requests.
+//! The policy of a namespace: its quotas, and the record of its requests.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::{
     readable::{count, counted, size},
 };
 
-/// The terms of a namespace. Only an administrator of the cluster changes them.
+/// The policy of a namespace. Only an administrator of the cluster changes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespacePolicy {
     /// The quotas.
@@ -110,7 +110,7 @@ pub struct Amount {
 pub struct Usage {
     /// The namespace.
     pub namespace: NamespaceName,
-    /// Its terms.
+    /// Its policy.
     pub terms: NamespacePolicy,
     /// The data, if the node is a member.
     pub amount: Option<Amount>,

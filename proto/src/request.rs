@@ -123,6 +123,7 @@ impl Request {
     pub fn name(&self) -> &'static str {
         match self {
             Request::Topology => "the topology",
+            _ if self.data().is_some_and(|data| data.op.version() > 3) => "batches that abort",
             _ if self.data().is_some_and(|data| data.op.version() > 2) => "counters, sets and maps",
             Request::Data(DataRequest { op: Op::Watch(_), .. }) => "watches",
             Request::Data(DataRequest { op: Op::Lease { .. } | Op::Leases { .. }, .. }) => "leases",

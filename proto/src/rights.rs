@@ -1,7 +1,7 @@
 //! The table of rights: users have roles, and roles have grants.
 //!
-//! The table has a part for the cluster and a part for each namespace, the *realms*. An administrator of a namespace
-//! changes only its realm, which ends with the namespace.
+//! The cluster has a *rights table*, and so has each namespace. An administrator of a namespace
+//! changes only its rights table, which ends with the namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -166,7 +166,7 @@ impl fmt::Debug for PasswordHash {
 pub struct User {
     /// The password. Without one, a certificate proves the name.
     pub password: Option<PasswordHash>,
-    /// The roles, which are those of the same realm.
+    /// The roles, which are those of the same rights table.
     pub roles: BTreeSet<String>,
 }
 
@@ -184,16 +184,16 @@ pub struct RightsTable {
 }
 
 impl RightsTable {
-    /// In the realm of a namespace, the role that administers all of it. The role need not exist.
+    /// In the rights table of a namespace, the role that administers all of it. The role need not exist.
     pub const ROOT: &'static str = "root";
 }
 
-/// A realm, and whose it is.
+/// A rights table, and whose it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedRightsTable {
     /// The namespace, or `None` for the cluster.
     pub namespace: Option<NamespaceName>,
-    /// The realm.
+    /// The rights table.
     pub realm: RightsTable,
 }
 
@@ -217,7 +217,7 @@ impl Grantee {
     }
 }
 
-/// A change of a realm.
+/// A change of a rights table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RightsChange {
     /// Sets whether clients have only the rights that were granted.
@@ -264,11 +264,11 @@ pub enum RightsChange {
         /// Whether grants for a part of the range lose them, too.
         within: bool,
     },
-    /// Replaces the whole realm, as a restore does.
+    /// Replaces the whole rights table, as a restore does.
     Replace(RightsTable),
 }
 
-/// The reason why a realm cannot be changed.
+/// The reason why a rights table cannot be changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RightsFault {

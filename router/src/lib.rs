@@ -2,7 +2,7 @@
 //! is.
 //!
 //! ```text
-//!  node/serve ── Router::call ──► view: name → id, mode, epoch, members ──► that engine's handle
+//!  Service ───── Router::call ──► view: name → id, mode, epoch, members ──► that engine's handle
 //!             └─ Router::admin ─► plan(view) ─► one transaction ─┐        ▲
 //!                                                                ▼        │ create, remove, set members
 //!   view ◄── follow ◄── applied changes ◄── the system group (strong)     │
@@ -35,6 +35,8 @@
 //!
 //! The crate opens no socket, decodes no frame of a client and does not track which peers are
 //! alive. The engines know neither the catalog nor each other.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod catalog;
 mod failpoint;

@@ -250,11 +250,12 @@ impl Feed {
 
     /// Adds changes, and wakes the watchers of their keys.
     pub fn publish(&self, place: Place, updates: Vec<Update>) {
-        let prepared = match place {
-            Place::Frontier(_) => self.prepare(updates),
-            _ => self.pack(&updates),
-        };
-        self.publish_prepared(place, prepared);
+        if let Place::Frontier(_) = place {
+            return self.publish_prepared(place, self.prepare(updates));
+        }
+        let state = &mut *self.lock();
+        let (updates, bytes) = state.pack(&updates);
+        self.push(state, Kept { place, updates, bytes });
     }
 
     /// Copies the changes of an eventual step, while they are still in the processor's cache. Watchers see none of them
@@ -262,26 +263,24 @@ impl Feed {
     #[must_use]
     pub fn prepare(&self, mut updates: Vec<Update>) -> Prepared {
         updates.retain(|update| !update.renews());
-        if updates.is_empty() { Prepared::default() } else { self.pack(&updates) }
-    }
-
-    fn pack(&self, updates: &[Update]) -> Prepared {
-        let bytes = updates.iter().map(|update| UPDATE_BYTES + update.size()).sum();
-        let state = &mut *self.lock();
-        Prepared(Some((state.packer.pack(updates, state.bytes), bytes)))
+        Prepared((!updates.is_empty()).then(|| self.lock().pack(&updates)))
     }
 
     /// Does the rest of [`Feed::publish`]. Without changes, it only notes the position.
     pub fn publish_prepared(&self, place: Place, prepared: Prepared) {
         let Some((updates, bytes)) = prepared.0 else { return self.reach(place) };
-        let state = &mut *self.lock();
+        self.push(&mut self.lock(), Kept { place, updates, bytes });
+    }
+
+    /// Adds a commit, wakes its watchers, and drops the oldest commits that no longer fit.
+    fn push(&self, state: &mut FeedState, commit: Kept) {
         if state.waiting.has_watchers() {
             let known = state.end();
-            updates.iter().for_each(|update| state.waiting.wake(&row::owner(update.key), known));
+            commit.updates.iter().for_each(|update| state.waiting.wake(&row::owner(update.key), known));
         }
-        state.bytes += bytes;
-        state.place = Some(place.clone());
-        state.commits.push_back(Kept { place, updates, bytes });
+        state.bytes += commit.bytes;
+        state.place = Some(commit.place.clone());
+        state.commits.push_back(commit);
         let room = self.room.load(Relaxed);
         while state.bytes > room && state.commits.len() > 1 {
             state.drop_first();
@@ -421,6 +420,12 @@ impl Feed {
 }
 
 impl FeedState {
+    /// Copies changes, and returns them with their size.
+    fn pack(&mut self, updates: &[Update]) -> (Packed, usize) {
+        let bytes = updates.iter().map(|update| UPDATE_BYTES + update.size()).sum();
+        (self.packer.pack(updates, self.bytes), bytes)
+    }
+
     fn end(&self) -> u64 {
         self.first - 1 + self.commits.len() as u64
     }

@@ -28,6 +28,8 @@
 //! the reads that load rows into memory in advance ([`prefetch()`]). It also has the changes of each
 //! namespace in memory ([`Feed`]), which both engines publish. Only `rocks.rs` and the files
 //! in `rocks/` use RocksDB. Without the feature `rocks`, they are not compiled.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod batch;
 mod blocking_wait;

@@ -187,6 +187,7 @@ impl RocksStore {
     }
 
     fn poison_with(&self, error: StoreError) -> StoreError {
+        let error = with_free_space(error, self.free_space().ok());
         let _ = self.poison.set(error.poison());
         error
     }
@@ -624,6 +625,19 @@ fn failure(doing: &str, error: &rocksdb::Error) -> StoreError {
     }
 }
 
+/// Names a full disk as the cause of a failed write. RocksDB tells that only to the first writer that fails. The others
+/// get "Seen error. Skip writing buffer", and one of them may be the first to report it.
+fn with_free_space(error: StoreError, free: Option<u64>) -> StoreError {
+    /// A disk with less free space than this has no room for a write of the log.
+    const NO_ROOM: u64 = 1 << 20;
+    match (error, free) {
+        (StoreError::Io { what }, Some(free @ ..NO_ROOM)) => {
+            StoreError::Full { what: format!("{what}; the device has no space left ({free} bytes are free)") }
+        }
+        (error, _) => error,
+    }
+}
+
 fn io_error(doing: &str, path: &Path, error: &io::Error) -> StoreError {
     let what = format!("{doing} {}: {error}", path.display());
     if error.kind() == io::ErrorKind::StorageFull { StoreError::Full { what } } else { StoreError::Io { what } }
@@ -634,6 +648,19 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn an_error_that_follows_from_a_full_disk_names_the_disk() {
+        let error = || StoreError::Io { what: "a sync failed: IO error: Seen error. Skip writing buffer.".into() };
+        assert_eq!(
+            with_free_space(error(), Some(4096)).to_string(),
+            "the disk is full: a sync failed: IO error: Seen error. Skip writing buffer.; the device has no space left \
+             (4096 bytes are free)"
+        );
+        for free in [Some(1 << 30), None] {
+            assert!(matches!(with_free_space(error(), free), StoreError::Io { .. }));
+        }
+    }
 
     /// Compaction is behind, and RocksDB accepts no writes. The only thread of a small machine's
     /// runtime must still serve all other tasks.

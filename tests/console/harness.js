@@ -1,6 +1,6 @@
 // What the browser tests share: Chromium, the cluster, and the checks that every page must pass.
 //
-// tests/tests/console.rs starts the cluster and sets the variables of `duet`. With DUET_PICTURES=folder, each page is also saved
+// tests/processes/tests/console.rs starts the cluster and sets the variables of `duet`. With DUET_PICTURES=folder, each page is also saved
 // there: light, dark and at the width of a phone. With DUET_PAGE=api/console/page, the files of the page need no new build.
 
 const assert = require("node:assert/strict");

@@ -16,8 +16,8 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{Identity, Network, Tls};
 
-/// Returns the protocol versions that a build speaks. Each feature level came with the protocol
-/// version of the same number. Simulations have nodes with builds of earlier levels.
+/// Returns the protocol versions that a build speaks. No protocol has a version above the build's
+/// feature level. Simulations have nodes with builds of earlier levels.
 pub(crate) fn spoken<'a>(build: &Build, names: &'a [&'static [u8]]) -> &'a [&'static [u8]] {
     &names[names.len().saturating_sub(build.newest.0 as usize)..]
 }

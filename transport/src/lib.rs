@@ -7,7 +7,7 @@
 //! ```text
 //!                         ┌─ duet-peer/1 ──► Peers ── Lane::{Raft, Bulk, Sync, …} ──► engines' drivers, router
 //!  UDP ─ quinn ─ rustls ──┤   (nodes only)            a stream, a queue and a window each
-//!                         └─ duet-client/1 ► ClientConnection ── Incoming{body, reply} ──► node/serve
+//!                         └─ duet-client/1 ► ClientConnection ── Incoming{body, reply} ──► node/quic
 //!                             (clients only)           one shared stream, and one for each large frame
 //! ```
 //!
@@ -24,6 +24,8 @@
 //! membership either: every authenticated node may send messages, and the engines check them. Time
 //! comes from tokio and randomness from a seed ([`Config::rng_seed`]), so under [`sim`] the same
 //! seed gives the same packets. The formats are in `specs/wire-protocol.md`.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod absent;
 mod chain;

@@ -12,6 +12,8 @@
 //!
 //! Every call is a POST of JSON to `/api/NAME`. The calls serve only the page of the same build, and are no contract. Keys
 //! travel as escaped text, as in the tables of `duet`. The page sets no cookie, so no other site can make a call in a user's name.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod affected;
 mod entry;

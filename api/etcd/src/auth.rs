@@ -1,4 +1,4 @@
-//! etcd's Auth API. It shows and changes the realm of one namespace in Duet's table of rights, and also shows the users and
+//! etcd's Auth API. It shows and changes the rights table of one namespace, and also shows the users and
 //! roles of the cluster that have rights in the namespace.
 
 use std::collections::BTreeSet;
@@ -7,16 +7,16 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use duet_front::{Caller, Denied};
 use duet_proto::{
-    Admin, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Request, Response, Right, RightsChange,
-    RightsFault, RightsTable,
+    Admin, Consistency, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Response, Right,
+    RightsChange, RightsFault, RightsTable,
 };
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
     TIMEOUT, error,
+    namespace::{EtcdNamespace, key_range},
     service::Api,
-    space::{EtcdNamespace, key_range},
     wire::etcdserverpb::{self as pb, Permission, ResponseHeader, permission::Type},
 };
 
@@ -28,14 +28,14 @@ pub(crate) struct Auth<'a> {
     pub(crate) space: &'a EtcdNamespace,
 }
 
-/// The two realms, as far as they concern the namespace and the client may see them.
+/// The two rights tables, as far as they concern the namespace and the client may see them.
 #[derive(Default)]
-struct Realms {
+struct RightsTables {
     cluster: RightsTable,
     own: RightsTable,
 }
 
-impl Realms {
+impl RightsTables {
     fn both(&self) -> [&RightsTable; 2] {
         [&self.cluster, &self.own]
     }
@@ -66,21 +66,21 @@ pub(crate) async fn status(api: &Api, caller: &Caller) -> pb::AuthStatusResponse
     let (policy, name) = (api.gate().policy(), caller.namespace.as_ref());
     let users = &api.users().access().users;
     let in_file = users.values().any(|namespace| name.is_none_or(|name| name == namespace));
-    let realms = [policy.cluster(), name.and_then(|name| policy.realm_of(name))];
+    let realms = [policy.cluster(), name.and_then(|name| policy.rights_table_of(name))];
     let enabled = in_file || realms.iter().flatten().any(|realm| realm.closed);
     let auth_revision = 1 + realms.iter().flatten().map(|realm| realm.revision).sum::<u64>();
     pb::AuthStatusResponse { header: header(api.selected(caller).as_ref()).await, enabled, auth_revision }
 }
 
 async fn header(space: Option<&EtcdNamespace>) -> Header {
-    let space = space?.as_node();
-    space.header_at(space.now(&space.reading(true)).await.ok())
+    let space = space?.as_monitor();
+    space.header_at(space.now(Consistency::Local).await.ok())
 }
 
 impl Auth<'_> {
     pub(crate) async fn enable(self, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Status> {
         self.administer("close").await?;
-        match self.realms().await?.own.users.get(RightsTable::ROOT) {
+        match self.rights_tables().await?.own.users.get(RightsTable::ROOT) {
             None => Err(error::no_root_user()),
             Some(root) if !root.roles.contains(RightsTable::ROOT) => Err(error::no_root_role()),
             Some(_) => Ok(pb::AuthEnableResponse { header: self.change(RightsChange::SetClosed(true)).await? }),
@@ -89,7 +89,7 @@ impl Auth<'_> {
 
     pub(crate) async fn disable(self, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Status> {
         self.administer("open").await?;
-        if self.realms().await?.cluster.closed {
+        if self.rights_tables().await?.cluster.closed {
             return Err(Status::failed_precondition(
                 "the whole cluster is closed; its administrator opens it with: duet grant --open",
             ));
@@ -110,7 +110,7 @@ impl Auth<'_> {
     }
 
     pub(crate) async fn user_get(self, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Status> {
-        let realms = self.realms().await?;
+        let realms = self.rights_tables().await?;
         let found: Vec<_> = realms.both().into_iter().filter_map(|realm| realm.users.get(&request.name)).collect();
         if found.is_empty() {
             return self.administer("show").await.and(Err(error::user_not_found()));
@@ -121,7 +121,7 @@ impl Auth<'_> {
 
     pub(crate) async fn user_list(self, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse, Status> {
         self.administer("show").await?;
-        let users = sorted(self.realms().await?.both().into_iter().flat_map(|realm| realm.users.keys()));
+        let users = sorted(self.rights_tables().await?.both().into_iter().flat_map(|realm| realm.users.keys()));
         Ok(pb::AuthUserListResponse { header: header(Some(self.space)).await, users })
     }
 
@@ -169,7 +169,7 @@ impl Auth<'_> {
     }
 
     pub(crate) async fn role_get(self, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Status> {
-        let realms = self.realms().await?;
+        let realms = self.rights_tables().await?;
         let found: Vec<_> = realms.both().into_iter().filter_map(|realm| realm.roles.get(&request.role)).collect();
         let perm = match found.is_empty() {
             true => return self.administer("show").await.and(Err(error::role_not_found())),
@@ -187,7 +187,7 @@ impl Auth<'_> {
 
     pub(crate) async fn role_list(self, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse, Status> {
         self.administer("show").await?;
-        let roles = sorted(self.realms().await?.both().into_iter().flat_map(|realm| realm.roles.keys()));
+        let roles = sorted(self.rights_tables().await?.both().into_iter().flat_map(|realm| realm.roles.keys()));
         Ok(pb::AuthRoleListResponse { header: header(Some(self.space)).await, roles })
     }
 
@@ -250,27 +250,20 @@ impl Auth<'_> {
     /// Checks that the client administers the whole namespace.
     async fn administer(&self, action: &str) -> Result<(), Status> {
         let decided = self.space.context()?.administers(self.space.name(), action, Instant::now() + TIMEOUT).await;
-        decided.map_err(|error| error::status(&error.into()))
+        decided.map_err(|error| error::status(&error))
     }
 
     /// Refuses a change that would leave a closed namespace without `root`. It is one if all these names are `root`.
     async fn keep_root(&self, names: &[&str], action: &str) -> Result<(), Status> {
         self.administer(action).await?;
-        let is_needed = names.iter().all(|name| *name == RightsTable::ROOT) && self.realms().await?.own.closed;
+        let is_needed = names.iter().all(|name| *name == RightsTable::ROOT) && self.rights_tables().await?.own.closed;
         if is_needed { Err(error::invalid_management()) } else { Ok(()) }
     }
 
-    async fn ask(&self, admin: Admin) -> Result<Result<Response, Error>, Status> {
-        Ok(match self.api.answer(self.space.context()?.clone(), Request::Admin(admin)).await {
-            Response::Error(error) => Err(error),
-            response => Ok(response),
-        })
-    }
-
-    async fn realms(&self) -> Result<Realms, Status> {
-        let shown = self.ask(Admin::ShowRights { name: Some(self.space.name().clone()) }).await?;
-        let mut realms = Realms::default();
-        let Response::Rights(shown) = shown.map_err(|error| error::status(&error.into()))? else { return Ok(realms) };
+    async fn rights_tables(&self) -> Result<RightsTables, Status> {
+        let shown = self.space.administer(Admin::ShowRights { name: Some(self.space.name().clone()) }).await;
+        let mut realms = RightsTables::default();
+        let Response::Rights(shown) = shown.map_err(|error| error::status(&error))? else { return Ok(realms) };
         for NamedRightsTable { namespace, realm } in shown {
             *(if namespace.is_some() { &mut realms.own } else { &mut realms.cluster }) = realm;
         }
@@ -279,18 +272,22 @@ impl Auth<'_> {
 
     async fn change(&self, change: RightsChange) -> Result<Header, Status> {
         let admin = Admin::ChangeRights { name: Some(self.space.name().clone()), change: Box::new(change) };
-        let Err(error) = self.ask(admin).await? else { return Ok(header(Some(self.space)).await) };
+        let Err(error) = self.space.administer(admin).await else { return Ok(header(Some(self.space)).await) };
         // The lists have the name, so "not found" would puzzle.
         let is_shared = match &error {
-            Error::Rights(RightsFault::UserNotFound(user)) => self.realms().await?.cluster.users.contains_key(user),
-            Error::Rights(RightsFault::RoleNotFound(role)) => self.realms().await?.cluster.roles.contains_key(role),
+            Error::Rights(RightsFault::UserNotFound(user)) => {
+                self.rights_tables().await?.cluster.users.contains_key(user)
+            }
+            Error::Rights(RightsFault::RoleNotFound(role)) => {
+                self.rights_tables().await?.cluster.roles.contains_key(role)
+            }
             _ => false,
         };
         if is_shared {
             let why = "in this namespace: that one belongs to the cluster, whose administrator changes it with duet";
             return Err(Status::failed_precondition(format!("{error} {why}")));
         }
-        Err(error::status(&error.into()))
+        Err(error::status(&error))
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::{
-    header::number, room::Outbox, snapshot::SnapshotWriter, space::EtcdNamespace,
+    header::number, namespace::EtcdNamespace, room::Outbox, snapshot::SnapshotWriter,
     wire::etcdserverpb::SnapshotResponse,
 };
 

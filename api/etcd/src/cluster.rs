@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_client::{Client, KeyRange, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
-use duet_proto::{Action, Boot, NodeInfo, PeerStatus, Request, Response};
+use duet_front::Route;
+use duet_proto::{Boot, NodeInfo, PeerStatus, Query, Response};
+use duet_proto::{Consistency, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
@@ -12,7 +13,7 @@ use tonic::Status;
 use crate::{
     error,
     header::{member, number},
-    space::EtcdNamespace,
+    namespace::{EtcdNamespace, read_consistency},
     wire::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, HashKvRequest, HashKvResponse, Member,
         MemberListResponse, StatusResponse, alarm_request::AlarmAction,
@@ -25,8 +26,10 @@ pub(crate) const VERSION: &str = "3.7.4";
 const STORAGE_VERSION: &str = "3.7.0";
 /// The size of a database without keys.
 const PAGE_BYTES: u64 = 4096;
-/// The time for each node to tell its addresses.
-const ANSWER: Duration = Duration::from_millis(500);
+/// The time for each node to report its addresses.
+const URLS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for a node to report its state.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last known addresses of the members. Clients also learn those of members that are down.
 #[derive(Debug, Default)]
@@ -41,19 +44,18 @@ struct Told {
 }
 
 impl Members {
-    pub(crate) async fn list(&self, client: &Client, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
-        let now = space.now(&space.reading(true)).await?;
-        let ask = async |request| client.ask(space.node(), request).await.map_err(|error| error::status(&error));
-        let Response::Topology(topology) = ask(Request::Topology).await? else {
+    pub(crate) async fn list(&self, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
+        let now = space.now(Consistency::Local).await?;
+        let Response::Topology(topology) = query_here(space, Query::Topology).await? else {
             return Err(Status::internal("the node has no list of nodes"));
         };
-        let Response::Peers(peers) = ask(Request::Peers).await? else {
+        let Response::Peers(peers) = query_here(space, Query::Peers).await? else {
             return Err(Status::internal("the node has no list of its connections"));
         };
         let due = self.due(space.name(), space.node(), &topology.nodes, &peers);
         let ask = due.into_iter().map(|node| async move {
-            let asked = client.ask(node.id, Request::EtcdUrls { namespace: space.name().clone() });
-            match timeout(ANSWER, asked).await {
+            let asked = space.query(Route::Node(node.id), Query::EtcdUrls(space.name().clone()), URLS_TIMEOUT);
+            match timeout(URLS_TIMEOUT, asked).await {
                 Ok(Ok(Response::Urls(urls))) => Some((node, urls)),
                 _ => None,
             }
@@ -124,13 +126,17 @@ fn presumed_url(address: &str, told: &[&String]) -> String {
     presumed.unwrap_or_else(|| format!("https://{address}"))
 }
 
+async fn query_here(space: &EtcdNamespace, query: Query) -> Result<Response, Status> {
+    space.query(Route::Local, query, STATUS_TIMEOUT).await.map_err(|error| error::status(&error))
+}
+
 /// Returns the state of this member.
-pub(crate) async fn status(client: &Client, space: &EtcdNamespace) -> Result<StatusResponse, Status> {
-    let now = space.now(&space.reading(true)).await?;
-    let answer = client.ask(space.node(), Request::Status).await.map_err(|error| error::status(&error))?;
+pub(crate) async fn status(space: &EtcdNamespace) -> Result<StatusResponse, Status> {
+    let now = space.now(Consistency::Local).await?;
+    let answer = query_here(space, Query::Status).await?;
     let Response::Status(mut node) = answer else { return Err(Status::internal("the node has no status")) };
     let replica = match take_replica(&mut node, space) {
-        None => status_of_member(client, space).await,
+        None => status_of_member(space).await,
         replica => replica,
     };
     let replica = replica.as_ref();
@@ -141,7 +147,7 @@ pub(crate) async fn status(client: &Client, space: &EtcdNamespace) -> Result<Sta
     };
     // All namespaces of a node share one store, so this is the size that the quota counts. A node that is no member guesses
     // it. etcdctl divides by it, so it is never 0.
-    let usage = match client.ask(space.node(), Request::Usage { namespace: Some(space.name().clone()) }).await {
+    let usage = match query_here(space, Query::Usage(Some(space.name().clone()))).await {
         Ok(Response::Usage(mut usage)) => usage.pop(),
         _ => None,
     };
@@ -172,12 +178,14 @@ pub(crate) async fn status(client: &Client, space: &EtcdNamespace) -> Result<Sta
 }
 
 /// Asks the members for the status of their replicas, for a node that has none. Returns the first that knows a leader.
-async fn status_of_member(client: &Client, space: &EtcdNamespace) -> Option<NamespaceStatus> {
-    let topology = client.topology().await.ok()?;
+async fn status_of_member(space: &EtcdNamespace) -> Option<NamespaceStatus> {
+    let Ok(Response::Topology(topology)) = query_here(space, Query::Topology).await else { return None };
     let members = &topology.namespaces.iter().find(|namespace| namespace.name == *space.name())?.members;
     let mut found = None;
     for member in members.iter().filter(|member| **member != space.node()) {
-        if let Ok(Response::Status(mut status)) = client.ask(*member, Request::Status).await {
+        if let Ok(Response::Status(mut status)) =
+            space.query(Route::Node(*member), Query::Status, STATUS_TIMEOUT).await
+        {
             found = take_replica(&mut status, space).or(found);
         }
         if found.as_ref().is_some_and(|replica| replica.leader.is_some()) {
@@ -192,17 +200,13 @@ fn take_replica(node: &mut NodeStatus, space: &EtcdNamespace) -> Option<Namespac
     Some(node.namespaces.swap_remove(at))
 }
 
-pub(crate) async fn alarm(
-    client: &Client,
-    space: &EtcdNamespace,
-    request: AlarmRequest,
-) -> Result<AlarmResponse, Status> {
-    let now = space.now(&space.reading(true)).await?;
+pub(crate) async fn alarm(space: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    let now = space.now(Consistency::Local).await?;
     let action = AlarmAction::try_from(request.action);
     if action == Ok(AlarmAction::Activate) || action.is_err() {
         return Err(error::unsupported("duetd raises alarms itself"));
     }
-    let answer = client.ask(space.node(), Request::Status).await.map_err(|error| error::status(&error))?;
+    let answer = query_here(space, Query::Status).await?;
     let full = matches!(answer, Response::Status(node) if node.disk_full);
     // An alarm ends by itself when there is space again.
     let alarm = AlarmMember { member_id: member(space.node()), alarm: AlarmType::Nospace.into() };
@@ -211,7 +215,7 @@ pub(crate) async fn alarm(
 
 /// Returns a checksum of all entries as of a revision. It is the same on all members.
 pub(crate) async fn hash(space: &EtcdNamespace, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-    let now = space.now(&space.reading(true)).await?;
+    let now = space.now(Consistency::Local).await?;
     let mut from = Some(bytes::Bytes::from_static(&[0]));
     let revision = if request.revision > 0 { request.revision } else { number(now.revision) };
     let mut hash = 0;
@@ -227,10 +231,9 @@ pub(crate) async fn hash(space: &EtcdNamespace, request: HashKvRequest) -> Resul
     Ok(HashKvResponse { header, hash, compact_revision: 0, hash_revision: revision })
 }
 
-/// Reads the smallest possible part of a namespace, to see whether it serves requests.
+/// Reads the revision of a namespace, to see whether it serves requests.
 pub(crate) async fn health(space: &EtcdNamespace, serializable: bool) -> Result<(), Status> {
-    let read = Action::Read { range: KeyRange::key("health"), limit: 1, keys_only: true };
-    space.batch(&space.reading(serializable), vec![read]).await.map(drop)
+    space.now(read_consistency(serializable)).await.map(drop)
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use futures::StreamExt;
 use tonic::Status;
 
 use crate::{
+    namespace::EtcdNamespace,
     room::{Outbox, Room},
     service::{Answers, Api},
-    space::EtcdNamespace,
     wait_queue::{WaitQueue, created_at, revision, uncoded},
     wire::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, request_op::Request},

@@ -1,7 +1,7 @@
 //! The errors of etcd. Clients match on their codes and texts, so both are part of the protocol.
 
-use duet_client::{Class, ClientError, Error, QuotaLimit, Resource, RightsFault};
 use duet_front::Denied;
+use duet_proto::{Class, Error, QuotaLimit, Resource, RightsFault};
 use tonic::{Code, Status};
 
 macro_rules! errors {
@@ -83,14 +83,8 @@ pub(crate) fn unsupported(why: impl Into<String>) -> Status {
 }
 
 /// Translates an error of the cluster.
-pub(crate) fn status(error: &ClientError) -> Status {
-    let ClientError::Cluster(cluster) = error else {
-        return match error {
-            ClientError::TimedOut { .. } | ClientError::Unexpected { .. } => timed_out(),
-            error => Status::unavailable(error.to_string()),
-        };
-    };
-    match cluster {
+pub(crate) fn status(error: &Error) -> Status {
+    match error {
         Error::LeaseNotFound { .. } => lease_not_found(),
         Error::LeaseExists { .. } => lease_exists(),
         Error::Compacted { .. } => compacted(),
@@ -99,11 +93,9 @@ pub(crate) fn status(error: &ClientError) -> Status {
         Error::TooLarge { what: Resource::TransactionOps, .. } => too_many_operations(),
         Error::TooLarge { .. } => too_large(),
         Error::DiskFull { .. } => no_space(),
-        Error::Denied(_) | Error::Unauthorized { .. } => because(permission_denied(), cluster),
-        Error::QuotaExceeded { quota: QuotaLimit::Bytes(_) | QuotaLimit::Keys(_), .. } => {
-            because(no_space(), cluster)
-        }
-        Error::QuotaExceeded { .. } => because(too_many_requests(), cluster),
+        Error::Denied(_) | Error::Unauthorized { .. } => because(permission_denied(), error),
+        Error::QuotaExceeded { quota: QuotaLimit::Bytes(_) | QuotaLimit::Keys(_), .. } => because(no_space(), error),
+        Error::QuotaExceeded { .. } => because(too_many_requests(), error),
         Error::Rights(RightsFault::UserExists(_)) => user_exists(),
         Error::Rights(RightsFault::UserNotFound(_)) => user_not_found(),
         Error::Rights(RightsFault::RoleExists(_)) => role_exists(),
@@ -113,7 +105,7 @@ pub(crate) fn status(error: &ClientError) -> Status {
         Error::NoQuorum { .. } => no_leader(),
         Error::Overloaded { .. } => too_many_requests(),
         Error::OutcomeUnknown { .. } | Error::TimedOut { .. } => timed_out(),
-        Error::Unsupported { .. } => unsupported(cluster.to_string()),
+        Error::Unsupported { .. } => unsupported(error.to_string()),
         Error::NamespaceNotFound { name } => Status::failed_precondition(format!(
             "namespace {name} does not exist; an administrator creates it with: duet ns create {name} --history 10m"
         )),

@@ -30,16 +30,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_client::{ActionResult, ClientError, Consistency, Error, KeyRange, LeaseId, Mode, NodeId, limits};
 use duet_proto::{Action, LeaseChange, Lifetime, Op, Outcome, Watch, WatchCursor, WatchStart};
+use duet_proto::{ActionResult, Consistency, Error, KeyRange, LeaseId, Mode, NodeId, limits};
 use parking_lot::{Mutex, MutexGuard};
 use tonic::{Code, Status};
 
 use crate::{
     error,
     kv::{after, lifetime, read_limit},
+    namespace::{Done, EtcdNamespace, ReadPoint, read_consistency, unexpected},
     positions::Positions,
-    space::{Done, EtcdNamespace, ReadPoint, unexpected},
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
@@ -181,7 +181,7 @@ impl EtcdNamespace {
         match self.eventual().mode.load(Relaxed) {
             1 => Ok(Mode::Strong),
             2 => Ok(Mode::Eventual),
-            _ => Ok(self.now(&self.reading(true)).await?.mode),
+            _ => Ok(self.now(Consistency::Local).await?.mode),
         }
     }
 
@@ -192,12 +192,12 @@ impl EtcdNamespace {
         mut range: KeyRange,
         now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
-        let (needed, namespace) = (read_limit(request), self.reading(request.serializable));
+        let (needed, consistency) = (read_limit(request), read_consistency(request.serializable));
         let (mut entries, mut total) = (Vec::new(), 0);
         loop {
             let keys_only = entries.len() >= needed;
             let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only };
-            let Some(read) = self.batch(&namespace, vec![read]).await?.results.pop() else {
+            let Some(read) = self.batch(consistency, vec![read]).await?.results.pop() else {
                 return Err(Status::internal("a read has no result"));
             };
             let more = matches!(read, ActionResult::Read { more: true, .. });
@@ -220,7 +220,7 @@ impl EtcdNamespace {
     /// Returns the position for a watch that begins now.
     pub(crate) async fn position(&self) -> Result<WatchCursor, Status> {
         let watch = Watch { range: KeyRange::all(), start: WatchStart::Now, previous: false, bytes: 1, hold_ms: 0 };
-        match self.as_node().run(&self.reading(true), Op::Watch(Box::new(watch))).await?.outcome {
+        match self.as_monitor().run(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
             Outcome::Watched(page) => Ok(page.next),
             other => Err(unexpected(&other)),
         }
@@ -278,7 +278,7 @@ impl EtcdNamespace {
         for _ in 0..2 {
             let (mode, began) = (self.mode().await?, self.began());
             let done = match mode {
-                Mode::Strong => self.batch(self.namespace(), actions.clone()).await,
+                Mode::Strong => self.batch(Consistency::Linearizable, actions.clone()).await,
                 Mode::Eventual => {
                     let lease = LeaseId(lease.cast_unsigned());
                     if let Some(Action::Put { lifetime, .. }) = actions.last_mut() {
@@ -296,7 +296,7 @@ impl EtcdNamespace {
             match done {
                 // The namespace was switched meanwhile.
                 Err(status) if status.code() == Code::Unimplemented => {
-                    if self.now(&self.reading(true)).await?.mode == mode {
+                    if self.now(Consistency::Local).await?.mode == mode {
                         return Err(status);
                     }
                     if let Some(Action::Put { lifetime: now, .. }) = actions.last_mut() {
@@ -313,17 +313,15 @@ impl EtcdNamespace {
     pub(crate) async fn at_home(&self, lease: LeaseId, op: Op) -> Result<duet_proto::Answer, Status> {
         let (_, home) = lease_facts(lease);
         if home != self.node() && home != NodeId(0) {
-            match self.ask(&self.namespace().on(home).consistency(Consistency::Local), op.clone()).await {
+            match self.ask_member(Some(home), Consistency::Local, op.clone()).await {
                 Ok(answer) => return Ok(answer),
-                Err(ClientError::Cluster(
-                    cause @ (Error::LeaseNotFound { .. } | Error::Denied(_) | Error::QuotaExceeded { .. }),
-                )) => {
-                    return Err(error::status(&cause.into()));
+                Err(cause @ (Error::LeaseNotFound { .. } | Error::Denied(_) | Error::QuotaExceeded { .. })) => {
+                    return Err(error::status(&cause));
                 }
                 Err(cause) => tracing::debug!(%lease, %home, %cause, "the home of a lease cannot be reached"),
             }
         }
-        self.run(self.namespace(), op).await
+        self.run(Consistency::Linearizable, op).await
     }
 }
 

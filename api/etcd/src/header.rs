@@ -1,21 +1,21 @@
 //! The header of every answer.
 
-use duet_client::{NamespaceName, NodeId};
+use duet_proto::{NamespaceName, NodeId};
 
 use crate::{snapshot::fnv64a, wire::etcdserverpb::ResponseHeader};
 
 /// The parts of a header that are the same for all answers of a namespace on this node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct MemberIdentity {
     cluster: u64,
     node: NodeId,
 }
 
-impl Origin {
-    pub(crate) fn new(cluster: &str, namespace: &NamespaceName, node: NodeId) -> Origin {
+impl MemberIdentity {
+    pub(crate) fn new(cluster: &str, namespace: &NamespaceName, node: NodeId) -> MemberIdentity {
         // The id must be the same on all members and in all versions.
         let hash = fnv64a(&[cluster.as_bytes(), &[0], namespace.as_str().as_bytes()].concat());
-        Origin { cluster: hash.max(1), node }
+        MemberIdentity { cluster: hash.max(1), node }
     }
 
     pub(crate) fn header(&self, revision: u64, raft_term: u64) -> ResponseHeader {

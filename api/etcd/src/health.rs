@@ -17,8 +17,8 @@ use tonic::{Code, Request, Status};
 use crate::{
     cluster,
     json::json,
+    namespace::EtcdNamespace,
     service::{Answers, Api},
-    space::EtcdNamespace,
     wire::{
         etcdserverpb::{AlarmRequest, AlarmType},
         health::{

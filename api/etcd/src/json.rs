@@ -20,9 +20,9 @@ use crate::{
     auth::{self, Auth},
     cluster::{self, VERSION},
     election, health, lock, metrics,
+    namespace::EtcdNamespace,
     room::Room,
     service::{Answers, Api, unknown},
-    space::EtcdNamespace,
     wire::DESCRIPTORS,
 };
 use duet_front::Caller;

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use duet_client::{ActionResult, BatchResult, KeyRange, Mode, ScanLimit, limits};
 use duet_proto::{Action, Lifetime, Op, Outcome, next_key};
+use duet_proto::{ActionResult, BatchResult, Consistency, KeyRange, Mode, ScanLimit, limits};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::{
     error,
-    space::{EtcdNamespace, ReadPoint, key_range, unexpected},
+    namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency, unexpected},
     txn,
     wire::{
         etcdserverpb::{
@@ -75,10 +75,10 @@ impl EtcdNamespace {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         check_range(&request)?;
         let range = key_range(&request.key, &request.range_end);
-        let namespace = self.reading(request.serializable);
+        let consistency = read_consistency(request.serializable);
         if range.only_key().is_some() && request.revision <= 0 {
             let read = Action::Read { range, limit: 1, keys_only: false };
-            let mut done = self.batch(&namespace, vec![read]).await?;
+            let mut done = self.batch(consistency, vec![read]).await?;
             let read = done.results.pop().ok_or_else(|| Status::internal("a read has no result"))?;
             let entries = self.present_values(read, done.at)?;
             let total = entries.len() as u64;
@@ -187,7 +187,7 @@ impl EtcdNamespace {
         limit: ScanLimit,
         count: bool,
     ) -> Result<PastPage, Status> {
-        let answer = self.run(self.namespace(), Op::Past { range, limit, revision, count }).await?;
+        let answer = self.run(Consistency::Linearizable, Op::Past { range, limit, revision, count }).await?;
         let Outcome::Batch(BatchResult { mut results, .. }) = answer.outcome else {
             return Err(unexpected(&answer.outcome));
         };
@@ -251,7 +251,7 @@ impl EtcdNamespace {
         let (lease, write) = (request.lease, txn::put(request));
         actions.push(write);
         let mut done = match lease {
-            0 => self.batch(self.namespace(), actions).await?,
+            0 => self.batch(Consistency::Linearizable, actions).await?,
             lease => Box::pin(self.with_lease(lease, actions)).await?,
         };
         let mut prev_kv = None;
@@ -277,7 +277,7 @@ impl EtcdNamespace {
                 limit = 0;
             }
             actions.push(Action::Delete { range: part.clone(), limit });
-            let mut done = self.batch(self.namespace(), actions).await?;
+            let mut done = self.batch(Consistency::Linearizable, actions).await?;
             let Some(ActionResult::Deleted { keys, more }) = done.results.pop() else {
                 return Err(Status::internal("a deletion has no result"));
             };
@@ -300,7 +300,7 @@ impl EtcdNamespace {
             return Ok(range.clone());
         }
         let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
-        let page = self.batch(&self.reading(true), vec![read]).await?;
+        let page = self.batch(Consistency::Local, vec![read]).await?;
         let end = match page.results.first() {
             Some(ActionResult::Read { entries, more: true, .. }) => entries.last().map(|last| after(&last.key)),
             _ => None,
@@ -313,7 +313,7 @@ impl EtcdNamespace {
     }
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
-        let now = self.now(self.namespace()).await?;
+        let now = self.now(Consistency::Linearizable).await?;
         if now.mode == Mode::Eventual {
             // There is nothing to delete, and clients that compact regularly need not notice.
             return Ok(CompactionResponse { header: self.header(now) });
@@ -322,7 +322,7 @@ impl EtcdNamespace {
         if revision > now.revision {
             return Err(error::future_revision());
         }
-        self.run(self.namespace(), Op::Compact { revision }).await?;
+        self.run(Consistency::Linearizable, Op::Compact { revision }).await?;
         Ok(CompactionResponse { header: self.header(now) })
     }
 }
@@ -379,5 +379,5 @@ pub(crate) fn check_range(request: &RangeRequest) -> Result<(), Status> {
 
 /// Returns the lifetime of a value with this lease.
 pub(crate) fn lifetime(lease: i64) -> Lifetime {
-    if lease == 0 { Lifetime::Unlimited } else { Lifetime::Lease(duet_client::LeaseId(lease.cast_unsigned())) }
+    if lease == 0 { Lifetime::Unlimited } else { Lifetime::Lease(duet_proto::LeaseId(lease.cast_unsigned())) }
 }

@@ -1,12 +1,12 @@
 //! Leases.
 
-use duet_client::{LeaseId, Mode, limits};
+use duet_proto::{Consistency, LeaseId, Mode, limits};
 use duet_proto::{LeaseChange, LeaseInfo, Op, Outcome};
 use tonic::{Code, Status};
 
 use crate::{
     error,
-    space::{EtcdNamespace, ReadPoint, unexpected},
+    namespace::{EtcdNamespace, ReadPoint, unexpected},
     wire::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
         LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
@@ -38,7 +38,7 @@ impl EtcdNamespace {
                 Ok(None) if request.id != 0 => break,
                 Ok(None) => {}
                 // The namespace has become strong, which this node learns with the next answer.
-                Err(status) if status.code() == Code::NotFound => drop(self.now(&self.reading(true)).await?),
+                Err(status) if status.code() == Code::NotFound => drop(self.now(Consistency::Local).await?),
                 Err(status) => return Err(status),
             }
         }
@@ -67,7 +67,7 @@ impl EtcdNamespace {
     pub(crate) async fn keep_alive(&self, request: LeaseKeepAliveRequest) -> Result<LeaseKeepAliveResponse, Status> {
         let id = LeaseId(request.id.cast_unsigned());
         let (ttl_ms, at) = match self.change_lease(id, LeaseChange::Renew).await {
-            Err(status) if status.code() == Code::NotFound => (0, self.now(&self.reading(true)).await?),
+            Err(status) if status.code() == Code::NotFound => (0, self.now(Consistency::Local).await?),
             renewed => renewed?,
         };
         let ttl = (ttl_ms / 1000).cast_signed();
@@ -78,7 +78,7 @@ impl EtcdNamespace {
     async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(u64, ReadPoint), Status> {
         let (op, began) = (Op::Lease { id, change }, self.began());
         let answer = match self.mode().await? {
-            Mode::Strong => self.run(self.namespace(), op).await?,
+            Mode::Strong => self.run(Consistency::Linearizable, op).await?,
             Mode::Eventual => self.at_home(id, op).await?,
         };
         match answer.outcome {
@@ -96,7 +96,7 @@ impl EtcdNamespace {
 
     pub(crate) async fn leases(&self, id: Option<LeaseId>) -> Result<(Vec<LeaseInfo>, ReadPoint), Status> {
         let began = self.began();
-        let answer = self.run(&self.reading(false), Op::Leases { id }).await?;
+        let answer = self.run(Consistency::Linearizable, Op::Leases { id }).await?;
         match answer.outcome {
             Outcome::Leases { leases, revision } => Ok((leases, self.read_point(revision, &answer.meta, began))),
             other => Err(unexpected(&other)),

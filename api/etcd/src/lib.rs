@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!  gRPC ─┐                 ┌─ Selection: which namespace? ─┐
-//!        ├─► duet-front ───┤  by listener, host name, user ├─► Space ──► duet-client ──► this node, or a member
+//!        ├─► duet-front ───┤  by listener, host name, user ├─► EtcdNamespace ──► Host::call
 //!  JSON ─┘   TCP and TLS   └───────────────────────────────┘   kv, txn, watch, lease
 //! ```
 //!
-//! The crate is a client of the cluster and knows nothing of its engines. `duetd` gives it a client that
-//! reaches the node itself without a connection.
+//! The crate knows neither engines nor members. Each operation is a call of the node's service, which checks rights and
+//! quotas, and finds a member.
 //!
 //! A strong namespace with a history has all that etcd's data model needs: revisions without gaps, the
 //! revisions of each key, transactions, leases and compaction. The crate only translates:
@@ -19,12 +19,14 @@
 //! | `Range` of several keys | the revision of now, then pages as of that revision, `kv.rs` |
 //! | `RangeStream` | the same pages, each sent before the next one is read, `range_stream.rs` |
 //! | `Watch` | one request for changes after another, `watch.rs` |
-//! | `Auth` | the realm of the namespace in the table of rights, `auth.rs` |
+//! | `Auth` | the rights table of the namespace, `auth.rs` |
 //! | a member | a node whose listener serves the namespace |
 //!
 //! An eventual namespace has no revisions, so `eventual.rs` makes numbers that do their work out of times.
 //!
 //! Errors have the codes and texts of etcd, because clients compare them (`error.rs`).
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod auth;
 mod backup;
@@ -42,17 +44,18 @@ mod kv;
 mod lease;
 mod lock;
 mod metrics;
+mod namespace;
 mod positions;
 mod range_stream;
 mod room;
 mod server;
 mod service;
 mod snapshot;
-mod space;
 mod txn;
 mod wait_queue;
 mod watch;
 pub mod wire;
 
 pub use batched::Batched;
-pub use server::{Host, PROTOCOLS, Server, TIMEOUT};
+use server::TIMEOUT;
+pub use server::{PROTOCOLS, Server};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::{
+    namespace::EtcdNamespace,
     service::Api,
-    space::EtcdNamespace,
     wait_queue::{WaitQueue, uncoded},
     wire::{
         etcdserverpb::DeleteRangeRequest,

@@ -3,8 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fmt::{Display, Write},
-    fs,
+    fmt, fs,
     sync::{
         Arc, LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -12,13 +11,19 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, text::encode_registry},
+    metrics::MetricType::{self, Counter, Gauge},
+    registry::Registry,
+};
 use tonic::Code;
 
 use crate::{
     cluster::VERSION,
     header::number,
+    namespace::EtcdNamespace,
     service::Api,
-    space::EtcdNamespace,
     wire::{DESCRIPTORS, etcdserverpb::StatusResponse},
 };
 
@@ -206,27 +211,27 @@ impl Drop for Call {
 /// Returns the metrics in the text format of Prometheus. Without a namespace, they are only those of the calls and of the
 /// process.
 pub(crate) async fn text(api: &Api, space: Option<&EtcdNamespace>, counts: &Counts) -> String {
-    let mut text = Text::default();
+    let mut samples = Samples::default();
     let status = match space {
         Some(space) => api.status(space).await.ok(),
         None => None,
     };
     if let (Some(space), Some(status)) = (space, &status) {
-        of_namespace(&mut text, space, status, counts);
+        of_namespace(&mut samples, space, status, counts);
     }
     let minor = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
     for (name, label, version) in
         [("etcd_server_version", "server_version", VERSION), ("etcd_cluster_version", "cluster_version", minor)]
     {
         let help = format!("The version of etcd's API, in the label '{label}'.");
-        text.add(name, "gauge", &help, [(format!("{label}=\"{version}\""), 1)]);
+        samples.add(name, Gauge, &help, [(vec![(label, version.into())], 1)]);
     }
-    of_calls(&mut text, counts);
-    of_process(&mut text);
-    text.0
+    of_calls(&mut samples, counts);
+    of_process(&mut samples);
+    samples.into_text().unwrap_or_default()
 }
 
-fn of_namespace(text: &mut Text, space: &EtcdNamespace, status: &StatusResponse, counts: &Counts) {
+fn of_namespace(samples: &mut Samples, space: &EtcdNamespace, status: &StatusResponse, counts: &Counts) {
     let own = status.header.as_ref().map_or(0, |header| header.member_id);
     let led = space.in_contact() && status.leader != 0;
     let revision = status.header.as_ref().map_or(0, |header| header.revision);
@@ -245,54 +250,54 @@ fn of_namespace(text: &mut Text, space: &EtcdNamespace, status: &StatusResponse,
         ),
     ];
     for (name, help, value) in gauges {
-        text.add(name, "gauge", help, [(String::new(), value)]);
+        samples.add(name, Gauge, help, [(Vec::new(), value)]);
     }
-    let committed = [(String::new(), status.raft_index)];
-    text.add("etcd_server_proposals_committed_total", "gauge", "The log entries that were committed.", committed);
-    let leaders = [(String::new(), counts.leaders(status.raft_term))];
-    text.add("etcd_server_leader_changes_seen_total", "counter", "The leaders that this member has seen.", leaders);
-    let id = [(format!("server_id=\"{own:x}\""), 1)];
-    text.add("etcd_server_id", "gauge", "The member. 1 for label 'server_id' with its id in hexadecimal.", id);
+    let committed = [(Vec::new(), status.raft_index)];
+    samples.add("etcd_server_proposals_committed_total", Gauge, "The log entries that were committed.", committed);
+    let leaders = [(Vec::new(), counts.leaders(status.raft_term))];
+    samples.add("etcd_server_leader_changes_seen_total", Counter, "The leaders that this member has seen.", leaders);
+    let id = [(vec![("server_id", format!("{own:x}"))], 1)];
+    samples.add("etcd_server_id", Gauge, "The member. 1 for label 'server_id' with its id in hexadecimal.", id);
 }
 
-fn of_calls(text: &mut Text, counts: &Counts) {
+fn of_calls(samples: &mut Samples, counts: &Counts) {
     let count = |count: &AtomicU64| count.load(Relaxed);
     let mut methods: Vec<&Method> = METHODS.values().collect();
     methods.sort_by_key(|method| method.at);
     let labels = |method: &Method| {
         let Method { service, name, kind, .. } = method;
-        format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+        vec![("grpc_method", name.clone()), ("grpc_service", service.clone()), ("grpc_type", (*kind).into())]
     };
     let begun = methods.iter().map(|method| (labels(method), count(&counts.methods[method.at].begun)));
-    text.add("grpc_server_started_total", "counter", "The calls that have begun.", begun);
+    samples.add("grpc_server_started_total", Counter, "The calls that have begun.", begun);
     let ended = methods.iter().flat_map(|method| {
         let ended = CODES.iter().zip(&counts.methods[method.at].ended);
         let ended = ended.map(move |(code, ended)| (*code, count(ended)));
         let used = ended.filter(|(code, ended)| *ended > 0 || *code == "OK");
-        used.map(move |(code, ended)| (format!("grpc_code=\"{code}\",{}", labels(method)), ended))
+        used.map(move |(code, ended)| ([vec![("grpc_code", code.into())], labels(method)].concat(), ended))
     });
-    text.add("grpc_server_handled_total", "counter", "The calls that have ended.", ended);
+    samples.add("grpc_server_handled_total", Counter, "The calls that have ended.", ended);
     for (name, help, total) in [
         ("etcd_network_client_grpc_received_bytes_total", "The bytes that clients have sent.", &counts.received),
         ("etcd_network_client_grpc_sent_bytes_total", "The bytes that were sent to clients.", &counts.sent),
         ("etcd_server_health_success", "The successful requests for /health.", &counts.health[0]),
         ("etcd_server_health_failures", "The failed requests for /health.", &counts.health[1]),
     ] {
-        text.add(name, "counter", help, [(String::new(), count(total))]);
+        samples.add(name, Counter, help, [(Vec::new(), count(total))]);
     }
     let checks = counts.checks.lock().clone();
-    let labels = |[kind, name]: &[&str; 2]| format!("name=\"{name}\",type=\"{kind}\"");
+    let labels = |[kind, name]: &[&str; 2]| vec![("name", (*name).to_owned()), ("type", (*kind).to_owned())];
     let last = checks.iter().map(|(check, checked)| (labels(check), u64::from(checked.good)));
-    text.add("etcd_server_healthcheck", "gauge", "The last result of each check.", last);
+    samples.add("etcd_server_healthcheck", Gauge, "The last result of each check.", last);
     let all = checks.iter().flat_map(|(check, checked)| {
         let results = [("error", checked.failures), ("success", checked.successes)];
-        results.map(|(status, count)| (format!("{},status=\"{status}\"", labels(check)), count))
+        results.map(|(status, count)| ([labels(check), vec![("status", status.into())]].concat(), count))
     });
-    text.add("etcd_server_healthchecks_total", "counter", "The results of each check.", all);
+    samples.add("etcd_server_healthchecks_total", Counter, "The results of each check.", all);
 }
 
 /// Adds what every client library of Prometheus tells of its process.
-fn of_process(text: &mut Text) {
+fn of_process(samples: &mut Samples) {
     let field = |path: &str, name: &str| -> Option<u64> {
         let text = fs::read_to_string(path).ok()?;
         text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
@@ -307,27 +312,58 @@ fn of_process(text: &mut Text) {
         ("process_open_fds", "The open file descriptors.", open),
         ("process_max_fds", "The most open file descriptors.", field("/proc/self/limits", "Max open files")),
     ] {
-        text.add(name, "gauge", help, value.map(|value| (String::new(), value)));
+        samples.add(name, Gauge, help, value.map(|value| (Vec::new(), value)));
     }
 }
 
-/// Metrics in Prometheus' text format.
-#[derive(Debug, Default)]
-struct Text(String);
+type Labels = Vec<(&'static str, String)>;
 
-impl Text {
+/// The values of all metrics at one time.
+#[derive(Debug, Default)]
+struct Samples(Vec<Metric>);
+
+#[derive(Debug)]
+struct Metric {
+    name: &'static str,
+    kind: MetricType,
+    help: String,
+    values: Vec<(Labels, i64)>,
+}
+
+impl Samples {
     /// Adds a metric with a value for each set of labels.
-    fn add<T: Display>(&mut self, name: &str, kind: &str, help: &str, values: impl IntoIterator<Item = (String, T)>) {
-        let mut values = values.into_iter().peekable();
-        if values.peek().is_none() {
-            return;
+    fn add<T: TryInto<i64>>(
+        &mut self,
+        name: &'static str,
+        kind: MetricType,
+        help: &str,
+        values: impl IntoIterator<Item = (Labels, T)>,
+    ) {
+        let values = values.into_iter().map(|(labels, value)| (labels, value.try_into().unwrap_or(i64::MAX)));
+        self.0.push(Metric { name, kind, help: help.into(), values: values.collect() });
+    }
+
+    fn into_text(self) -> Result<String, fmt::Error> {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self));
+        encode_registry(&mut text, &registry).map(|()| text)
+    }
+}
+
+impl Collector for Samples {
+    /// Encodes each value as a gauge, whatever its type: the library would append `_total` to the name of a counter,
+    /// and the names are etcd's.
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        for Metric { name, kind, help, values } in self.0.iter().filter(|metric| !metric.values.is_empty()) {
+            let mut metric = out.encode_descriptor(name, help, None, *kind)?;
+            for (labels, value) in values {
+                match labels.is_empty() {
+                    true => metric.encode_gauge(value)?,
+                    false => metric.encode_family(labels)?.encode_gauge(value)?,
+                }
+            }
         }
-        // Writing to a text cannot fail.
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, value) in values {
-            let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
-            let _ = writeln!(self.0, "{name}{labels} {value}");
-        }
+        Ok(())
     }
 }
 
@@ -345,18 +381,21 @@ mod tests {
         let watch = Method::of("/etcdserverpb.Watch/Watch").unwrap();
         assert!(!watch.is_read() && !watch.is_unary());
         let _open = counts.begin(watch);
-        let mut text = Text::default();
-        of_calls(&mut text, &counts);
+        let mut samples = Samples::default();
+        of_calls(&mut samples, &counts);
+        let text = samples.into_text().unwrap();
         let range = "grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
         let watch = "grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"";
         for line in [
+            "# TYPE grpc_server_started_total counter".to_owned(),
+            "etcd_server_health_success 0".to_owned(),
             format!("grpc_server_started_total{{{range}}} 2"),
             format!("grpc_server_handled_total{{grpc_code=\"OutOfRange\",{range}}} 1"),
             format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{range}}} 1"),
             format!("grpc_server_started_total{{{watch}}} 1"),
             format!("grpc_server_handled_total{{grpc_code=\"OK\",{watch}}} 0"),
         ] {
-            assert!(text.0.lines().any(|found| found == line), "{line}\n{}", text.0);
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }
     }
 

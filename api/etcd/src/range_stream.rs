@@ -1,8 +1,8 @@
 //! `RangeStream`: the answer to a read in parts. Neither the node nor the client has more than one part in memory.
 
 use bytes::Bytes;
-use duet_client::{ActionResult, KeyRange, Mode, ScanLimit, limits};
 use duet_proto::Action;
+use duet_proto::{ActionResult, KeyRange, Mode, ScanLimit, limits};
 use futures::stream;
 use prost::Message;
 use tonic::Status;
@@ -10,9 +10,9 @@ use tonic::Status;
 use crate::{
     error,
     kv::{PastPage, after, check_range, has_bounds, read_revision},
+    namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency},
     room::Room,
     service::Answers,
-    space::{EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             RangeRequest, RangeResponse, RangeStreamResponse,
@@ -121,8 +121,8 @@ impl Parts {
             }
             Mode::Eventual => {
                 let read = Action::Read { range: self.rest.clone(), limit: most, keys_only };
-                let reading = self.space.reading(self.request.serializable);
-                let mut done = self.space.batch(&reading, vec![read]).await?;
+                let consistency = read_consistency(self.request.serializable);
+                let mut done = self.space.batch(consistency, vec![read]).await?;
                 if done.at.mode != Mode::Eventual || !self.space.is_current() {
                     return Err(changed());
                 }

@@ -4,10 +4,7 @@ use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use axum::Router;
 use bytes::{Bytes, BytesMut};
-use duet_client::{BoxFuture, Client, NodeId};
-use duet_front::{Caller, Front, FrontError, Service, Settings, Stream};
-use duet_gate::{ClientContext, Gate};
-use duet_proto::{Request, Response};
+use duet_front::{Caller, Front, FrontError, Host, Protocol, Settings, Stream};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -61,27 +58,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
 /// The time for a request, as in etcd.
-pub const TIMEOUT: Duration = Duration::from_secs(7);
-
-/// The node in which the service runs.
-pub struct Host {
-    /// A client with the rights of the node.
-    pub client: Client,
-    /// The name of the cluster.
-    pub cluster: String,
-    /// The id of the node.
-    pub node: NodeId,
-    /// The gate, which the requests of the service's clients must pass.
-    pub gate: Arc<Gate>,
-    /// Answers a request for administration with the rights of a client.
-    pub answer: Box<dyn Fn(Arc<ClientContext>, Request) -> BoxFuture<'static, Response> + Send + Sync>,
-}
-
-impl std::fmt::Debug for Host {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Host").field("node", &self.node).finish_non_exhaustive()
-    }
-}
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(7);
 
 /// etcd's API, with bound listeners.
 #[derive(Debug)]
@@ -100,13 +77,13 @@ impl Server {
     }
 
     /// Serves until `stop` has a value.
-    pub async fn run(self, host: Host, stop: watch::Receiver<bool>) {
+    pub async fn run(self, host: Arc<dyn Host>, stop: watch::Receiver<bool>) {
         let api = Api::new(host, self.folder, self.front.users());
-        self.front.run(Services { router: router(&api), api }, stop).await;
+        self.front.run(EtcdProtocol { router: router(&api), api }, stop).await;
     }
 }
 
-struct Services {
+struct EtcdProtocol {
     api: Api,
     router: Router,
 }
@@ -132,7 +109,7 @@ fn router(api: &Api) -> Router {
     services.into_axum_router().reset_fallback().merge(json::routes(api.clone()))
 }
 
-impl Service for Services {
+impl Protocol for EtcdProtocol {
     async fn serve(
         &self,
         mut stream: impl Stream,
@@ -192,10 +169,13 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use duet_client::LocalNode;
-    use duet_front::{Access, Users};
-    use duet_proto::{ClusterName, Error, NamespaceId, NamespaceName, NamespacePolicy, RightsTable, Role};
-    use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
+    use duet_front::{Access, Call, Origin, Users};
+    use duet_gate::Gate;
+    use duet_proto::{
+        ClusterName, Error, LocalNamespace, LocalTerm, NamespaceId, NamespaceName, NamespacePolicy, NodeId, Response,
+        RightsTable,
+    };
+    use futures::future::BoxFuture;
     use tokio::{
         io::{AsyncWriteExt, DuplexStream, duplex},
         time::{Instant, sleep},
@@ -203,21 +183,48 @@ mod tests {
 
     use super::*;
 
-    /// A node that answers no request for data.
+    /// A node that answers no call.
     #[derive(Debug)]
-    struct Silent;
+    struct Silent(Arc<Gate>, ClusterName);
 
-    impl LocalNode for Silent {
-        fn answer(&self, _: Request, _: Duration) -> BoxFuture<'static, Response> {
-            Box::pin(async { Response::Error(Error::Unavailable { node: NodeId(1), why: "a test".into() }) })
+    impl Host for Silent {
+        fn call<'a>(&'a self, _: Origin<'a>, _: Call) -> BoxFuture<'a, Result<Response, Error>> {
+            Box::pin(async { Err(Error::Unavailable { node: NodeId(1), why: "a test".into() }) })
+        }
+
+        fn gate(&self) -> &Arc<Gate> {
+            &self.0
+        }
+
+        fn id(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn cluster(&self) -> &ClusterName {
+            &self.1
         }
 
         fn now_ms(&self) -> u64 {
             0
         }
+
+        fn namespace(&self, _: &NamespaceName) -> Option<LocalNamespace> {
+            None
+        }
+
+        fn term(&self, _: &NamespaceName) -> LocalTerm {
+            LocalTerm::Untold
+        }
+
+        fn in_contact(&self, _: &NamespaceName) -> bool {
+            true
+        }
     }
 
-    impl duet_gate::Policy for Silent {
+    #[derive(Debug)]
+    struct NoNamespaces;
+
+    impl duet_gate::Policy for NoNamespaces {
         fn revision(&self) -> u64 {
             0
         }
@@ -226,45 +233,27 @@ mod tests {
             None
         }
 
-        fn realm(&self, _: NamespaceId) -> Option<&RightsTable> {
+        fn rights_table(&self, _: NamespaceId) -> Option<&RightsTable> {
             None
         }
 
-        fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
+        fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
             Vec::new()
         }
 
-        fn terms(&self, _: NamespaceId) -> NamespacePolicy {
+        fn namespace_policy(&self, _: NamespaceId) -> NamespacePolicy {
             NamespacePolicy::default()
         }
     }
 
     /// Connects to a server without a network. The paused clock moves on whenever both wait.
     fn connect() -> DuplexStream {
-        let folder = tempfile::tempdir().unwrap();
-        let name = ClusterName::new("test").unwrap();
-        let mut authority = CertificateAuthority::generate(&name, Validity::days(1)).unwrap();
-        let me = Identity::client(name, "etcd", Role::Client).unwrap();
-        let issued = authority.issue(&me, Validity::days(1), &[]).unwrap();
-        let file = |name: &str, text: &str| {
-            std::fs::write(folder.path().join(name), text).unwrap();
-            folder.path().join(name)
-        };
-        let authority = file("ca.pem", authority.cert());
-        let tls = Tls::load(&authority, &file("cert.pem", &issued.cert), &file("key.pem", &issued.key)).unwrap();
-        let client = Client::builder().within(NodeId(1), Arc::new(Silent)).tls(tls).build().unwrap();
-        let gate = Gate::new(
-            NodeId(1),
-            Default::default(),
-            Arc::new(Silent),
-            || 0,
-            Box::new(|_| Box::pin(async { Ok(()) })),
-        );
-        let answer = Box::new(|_, request| Silent.answer(request, TIMEOUT));
-        let host = Host { client, cluster: "test".into(), node: NodeId(1), gate, answer };
-        let api = Api::new(host, folder.path().into(), Arc::new(Users::new(Access::default())));
+        let refresh: duet_gate::Refresh = Box::new(|_| Box::pin(async { Ok(()) }));
+        let gate = Gate::new(NodeId(1), Default::default(), Arc::new(NoNamespaces), || 0, refresh);
+        let host = Arc::new(Silent(gate, ClusterName::new("test").unwrap()));
+        let api = Api::new(host, std::env::temp_dir(), Arc::new(Users::new(Access::default())));
         let (stop, stopped) = watch::channel(false);
-        let services = Services { router: router(&api), api };
+        let services = EtcdProtocol { router: router(&api), api };
         let (near, far) = duplex(1 << 16);
         tokio::spawn(async move {
             let caller = Caller::new(([127, 0, 0, 1], 1).into(), None);

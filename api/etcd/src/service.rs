@@ -2,15 +2,14 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
-use duet_client::{BoxFuture, NamespaceName};
-use duet_front::{Caller, Users};
-use duet_gate::{ClientContext, Gate};
+use duet_front::{Caller, Host, Users};
+use duet_gate::Gate;
+use duet_proto::{Consistency, NamespaceName};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
-    Host,
     auth::{self, Auth},
     backup,
     cluster::{self, Members},
@@ -18,8 +17,8 @@ use crate::{
     eventual::LeaseNumbers,
     lock,
     metrics::Counts,
+    namespace::EtcdNamespace,
     room::Room,
-    space::EtcdNamespace,
     watch,
     wire::{
         etcdserverpb::{
@@ -50,7 +49,7 @@ pub(crate) struct Api(Arc<Core>);
 
 #[derive(Debug)]
 struct Core {
-    host: Host,
+    host: Arc<dyn Host>,
     folder: std::path::PathBuf,
     users: Arc<Users>,
     members: Members,
@@ -60,7 +59,7 @@ struct Core {
 }
 
 impl Api {
-    pub(crate) fn new(host: Host, folder: std::path::PathBuf, users: Arc<Users>) -> Api {
+    pub(crate) fn new(host: Arc<dyn Host>, folder: std::path::PathBuf, users: Arc<Users>) -> Api {
         Api(Arc::new(Core {
             host,
             folder,
@@ -73,20 +72,11 @@ impl Api {
     }
 
     pub(crate) fn gate(&self) -> &Arc<Gate> {
-        &self.0.host.gate
+        self.0.host.gate()
     }
 
     pub(crate) fn users(&self) -> &Users {
         &self.0.users
-    }
-
-    /// Answers a request for administration with the rights of a client.
-    pub(crate) fn answer(
-        &self,
-        context: Arc<ClientContext>,
-        request: duet_proto::Request,
-    ) -> BoxFuture<'static, duet_proto::Response> {
-        (self.0.host.answer)(context, request)
     }
 
     /// Returns the namespace of a request, for the client that makes it.
@@ -100,12 +90,12 @@ impl Api {
                 select().map_err(|denied| auth::refuse(self, caller, "request", None, denied))?
             }
         };
-        Ok(self.named(&guest.namespace)?.on_behalf_of(caller.context(self.gate(), guest)))
+        Ok(self.named(&guest.namespace).on_behalf_of(caller.context(self.gate(), guest)))
     }
 
-    /// Returns the namespace that a connection has selected, with the rights of the node. For answers without any data.
+    /// Returns the namespace that a connection has selected, for a monitor.
     pub(crate) fn selected(&self, caller: &Caller) -> Option<EtcdNamespace> {
-        self.named(caller.namespace.as_ref()?).ok()
+        Some(self.named(caller.namespace.as_ref()?))
     }
 
     /// Returns the counters of all connections with the same namespace.
@@ -114,24 +104,20 @@ impl Api {
         counts.entry(caller.namespace.clone()).or_default().clone()
     }
 
-    fn named(&self, name: &NamespaceName) -> Result<EtcdNamespace, Status> {
+    fn named(&self, name: &NamespaceName) -> EtcdNamespace {
         let core = &*self.0;
         let mut spaces = core.spaces.lock();
         if let Some(space) = spaces.get(name).filter(|space| space.is_current()) {
-            return Ok(space.clone());
+            return space.clone();
         }
-        let space =
-            EtcdNamespace::new(&core.host.client, &core.host.cluster, name, core.host.node, core.leases.clone())?;
+        let space = EtcdNamespace::new(core.host.clone(), name, core.leases.clone());
         spaces.insert(name.clone(), space.clone());
-        Ok(space)
+        space
     }
 
     /// Returns the namespace that has the name now. A stream may be older than it.
-    pub(crate) fn current(&self, space: &EtcdNamespace) -> Result<EtcdNamespace, Status> {
-        if space.is_current() {
-            return Ok(space.clone());
-        }
-        Ok(self.named(space.name())?.in_place_of(space))
+    pub(crate) fn current(&self, space: &EtcdNamespace) -> EtcdNamespace {
+        if space.is_current() { space.clone() } else { self.named(space.name()).in_place_of(space) }
     }
 
     async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<EtcdNamespace, Status> {
@@ -144,20 +130,20 @@ impl Api {
     }
 
     pub(crate) async fn members(&self, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
-        self.0.members.list(&self.0.host.client, space).await
+        self.0.members.list(space).await
     }
 
     pub(crate) async fn status(&self, space: &EtcdNamespace) -> Result<StatusResponse, Status> {
-        cluster::status(&self.0.host.client, space).await
+        cluster::status(space).await
     }
 
     pub(crate) async fn alarm(&self, space: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-        cluster::alarm(&self.0.host.client, space, request).await
+        cluster::alarm(space, request).await
     }
 
     pub(crate) async fn defragment(&self, space: &EtcdNamespace) -> Result<DefragmentResponse, Status> {
         // The store does that all the time.
-        Ok(DefragmentResponse { header: space.header(space.now(&space.reading(true)).await?) })
+        Ok(DefragmentResponse { header: space.header(space.now(Consistency::Local).await?) })
     }
 
     pub(crate) fn snapshot(&self, space: EtcdNamespace, room: &Room) -> Answers<SnapshotResponse> {
@@ -186,7 +172,7 @@ impl Api {
         let (api, space) = (self.clone(), space.free());
         let renewals = requests.map(move |request| {
             let space = api.current(&space);
-            async move { space?.keep_alive(request?).await }
+            async move { space.keep_alive(request?).await }
         });
         // Renewals that run side by side share a log entry. The answers stay in the order of the requests.
         Box::pin(renewals.buffered(RENEWALS))

@@ -7,19 +7,19 @@
 //! ```
 //!
 //! A read as of an earlier revision is not part of the batch. The past does not change, so it is read first. If its
-//! revision cannot be read, its branch must not run: instead of the read, the branch then has a write that fails.
+//! revision cannot be read, its branch must not run: instead of the read, the branch then has an abort.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use duet_client::{ActionResult, ClientError, Error, LeaseId};
-use duet_proto::{Action, Comparison, Condition, KeyRange, Lifetime, Op, Test, limits};
+use duet_proto::{Action, Comparison, Condition, KeyRange, Level, Test, limits};
+use duet_proto::{ActionResult, Consistency, Error, LeaseId};
 use tonic::{Code, Status};
 
 use crate::{
     error,
     kv::{check_range, lifetime},
-    space::{Done, EtcdNamespace, ReadPoint, key_range},
+    namespace::{EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -50,23 +50,22 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
             read => Ok(read?),
         });
     }
-    let (mut barriers, mut may_wait) = (Barriers::new(&past), true);
+    let mut may_wait = true;
     let done = loop {
         let mut actions = Vec::new();
-        add(&request, &mut barriers, &mut actions)?;
-        let ran = match past.iter().any(Result::is_err) {
-            true => Box::pin(barriers.run(space, actions)).await,
-            false => space.try_batch(space.namespace(), actions).await,
-        };
-        match ran {
+        add(&request, &mut (0..).zip(&past).map(abort_for), &mut actions)?;
+        match space.try_batch(Consistency::Linearizable, actions).await {
             Ok(done) => break done,
-            Err(ClientError::Cluster(Error::LeaseNotFound { lease })) if let Some(why) = barriers.reason(lease) => {
-                return Err(why);
+            Err(Error::Aborted { reason }) if let Some(Err(why)) = past.get(reason as usize) => {
+                return Err(why.clone());
+            }
+            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
+                return Box::pin(run_without_aborts(space, request, past)).await;
             }
             // Nothing was done. Right after a switch to strong, revisions cannot be compared until the history begins.
-            Err(ClientError::Cluster(Error::InvalidRequest { .. })) if may_wait && space.keeps_history() => {
+            Err(Error::InvalidRequest { .. }) if may_wait && space.keeps_history() => {
                 Box::pin(space.with_history(false)).await?;
-                (barriers.added, may_wait) = (0, false);
+                may_wait = false;
             }
             Err(error) => return Err(error::status(&error)),
         }
@@ -75,44 +74,24 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
     AnswerBuilder { space, at: done.at, results: done.results.into_iter(), past }.txn(&request)
 }
 
-/// Writes that stand for reads as of a revision that cannot be read. Their leases do not exist, so the whole transaction
-/// fails if it reaches one of them.
-struct Barriers<'a> {
-    reads: &'a VecDeque<Result<RangeResponse, Status>>,
-    /// The lease of the first read. Leases are random, so nobody has it or those after it.
-    first: u64,
-    /// The reads that were added.
-    added: u64,
+/// Returns the abort that stands for a read as of an earlier revision, if the read has failed.
+fn abort_for((reason, read): (u32, &Result<RangeResponse, Status>)) -> Option<Action> {
+    read.is_err().then_some(Action::Abort { reason })
 }
 
-impl<'a> Barriers<'a> {
-    fn new(reads: &'a VecDeque<Result<RangeResponse, Status>>) -> Barriers<'a> {
-        Barriers { reads, first: rand::random(), added: 0 }
-    }
-
-    /// Returns the write for the next read, if it needs one.
-    fn next(&mut self) -> Option<Action> {
-        let (at, lease) = (self.added, LeaseId(self.first.wrapping_add(self.added)));
-        self.added += 1;
-        let fails = self.reads.get(at as usize).is_some_and(Result::is_err);
-        let lifetime = Lifetime::Lease(lease);
-        fails.then(|| Action::Put { key: Bytes::from_static(b"-"), value: Bytes::new(), lifetime })
-    }
-
-    /// Runs a batch with barriers. The client needs no right to write them.
-    async fn run(&self, space: &EtcdNamespace, actions: Vec<Action>) -> Result<Done, ClientError> {
-        let is_barrier = |action: &Action| matches!(action, Action::Put { lifetime: Lifetime::Lease(lease), .. } if self.reason(*lease).is_some());
-        let asked = actions.iter().filter(|action| !is_barrier(action)).cloned().collect();
-        let permit = space.enter(&Op::Batch { actions: asked }, None).await?;
-        let done = space.as_node().try_batch(space.namespace(), actions).await;
-        permit.end(done.as_ref().err().map(|error| space.cause(error)).as_ref());
-        done
-    }
-
-    /// Returns why the read with this lease failed.
-    fn reason(&self, lease: LeaseId) -> Option<Status> {
-        self.reads.get(lease.0.wrapping_sub(self.first) as usize)?.as_ref().err().cloned()
-    }
+/// Runs a transaction with failed reads while the cluster's feature level has no aborts. A branch with such a read is
+/// emptied, and fails if it is chosen. It also fails if the read is in a part of an inner transaction that would not run.
+async fn run_without_aborts(
+    space: &EtcdNamespace,
+    mut request: TxnRequest,
+    mut past: VecDeque<Result<RangeResponse, Status>>,
+) -> Result<TxnResponse, Status> {
+    let [success, failure] = [&mut request.success, &mut request.failure].map(|branch| {
+        let reads = earlier_reads(&TxnRequest { success: branch.clone(), ..TxnRequest::default() }).len();
+        past.drain(..reads).find_map(Result::err).inspect(|_| branch.clear())
+    });
+    let response = run(space, request).await?;
+    (if response.succeeded { success } else { failure }).map_or(Ok(response), Err)
 }
 
 /// Returns the write of a single put.
@@ -215,7 +194,12 @@ fn earlier_reads(request: &TxnRequest) -> Vec<&RangeRequest> {
     reads.collect()
 }
 
-fn add(request: &TxnRequest, barriers: &mut Barriers<'_>, actions: &mut Vec<Action>) -> Result<(), Status> {
+/// Adds the actions of a transaction. `aborts` has an item for each read as of an earlier revision.
+fn add(
+    request: &TxnRequest,
+    aborts: &mut impl Iterator<Item = Option<Action>>,
+    actions: &mut Vec<Action>,
+) -> Result<(), Status> {
     let conditions = request.compare.iter().map(condition).collect::<Result<_, _>>()?;
     let (mut then, mut otherwise) = (Vec::new(), Vec::new());
     for (operations, branch) in [(&request.success, &mut then), (&request.failure, &mut otherwise)] {
@@ -224,7 +208,7 @@ fn add(request: &TxnRequest, barriers: &mut Barriers<'_>, actions: &mut Vec<Acti
                 Some(Request::RequestRange(range)) if range.revision <= 0 => {
                     branch.push(whole(key_range(&range.key, &range.range_end)));
                 }
-                Some(Request::RequestRange(_)) => branch.extend(barriers.next()),
+                Some(Request::RequestRange(_)) => branch.extend(aborts.next().flatten()),
                 Some(Request::RequestPut(request)) => {
                     if request.prev_kv {
                         branch.push(Action::get(request.key.clone()));
@@ -238,7 +222,7 @@ fn add(request: &TxnRequest, barriers: &mut Barriers<'_>, actions: &mut Vec<Acti
                     }
                     branch.push(Action::Delete { range, limit: 0 });
                 }
-                Some(Request::RequestTxn(txn)) => add(&txn, barriers, branch)?,
+                Some(Request::RequestTxn(txn)) => add(&txn, aborts, branch)?,
                 None => {}
             }
         }

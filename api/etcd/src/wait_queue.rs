@@ -19,16 +19,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duet_client::Mode;
+use duet_proto::{Consistency, Mode};
 use futures::{StreamExt, stream};
 use tokio::{sync::oneshot, time::sleep};
 use tonic::{Code, Status};
 
 use crate::{
     error,
+    namespace::EtcdNamespace,
     room::Room,
     service::{Answers, Api},
-    space::EtcdNamespace,
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
@@ -88,7 +88,8 @@ impl WaitQueue {
     /// Returns the line of a name. Only strong namespaces have lines.
     pub(crate) async fn new(api: &Api, space: &EtcdNamespace, name: &Bytes) -> Result<WaitQueue, Status> {
         // This node learns of a switch with its next answer.
-        if space.mode().await? == Mode::Eventual && space.now(&space.reading(false)).await?.mode == Mode::Eventual {
+        if space.mode().await? == Mode::Eventual && space.now(Consistency::Linearizable).await?.mode == Mode::Eventual
+        {
             return Err(only_strong(space));
         }
         let prefix = [name, &b"/"[..]].concat().into();
@@ -253,7 +254,7 @@ impl WaitQueue {
     /// Reads. Waits if the cluster does not answer, as the watches in between do.
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         loop {
-            let space = self.api.current(&self.space)?;
+            let space = self.api.current(&self.space);
             let answer = space.range(request.clone()).await;
             // The namespace may have been switched since the line began.
             if space.eventual().is_known() {
@@ -278,7 +279,7 @@ impl WaitQueue {
         };
         let request =
             TxnRequest { compare: vec![compare], success: operations(success), failure: operations(failure) };
-        match self.api.current(&self.space)?.txn(request).await {
+        match self.api.current(&self.space).txn(request).await {
             Err(status) if status.code() == Code::Unimplemented => Err(only_strong(&self.space)),
             answer => answer,
         }
@@ -288,7 +289,7 @@ impl WaitQueue {
     pub(crate) fn watch(&self, create: WatchCreateRequest) -> Answers<WatchResponse> {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::once(async { Ok(create) }).chain(stream::pending());
-        self.api.watch(self.api.current(&self.space), Box::pin(requests), false, &self.room)
+        self.api.watch(Ok(self.api.current(&self.space)), Box::pin(requests), false, &self.room)
     }
 
     /// Waits for the first change of a watch, or until it is better to read again.

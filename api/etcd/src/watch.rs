@@ -4,9 +4,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duet_client::{Class, ClientError, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, limits};
-use duet_gate::{Charge, ClientContext, Permit};
-use duet_proto::{Op, Outcome, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
+use duet_gate::Permit;
+use duet_proto::{
+    Class, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, Op, Outcome, Place, Watch, WatchCursor, WatchEvent,
+    WatchPage, WatchStart, limits,
+};
 use futures::{Stream, StreamExt, future::join_all};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, watch},
@@ -16,12 +18,12 @@ use tokio::{
 use tonic::{Code, Status};
 
 use crate::{
-    error,
+    TIMEOUT, error,
     eventual::is_time,
     header::number,
+    namespace::{EtcdNamespace, ReadPoint, key_range, unexpected_answer},
     room::{Gone, Outbox, Share},
     service::Api,
-    space::{EtcdNamespace, ReadPoint, key_range, unexpected},
     wire::{
         etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
@@ -208,7 +210,7 @@ impl Watches {
                 if self.running.remove(&cancel.watch_id).is_none() {
                     return Ok(());
                 }
-                let header = self.space.header_at(self.space.now(&self.space.reading(true)).await.ok());
+                let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
                 let watch_id = cancel.watch_id;
                 self.send(WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() }).await
             }
@@ -225,7 +227,7 @@ impl Watches {
 
     /// Refuses a watch. It gets no id, as in etcd.
     async fn refuse(&self, why: impl Into<String>) -> Result<(), Gone> {
-        let header = self.space.header_at(self.space.now(&self.space.reading(true)).await.ok());
+        let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
         self.send(WatchResponse { created: true, cancel_reason: why.into(), ..canceled(header, NO_WATCH) }).await
     }
 
@@ -258,13 +260,13 @@ impl Watches {
         let Some(memory) = self.sender.room.watch(request.key.len() + request.range_end.len()) else {
             return self.refuse("the connection has too many watches").await;
         };
-        let (context, permit) = match self.enter(&range).await {
-            Ok(entered) => entered,
+        let permit = match self.open(&range).await {
+            Ok(permit) => permit,
             Err(status) if status.code() == Code::FailedPrecondition => return self.refuse(status.message()).await,
             Err(status) => return self.refuse(error::cancel_reason(&status)).await,
         };
         let begun = async {
-            self.space = self.api.current(&self.space)?;
+            self.space = self.api.current(&self.space);
             self.space.remember().await;
             self.space.position().await
         };
@@ -291,8 +293,7 @@ impl Watches {
         let follower = Follower {
             id,
             range,
-            space: self.space.as_node(),
-            context,
+            space: self.space.clone(),
             _permit: permit,
             sender: self.sender.clone(),
             requires_leader: self.requires_leader,
@@ -311,11 +312,10 @@ impl Watches {
         Ok(())
     }
 
-    /// Passes the gate with a new watch. It counts as open as long as it has the pass.
-    async fn enter(&self, range: &KeyRange) -> Result<(Arc<ClientContext>, Permit), Status> {
-        let watch = Watch { range: range.clone(), start: WatchStart::Now, previous: false, bytes: 0, hold_ms: 0 };
-        let permit = self.space.enter(&Op::Watch(Box::new(watch)), Some(Charge::Request)).await;
-        Ok((self.space.context()?.clone(), permit.map_err(|error| error::status(&error))?))
+    /// Admits a new watch. It counts as open as long as it has the permit.
+    async fn open(&self, range: &KeyRange) -> Result<Permit, Status> {
+        let opened = self.space.context()?.open_watch(self.space.name(), range.clone(), Instant::now() + TIMEOUT);
+        opened.await.map_err(|error| error::status(&error))
     }
 
     /// Returns the position after which a watch from the revision `first` on begins, and the compacted revision; 0 stands
@@ -329,7 +329,7 @@ impl Watches {
             Mode::Strong if first > now.revision => Some((position, 0)),
             // The members know whether they have all changes since then. They may have some that a client has compacted.
             Mode::Strong => {
-                let known = self.space.now(&self.space.reading(true)).await.ok()?;
+                let known = self.space.now(Consistency::Local).await.ok()?;
                 if known.epoch == now.epoch && first < known.compacted {
                     return None;
                 }
@@ -347,7 +347,7 @@ impl Watches {
             self.asked_again = true;
             return;
         }
-        let Ok(now) = self.space.now(&self.space.reading(true)).await else { return };
+        let Ok(now) = self.space.now(Consistency::Local).await else { return };
         let first = self.running.values().map(|running| running.first).max().unwrap_or_default();
         let watches = self.running.values().map(|running| (running.report.clone(), running.known.clone()));
         let report = report(self.space.clone(), self.sender.clone(), watches.collect(), now, first);
@@ -366,7 +366,7 @@ async fn report(
     let reached = async {
         while now.revision < first {
             sleep(PROGRESS_LOOK).await;
-            now = space.now(&space.reading(true)).await.unwrap_or(now);
+            now = space.now(Consistency::Local).await.unwrap_or(now);
         }
         watches.iter().for_each(|(report, _)| report.notify_one());
         // A watch that has ended knows everything that it will.
@@ -386,7 +386,7 @@ async fn report(
 /// Returns the end of a watch whose changes are no longer there. The client then reads the present state. `first` is the
 /// first revision from which a watch can begin, if it is known.
 async fn compacted(space: &EtcdNamespace, watch_id: i64, first: Option<u64>) -> WatchResponse {
-    let now = space.now(&space.reading(true)).await.ok();
+    let now = space.now(Consistency::Local).await.ok();
     // Some clients continue from this revision without reading, so it must not be later than necessary.
     let oldest = now.map(|now| match now.mode {
         Mode::Strong if now.compacted > 0 => now.compacted,
@@ -406,9 +406,7 @@ struct Follower {
     id: i64,
     request: WatchCreateRequest,
     range: KeyRange,
-    /// The namespace with the rights of the node, and the client whose rights must last.
     space: EtcdNamespace,
-    context: Arc<ClientContext>,
     _permit: Permit,
     sender: Sender,
     requires_leader: bool,
@@ -453,7 +451,7 @@ impl Follower {
                     let asked = std::mem::replace(&mut hold_ms, usual) == 0;
                     self.take(page, room, asked).await
                 }
-                Err(ClientError::Cluster(Error::Compacted { first, .. })) => self.compacted(first).await,
+                Err(Error::Compacted { first, .. }) => self.compacted(first).await,
                 Err(cause) if matches!(cause.class(), Class::Retry | Class::Unknown) => {
                     if self.requires_leader && answered.elapsed() > LEADER_TIMEOUT {
                         self.sender.send(Err(error::no_leader())).await.ok();
@@ -468,7 +466,7 @@ impl Follower {
                         Code::PermissionDenied => error::cancel_reason(&status),
                         _ => status.message().to_owned(),
                     };
-                    let header = self.space.header_at(self.space.now(&self.space.reading(true)).await.ok());
+                    let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
                     self.send(WatchResponse { cancel_reason, ..canceled(header, self.id) }).await.ok();
                     return;
                 }
@@ -479,7 +477,7 @@ impl Follower {
         }
     }
 
-    async fn fetch(&self, hold_ms: u32) -> Result<WatchPage, ClientError> {
+    async fn fetch(&self, hold_ms: u32) -> Result<WatchPage, Error> {
         let watch = Watch {
             range: self.range.clone(),
             start: WatchStart::After(self.cursor.clone()),
@@ -487,13 +485,9 @@ impl Follower {
             bytes: limits::SCAN_BYTES,
             hold_ms,
         };
-        let namespace = self.space.namespace().consistency(Consistency::Local);
-        let changes = self.space.ask(&namespace, Op::Watch(Box::new(watch)));
-        match self.context.while_readable(self.space.name(), &self.range, changes).await??.outcome {
+        match self.space.ask(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
             Outcome::Watched(page) => Ok(*page),
-            other => {
-                Err(ClientError::Unexpected { from: "a member".into(), what: unexpected(&other).message().into() })
-            }
+            other => Err(unexpected_answer(&other)),
         }
     }
 

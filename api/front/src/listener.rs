@@ -97,7 +97,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
 
 /// A service for connections.
-pub trait Service: Send + Sync + 'static {
+pub trait Protocol: Send + Sync + 'static {
     /// Serves a connection until the client leaves, or must leave because its certificate is no longer valid:
     /// then `revoked` ends. When `stop` has a value, requests that are under way may still end.
     fn serve(
@@ -188,11 +188,11 @@ impl Front {
     }
 
     /// Gives connections to the service until `stop` has a value.
-    pub async fn run(self, service: impl Service, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self, protocol: impl Protocol, mut stop: watch::Receiver<bool>) {
         let Front { settings, listeners, certificates, users } = self;
         let section = settings.section;
         let slots = Arc::new(Semaphore::new(CONNECTIONS));
-        let shared = Arc::new(Shared { section, service, certificates, users, stop: stop.clone() });
+        let shared = Arc::new(Shared { section, protocol, certificates, users, stop: stop.clone() });
         let mut tasks = JoinSet::new();
         for (bound, listener) in listeners {
             tracing::info!(address = %listener.address, "serving clients of {section}");
@@ -208,14 +208,14 @@ impl Front {
 
 struct Shared<S> {
     section: &'static str,
-    service: S,
+    protocol: S,
     certificates: Option<Arc<Certificates>>,
     users: Arc<Users>,
     stop: watch::Receiver<bool>,
 }
 
 /// Reads certificates and passwords again when their files have changed.
-async fn look<S: Service>(shared: Arc<Shared<S>>, settings: Settings) {
+async fn look<S: Protocol>(shared: Arc<Shared<S>>, settings: Settings) {
     let mut look = interval(LOOK);
     let mut passwords = None;
     loop {
@@ -235,7 +235,7 @@ async fn look<S: Service>(shared: Arc<Shared<S>>, settings: Settings) {
     }
 }
 
-async fn accept<S: Service>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, bound: TcpListener, listener: Listener) {
+async fn accept<S: Protocol>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, bound: TcpListener, listener: Listener) {
     loop {
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
         let (stream, address) = match bound.accept().await {
@@ -255,13 +255,13 @@ async fn accept<S: Service>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, bound
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Protocol> Shared<S> {
     /// Completes the handshake of a connection, and gives it to the service.
     async fn connect(&self, stream: TcpStream, mut caller: Caller) {
         let (address, section, stop) = (caller.address, self.section, self.stop.clone());
         stream.set_nodelay(true).ok();
         let Some(certificates) = &self.certificates else {
-            return self.service.serve(stream, caller, std::future::pending(), stop).await;
+            return self.protocol.serve(stream, caller, std::future::pending(), stop).await;
         };
         let handshake = TlsAcceptor::from(certificates.current().config()).accept(stream);
         let stream = match timeout(HANDSHAKE, handshake).await {
@@ -290,6 +290,6 @@ impl<S: Service> Shared<S> {
                 }
             }
         };
-        self.service.serve(stream, caller, revoked, stop).await;
+        self.protocol.serve(stream, caller, revoked, stop).await;
     }
 }

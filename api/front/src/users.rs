@@ -204,7 +204,7 @@ fn qualified<'a>(
 /// Returns the password of a namespace's own user, or else that of the cluster's user.
 fn password<'a>(policy: &'a dyn Policy, namespace: &NamespaceName, user: &str) -> Option<&'a PasswordHash> {
     policy.id(namespace)?;
-    [policy.realm_of(namespace), policy.cluster()]
+    [policy.rights_table_of(namespace), policy.cluster()]
         .into_iter()
         .flatten()
         .find_map(|realm| realm.users.get(user)?.password.as_ref())
@@ -346,7 +346,7 @@ mod tests {
         }
     }
 
-    /// The namespaces `kube`, `orders`, `plain` and `team`. The last one has this realm.
+    /// The namespaces `kube`, `orders`, `plain` and `team`. The last one has this rights table.
     #[derive(Default)]
     struct Catalog(RightsTable);
 
@@ -362,15 +362,15 @@ mod tests {
                 .map(|at| NamespaceId(at as u64 + 1))
         }
 
-        fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
+        fn rights_table(&self, id: NamespaceId) -> Option<&RightsTable> {
             (id == NamespaceId(4)).then_some(&self.0)
         }
 
-        fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
+        fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
             Vec::new()
         }
 
-        fn terms(&self, _: NamespaceId) -> NamespacePolicy {
+        fn namespace_policy(&self, _: NamespaceId) -> NamespacePolicy {
             NamespacePolicy::default()
         }
     }

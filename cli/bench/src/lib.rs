@@ -20,6 +20,8 @@
 //! `duet bench` and the benchmarks in `tests/benchmarks` use it.
 //!
 //! The generator does not support load from several machines, or values of different sizes.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod choice;
 mod duet;

@@ -65,7 +65,7 @@ fn read_rights(dir: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     }
 }
 
-/// Restores the realm of a namespace or of the cluster, before any data is there. A realm that was ever changed stays: the
+/// Restores the rights table of a namespace or of the cluster, before any data is there. A rights table that was ever changed stays: the
 /// backup could bring back rights that were revoked since.
 async fn set_rights(
     client: &Client,

@@ -6,6 +6,8 @@
 //! ```
 //!
 //! Only `collect` sends requests. All other modules are pure. The JSON documents are a contract with scripts.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 #![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
 

@@ -103,7 +103,7 @@ pub(super) fn run(
                 stamp = written.unwrap_or(stamp);
                 result
             }),
-            Action::If { .. } | Action::Update { .. } => Err(unsupported()),
+            Action::If { .. } | Action::Update { .. } | Action::Abort { .. } => Err(unsupported()),
         };
         match result {
             Ok(result) => results.push(result),

@@ -16,16 +16,17 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
+    pin::Pin,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use duet_proto::{EpochId, Error, NamespaceName, NodeId};
+use duet_proto::{EpochId, Error, NamespaceName, NodeId, frame::FrameSink};
 use duet_store::{Batch, Busy, Committer, DiskGuard, NodeClock, Snapshot, Store, StoreError};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::Instant,
+    time::{Instant, Sleep, sleep_until},
 };
 
 pub use config::EngineConfig;
@@ -56,9 +57,9 @@ type Outgoing = mpsc::Sender<(NodeId, Bytes)>;
 /// may lose, delay or reorder them, but it has authenticated the node that sent them.
 #[derive(Debug)]
 pub struct PeerLink {
-    /// Pushes and anti-entropy to peers. If this channel is full, frames are dropped. The receivers
+    /// Pushes and anti-entropy to peers. If the lane is full, frames are dropped. The receivers
     /// notice the missing data and request it.
-    pub sync_out: Outgoing,
+    pub sync_out: FrameSink,
     /// Pushes and anti-entropy from peers, for each driver.
     pub sync_in: Vec<Incoming>,
     /// Gossip to peers.
@@ -73,6 +74,7 @@ impl PeerLink {
     /// Connects an engine with a single driver.
     #[must_use]
     pub fn single(sync_out: Outgoing, sync_in: Incoming, gossip_out: Outgoing, gossip_in: Incoming) -> PeerLink {
+        let sync_out = FrameSink::new(move |to, frame| sync_out.try_send((to, frame)).is_ok());
         PeerLink { sync_out, sync_in: vec![sync_in], gossip_out, gossip_in, sorter: Sorter::new(1) }
     }
 }
@@ -119,6 +121,7 @@ impl EventualEngine {
                 durable_tx,
                 durable_rx,
                 origin,
+                timer: None,
                 replicas: BTreeMap::new(),
                 removing: BTreeMap::new(),
                 ready: BTreeSet::new(),
@@ -230,6 +233,8 @@ struct Driver {
     durable_rx: mpsc::UnboundedReceiver<Result<Vec<PersistedPart>, StoreError>>,
     /// The zero point of the time that replicas see.
     origin: Instant,
+    /// The timer of [`Driver::next`]. It lasts, because most waits have the deadline of the one before.
+    timer: Option<Pin<Box<Sleep>>>,
     replicas: BTreeMap<EpochId, LocalReplica>,
     removing: BTreeMap<EpochId, Vec<Reply<()>>>,
     /// The replicas with input for a step.
@@ -293,10 +298,12 @@ impl Driver {
         let wake = self.wakes.first().map(|(at, _)| *at);
         let wake = [wake, self.peers.due()].into_iter().flatten().min();
         let wake = async {
-            match wake {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
+            let Some(at) = wake else { return std::future::pending().await };
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
+            if timer.deadline() != at {
+                timer.as_mut().reset(at);
             }
+            timer.await;
         };
         // During shutdown, the driver waits only for batches that are being written.
         let stepping = self.shutdown_replies.is_empty();

@@ -13,14 +13,12 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Body, EpochId, NodeId,
+    frame::FrameSink,
     row::{self, Slot},
 };
 use duet_store::{DiskFull, prefetch_soon};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    sync::mpsc::{self, error::TrySendError},
-    time::Instant,
-};
+use tokio::time::Instant;
 
 use super::{
     Driver, LocalReplica, ReplicaState,
@@ -44,7 +42,7 @@ const MIN_ROOM: usize = 1 << 20;
 
 /// The other nodes that share a namespace with this node.
 pub(super) struct Peers {
-    out: mpsc::Sender<(NodeId, Bytes)>,
+    out: FrameSink,
     outbox: Outbox,
     known: BTreeSet<NodeId>,
     /// The known nodes that seem to be away.
@@ -59,11 +57,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(
-        out: mpsc::Sender<(NodeId, Bytes)>,
-        sent: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
-        now: Instant,
-    ) -> Peers {
+    pub(super) fn new(out: FrameSink, sent: Arc<Mutex<BTreeMap<NodeId, Instant>>>, now: Instant) -> Peers {
         Peers {
             out,
             outbox: Outbox::default(),
@@ -115,7 +109,7 @@ impl Peers {
         let now = Instant::now();
         for (to, frame) in self.outbox.take(by) {
             let bytes = frame.len() as u64;
-            if let Err(TrySendError::Full(_)) = self.out.try_send((to, frame)) {
+            if !self.out.send(to, frame) {
                 metrics.dropped += 1;
                 continue;
             }

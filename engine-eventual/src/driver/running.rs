@@ -53,8 +53,9 @@ pub(crate) struct Running {
     in_flight: bool,
     /// The changes for watchers.
     feed: Arc<Feed>,
-    /// The changes of the step that is being written. The feed gets them when they are durable.
-    unpublished: Prepared,
+    /// The changes of the step that is being written. The feed gets them when they are durable. `None` during
+    /// the first copy, after which the feed only begins.
+    unpublished: Option<Prepared>,
     forgotten: u64,
     next_tick: Instant,
     /// Whether the last step was a scheduled one.
@@ -136,7 +137,7 @@ impl Running {
             order_replies: BTreeMap::new(),
             in_flight: false,
             feed,
-            unpublished: Prepared::default(),
+            unpublished: None,
             forgotten: 0,
             next_tick: now,
             ticked: false,
@@ -251,8 +252,13 @@ impl Running {
         let early = step.early_effects(&context.config.replica);
         let (batch, mut persisting) = step.take_batch();
         self.in_flight = true;
-        self.unpublished = self.feed.prepare(persisting.take_changed());
-        planted_bug!(context.config.replica, WatchBeforeSync, self.publish(true, self.unpublished.clone()));
+        let changed = persisting.take_changed();
+        self.unpublished = self.replica.place().map(|_| self.feed.prepare(changed));
+        planted_bug!(
+            context.config.replica,
+            WatchBeforeSync,
+            self.publish(true, self.unpublished.clone().unwrap_or_default())
+        );
         if !batch.is_empty() {
             // The snapshot is taken before the batch is submitted, so it shows none of the batch.
             self.window.close(before.get_or_insert_with(snapshot).clone());
@@ -319,9 +325,9 @@ impl Running {
     /// Finishes a durable step, and returns its effects.
     pub(crate) fn persisted(&mut self, persisting: Persisting, wrote: bool, now: Instant) -> Effects {
         let news = wrote || persisting.converges(&self.replica);
-        let was_whole = self.replica.place().is_some();
+        let was_whole = self.unpublished.is_some() && self.replica.place().is_some();
         let effects = persisting.persisted(&mut self.replica);
-        let changes = std::mem::take(&mut self.unpublished);
+        let changes = self.unpublished.take().unwrap_or_default();
         self.in_flight = false;
         self.replica.publish_amount(&self.feed);
         if news {

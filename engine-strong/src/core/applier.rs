@@ -69,7 +69,7 @@ impl Applier {
         Applier { phase, committed: Vec::new(), unwritten: 0 }
     }
 
-    /// Returns the state machine of a replica that serves, unless it is lent.
+    /// Returns the state machine of a replica that serves, unless it is offloaded.
     pub(super) fn machine(&self) -> Option<&Machine> {
         if let Phase::Serving(machine) = &self.phase { Some(machine) } else { None }
     }
@@ -211,7 +211,7 @@ impl Applier {
         };
     }
 
-    /// Takes the machine back. Returns the results of the entries, or `None` if it was not lent.
+    /// Takes the machine back. Returns the results of the entries, or `None` if it was not offloaded.
     pub(super) fn take_back(
         &mut self,
         id: EpochId,

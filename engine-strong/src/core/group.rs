@@ -133,8 +133,6 @@ pub(crate) struct Group {
     pub(super) info_changed: bool,
     /// The next call of [`Group::process`] checks everything, even if no input requires it.
     pub(super) check_all: bool,
-    /// The host has noted that its next tick must look at this group.
-    pub(super) ticking: bool,
 }
 
 impl Group {
@@ -190,7 +188,6 @@ impl Group {
             resigned: false,
             info_changed: true,
             check_all: true,
-            ticking: false,
         };
         group.applier.publish(&group.feed);
         group.election.update(&mut group.raw, config);

@@ -69,6 +69,8 @@ pub(crate) struct Host {
     dirty: BTreeSet<EpochId>,
     /// Groups that the next tick looks at: all that need ticks, and all that may have changed since the last tick.
     ticking: BTreeSet<EpochId>,
+    /// Whether a group has changed its state since the groups were counted.
+    counts_changed: bool,
     peers: Peers,
     /// Whether `peers` must learn of changed members.
     members_changed: bool,
@@ -115,6 +117,7 @@ impl Host {
             groups: BTreeMap::new(),
             dirty: BTreeSet::new(),
             ticking: BTreeSet::new(),
+            counts_changed: false,
             members_changed: true,
             sends: Sends::default(),
             subscribers: BTreeMap::new(),
@@ -197,9 +200,8 @@ impl Host {
         work: impl FnOnce(&mut Group, &mut StepContext<'_>) -> Result<R, Fault>,
     ) -> Option<R> {
         let Some(Slot::Running(group)) = self.groups.get_mut(&id) else { return None };
-        if !std::mem::replace(&mut group.ticking, true) {
-            self.ticking.insert(id);
-        }
+        self.ticking.insert(id);
+        let was_asleep = group.asleep;
         let (mut need_snapshot, mut changed) = (Vec::new(), Vec::new());
         let mut cx = StepContext {
             config: &self.config,
@@ -222,6 +224,7 @@ impl Host {
         };
         let result = contain(|| work(group, &mut cx));
         group.update_leadership();
+        self.counts_changed |= group.asleep != was_asleep;
         let info_changed = std::mem::take(&mut group.info_changed);
         for (id, to) in need_snapshot {
             self.send_snapshot(id, to, now);
@@ -267,7 +270,7 @@ impl Host {
             None => board.groups.remove(&id),
         };
         drop(board);
-        self.members_changed = true;
+        (self.members_changed, self.counts_changed) = (true, true);
         self.ticking.insert(id);
     }
 
@@ -343,11 +346,7 @@ impl Host {
         }
         self.bulk.extend(self.sends.repeat_offers(now));
         self.update_metrics();
-        self.ticking.retain(|id| {
-            let Some(Slot::Running(group)) = self.groups.get_mut(id) else { return false };
-            group.ticking = group.needs_ticks();
-            group.ticking
-        });
+        self.ticking.retain(|id| matches!(self.groups.get(id), Some(Slot::Running(group)) if group.needs_ticks()));
     }
 
     /// Tells `peers` which nodes share a group with this one.
@@ -368,7 +367,7 @@ impl Host {
     }
 
     fn update_metrics(&mut self) {
-        if !self.ticking.is_empty() || self.metrics.groups != self.groups.len() as u64 {
+        if std::mem::take(&mut self.counts_changed) || self.metrics.groups != self.groups.len() as u64 {
             self.count_groups();
         }
         self.board.lock().metrics.insert(self.share.driver, self.metrics);

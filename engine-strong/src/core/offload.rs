@@ -1,8 +1,8 @@
-//! A busy group lends its state machine to another task, which applies entries while Raft continues.
+//! A busy group offloads its state machine to another task, which applies entries while Raft continues.
 //!
 //! ```text
-//!   driver    commit 1-9 ─ lend ─ append, send, commit 10-20 ──── take back, answer 1-9 ─ lend ─►
-//!   applier                  └─► decode, apply, write, publish 1-9 ─┘                       └─►
+//!   driver    commit 1-9 ─ offload ─ append, send, commit 10-20 ──── take back, answer 1-9 ─ offload ─►
+//!   applier                   └─► decode, apply, write, publish 1-9 ───┘                          └─►
 //! ```
 //!
 //! The group can take the machine back at any time. If the job has not begun, the group runs it itself.
@@ -25,12 +25,12 @@ use crate::machine::{Applied, Machine, needed_leases};
 /// The group's claim to its machine.
 pub(super) struct OffloadedApply {
     stage: Arc<Mutex<Stage>>,
-    /// Whether the machine had leases when it was lent.
+    /// Whether the machine had leases when it was offloaded.
     pub(super) has_leases: bool,
     may_inherit_leases: bool,
 }
 
-/// The other task's part of a loan.
+/// The other task's part of an [`OffloadedApply`].
 pub(crate) struct Job {
     id: EpochId,
     stage: Arc<Mutex<Stage>>,

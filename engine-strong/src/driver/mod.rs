@@ -28,10 +28,7 @@ use self::{
     link::{Incoming, Outgoing},
     outlet::Outlet,
 };
-pub use self::{
-    link::{FrameSink, PeerLink},
-    sorter::Sorter,
-};
+pub use self::{link::PeerLink, sorter::Sorter};
 
 use crate::{
     Config, Handle,

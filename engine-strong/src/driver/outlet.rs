@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::NodeId;
+use duet_proto::frame::FrameSink;
 use duet_store::{Committer, Submission};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::FrameSink;
 
 /// Drivers wait for each other if more than one had output within this time.
 const BUSY_WITHIN: Duration = Duration::from_millis(10);
@@ -87,7 +86,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn output_waits_only_if_several_drivers_are_busy() {
         let committer = Committer::start_task(MemoryStore::new(), || Duration::from_millis(1));
-        let outlet = Outlet::new(committer.clone(), FrameSink::new(|_, _| {}));
+        let outlet = Outlet::new(committer.clone(), FrameSink::new(|_, _| true));
         let add =
             |driver| outlet.add(driver, Some(committer.prepare(Batch::new(), drop)), Vec::new(), Instant::now());
         let queued = || committer.stats().queued;

@@ -174,6 +174,7 @@ impl<'a> BatchRun<'a> {
                     self.put(key, value.clone().or_else(|| old.live().cloned()).unwrap_or_default(), expiry)?;
                 }
                 Action::Delete { range, limit } => self.delete(range, *limit)?,
+                Action::Abort { reason } => return Err(Error::Aborted { reason: *reason }.into()),
                 Action::If { conditions, at_start, then, otherwise } => {
                     let changes = if *at_start { std::mem::take(&mut self.over) } else { Overlay::new() };
                     let mut held = true;

@@ -14,6 +14,7 @@
 //! | 2 | 1 | `Write`, `Seal`, `Late`, `DropTombstones` |
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
+//! | 5 | 4 | also writes with an abort |
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -188,7 +189,8 @@ impl Command {
     /// # Errors
     /// If the entry contains anything but whole commands, or needs a higher level.
     pub fn decode(entry: &[u8], newest: Level) -> Result<Vec<Command>, CommandError> {
-        let latest = FIRST + u8::from(newest >= Level::TIMESTAMPS) + u8::from(newest >= Level::TYPES);
+        let latest = FIRST
+            + [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS].iter().filter(|level| newest >= **level).count() as u8;
         let mut rest = match entry.split_first() {
             None => return Ok(Vec::new()),
             Some((version, rest)) if (FIRST..=latest).contains(version) => rest,

@@ -21,7 +21,8 @@ use std::{
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
-    GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, QuorumHealth,
+    Error, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus,
+    Operation, QuorumHealth,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_transport::Stats;
@@ -31,11 +32,13 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge, info::Info},
     registry::Registry,
 };
+use tokio::time::Instant;
 
 pub(crate) use busy::{Busy, Drivers};
 pub(crate) use durable::Durable;
 use eventual::Convergence;
 use gossip::Gossip;
+use requests::Asked;
 pub(crate) use requests::Requests;
 use switch::Switches;
 pub(crate) use teams::Teams;
@@ -107,8 +110,8 @@ pub(crate) struct Metrics {
     /// Requests that have been served.
     pub(crate) requests: Requests,
     /// Requests that are being served.
-    pub(crate) in_flight: Gauge,
-    pub(crate) watches: Gauge,
+    in_flight: Gauge,
+    watches: Gauge,
     ready: Gauge,
     peers: Gauge,
     disk_free: Gauge<u64, AtomicU64>,
@@ -133,7 +136,41 @@ pub(crate) struct Metrics {
     eventual: Family<Event, Counter>,
 }
 
+/// A request that counts as under way until it ends or is dropped.
+pub(crate) struct CountedRequest<'a> {
+    requests: &'a Requests,
+    under_way: &'a Gauge,
+    asked: Asked,
+    arrived: Instant,
+}
+
+impl CountedRequest<'_> {
+    /// Counts the outcome and the duration.
+    pub(crate) fn end(self, error: Option<&Error>) {
+        self.requests.answered(&self.asked, error, self.arrived.elapsed());
+    }
+}
+
+impl Drop for CountedRequest<'_> {
+    fn drop(&mut self) {
+        self.under_way.dec();
+    }
+}
+
 impl Metrics {
+    /// Begins to count a request. It is also counted for its namespace if that `exists`.
+    pub(crate) fn count_request(
+        &self,
+        operation: &Operation,
+        exists: impl FnOnce(&NamespaceName) -> bool,
+    ) -> CountedRequest<'_> {
+        let is_watch = operation.data().is_some_and(|data| data.op.watch().is_some());
+        let under_way = if is_watch { &self.watches } else { &self.in_flight };
+        under_way.inc();
+        let asked = self.requests.asked(operation, exists);
+        CountedRequest { requests: &self.requests, under_way, asked, arrived: Instant::now() }
+    }
+
     /// Returns metrics whose values are all zero.
     pub(crate) fn new(version: &str, commit: &str, node: u32, cluster: &str) -> Metrics {
         let mut registry = Registry::with_prefix("duet");

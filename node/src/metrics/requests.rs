@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answered, IdentifiedRequest, NamespaceName, Op, Request, Response};
+use duet_proto::{Answered, Constraint, Error, NamespaceName, Op, Operation, Query};
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::{
     collector::Collector,
@@ -59,21 +59,14 @@ impl Kind {
         Kind::Malformed,
     ];
 
-    pub(crate) fn of(request: &Request) -> Kind {
-        match request {
-            Request::Topology => Kind::Topology,
-            Request::Status
-            | Request::Upgrade
-            | Request::Certificates
-            | Request::EtcdUrls { .. }
-            | Request::Peers
-            | Request::Whoami
-            | Request::Usage { .. }
-            | Request::Term { .. } => Kind::Status,
-            Request::Timestamps { .. } => Kind::Timestamps,
-            Request::Admin(_) | Request::IdentifiedAdmin { .. } => Kind::Admin,
-            Request::TimedWrite(_) | Request::RepeatedWrite(_) => Kind::Write,
-            Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. }) => match data.op {
+    fn of(operation: &Operation) -> Kind {
+        match operation {
+            Operation::Query(Query::Topology) => Kind::Topology,
+            Operation::Query(_) => Kind::Status,
+            Operation::Timestamps(_) => Kind::Timestamps,
+            Operation::Admin(..) => Kind::Admin,
+            Operation::Data(_, Constraint::Stamp(_)) => Kind::Write,
+            Operation::Data(data, _) => match data.op {
                 Op::Get { .. } => Kind::Get,
                 Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => Kind::Scan,
                 Op::Write { .. } => Kind::Write,
@@ -154,13 +147,10 @@ struct Figures {
 }
 
 impl Figures {
-    fn count(&self, response: &Response, took: Duration) {
-        match response {
-            Response::Error(error) => {
-                let mut errors = self.errors.lock();
-                *errors.entry(error.code()).or_default() += 1;
-            }
-            _ => drop(self.ok.fetch_add(1, Relaxed)),
+    fn count(&self, error: Option<&Error>, took: Duration) {
+        match error {
+            Some(error) => *self.errors.lock().entry(error.code()).or_default() += 1,
+            None => drop(self.ok.fetch_add(1, Relaxed)),
         }
         let us = took.as_nanos().div_ceil(1000) as u64;
         self.took[Answered::BOUNDS_US.partition_point(|bound| *bound < us)].fetch_add(1, Relaxed);
@@ -183,16 +173,16 @@ impl Figures {
 
 impl Requests {
     /// A request has come. One to a namespace is counted there too if that `exists`, for which is asked once.
-    pub(crate) fn asked(&self, request: &Request, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
+    pub(crate) fn asked(&self, operation: &Operation, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
         // The node holds a watch until there is a change, which says nothing about its speed.
-        let data = request.data().filter(|data| data.op.watch().is_none());
+        let data = operation.data().filter(|data| data.op.watch().is_none());
         let namespace = data.and_then(|data| self.namespace(&data.namespace, exists));
-        Asked { kind: Kind::of(request), namespace }
+        Asked { kind: Kind::of(operation), namespace }
     }
 
-    /// A request that cannot be read.
-    pub(crate) fn malformed(&self) -> Asked {
-        Asked { kind: Kind::Malformed, namespace: None }
+    /// Counts a request that cannot be read.
+    pub(crate) fn malformed(&self, error: &Error) {
+        self.answered(&Asked { kind: Kind::Malformed, namespace: None }, Some(error), Duration::ZERO);
     }
 
     fn namespace(&self, name: &NamespaceName, exists: impl FnOnce(&NamespaceName) -> bool) -> Option<Arc<Namespace>> {
@@ -206,14 +196,14 @@ impl Requests {
     }
 
     /// A request has been answered.
-    pub(crate) fn answered(&self, asked: &Asked, response: &Response, took: Duration) {
-        self.inner.kinds[asked.kind as usize].count(response, took);
+    pub(crate) fn answered(&self, asked: &Asked, error: Option<&Error>, took: Duration) {
+        self.inner.kinds[asked.kind as usize].count(error, took);
         if let Some(namespace) = &asked.namespace {
             let figures = match asked.kind {
                 Kind::Get | Kind::Scan => &namespace.reads,
                 _ => &namespace.writes,
             };
-            figures.count(response, took);
+            figures.count(error, took);
         }
     }
 
@@ -289,13 +279,12 @@ fn times(out: &mut DescriptorEncoder<'_>, name: &str, help: &str, rows: &[Row<'_
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::Error;
     use prometheus_client::{encoding::text, registry::Registry};
 
     use super::*;
     use crate::documented::asks;
 
-    fn get(namespace: &str) -> Request {
+    fn get(namespace: &str) -> Operation {
         asks(namespace, Op::Get { key: "k".into() })
     }
 
@@ -312,12 +301,12 @@ mod tests {
         let requests = Requests::default();
         assert_eq!(shown(&requests), "# EOF\n");
         let asked = requests.asked(&get("orders"), |_| true);
-        requests.answered(&asked, &Response::Done, Duration::from_micros(50));
+        requests.answered(&asked, None, Duration::from_micros(50));
         let again = requests.asked(&get("orders"), |_| unreachable!("it is known"));
         let late = Error::TimedOut { after_ms: 1, why: String::new() };
-        requests.answered(&again, &Response::Error(late), Duration::from_secs(11));
+        requests.answered(&again, Some(&late), Duration::from_secs(11));
         let made_up = requests.asked(&get("made-up"), |_| false);
-        requests.answered(&made_up, &Response::Done, Duration::from_micros(51));
+        requests.answered(&made_up, None, Duration::from_micros(51));
         let text = shown(&requests);
         for line in [
             "duet_requests_total{kind=\"get\",outcome=\"ok\"} 2",

@@ -10,7 +10,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
-/// Collects the counters of the gate, and the use of the namespaces with terms.
+/// Collects the counters of the gate, and the use of the namespaces with a policy.
 pub(crate) struct Teams<F>(pub(crate) F);
 
 impl<F> fmt::Debug for Teams<F> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use duet_engine_eventual::ReplicaGossip;
 use duet_proto::{
     Boot, ClockFault, Digest, Epoch, EventualCounters, EventualStatus, Hlc, MemberProgress, NamespaceId, NodeId,
-    Phase, Request, Response,
+    Phase,
 };
 
 use super::*;
@@ -72,7 +72,11 @@ fn holds(text: &str, lines: &[&str]) {
 #[test]
 fn the_metrics_contain_counters_and_state() {
     let metrics = Metrics::new("1.2.3", "abc", 7, "c");
-    metrics.requests.answered(&metrics.requests.asked(&Request::Topology, |_| false), &Response::Done, MS);
+    metrics.requests.answered(
+        &metrics.requests.asked(&Operation::Query(duet_proto::Query::Topology), |_| false),
+        None,
+        MS,
+    );
     let text = shown(&metrics, &status(vec![]));
     holds(
         &text,

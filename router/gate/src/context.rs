@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Admin, Denial, Error, KeyRange, LeaseId, Missing, NamespaceName, NamespacePolicy, Op, QuotaLimit, Requester,
-    Right, Role, Ungranted, Who,
+    Right, Role, Ungranted, Watch, WatchStart, Who,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -39,6 +39,8 @@ pub enum Charge {
     Request,
     /// It is a further part of a request, or a part of one that no quota may refuse.
     Part,
+    /// It continues a watch that holds a permit of [`ClientContext::open_watch`].
+    OpenWatch,
 }
 
 /// The client of one connection.
@@ -98,6 +100,16 @@ impl ClientContext {
         if matches!(self.requester().who, Who::Node(_)) {
             return Ok(Permit::default());
         }
+        let is_free = match charge {
+            Charge::Request => false,
+            // It only asks for the revision.
+            Charge::Part => matches!(op, Op::Batch { actions } if actions.is_empty()),
+            // `while_readable` checks its rights.
+            Charge::OpenWatch => op.watch().is_some(),
+        };
+        if is_free {
+            return Ok(Permit::default());
+        }
         let (mut access, mut has_leases) = (self.access(name), false);
         if access.tenant.is_none() || access.decide(op, |_, _| has_leases = true).is_err() || has_leases {
             // This is rare. The box keeps the future of all other requests small.
@@ -108,6 +120,22 @@ impl ClientContext {
             Box::pin(permit.wait(place, deadline)).await?;
         }
         Ok(permit)
+    }
+
+    /// Admits a watch that makes many calls with [`Charge::OpenWatch`]. It is charged and recorded once, and counts for
+    /// the quota of watches until the permit is dropped.
+    ///
+    /// # Errors
+    /// Those of [`ClientContext::enter`].
+    pub async fn open_watch(
+        &self,
+        name: &NamespaceName,
+        range: KeyRange,
+        deadline: Instant,
+    ) -> Result<Permit, Error> {
+        let watch = Watch { range, start: WatchStart::Now, previous: false, bytes: 0, hold_ms: 0 };
+        let no_leases = |_| -> BoxFuture<'_, _> { Box::pin(async { Ok(Vec::new()) }) };
+        self.enter(name, &Op::Watch(Box::new(watch)), Charge::Request, &no_leases, deadline).await
     }
 
     /// Decides by the latest policy, and by the keys of leases.
@@ -137,7 +165,7 @@ impl ClientContext {
         Ok(access)
     }
 
-    /// Returns the seat in a namespace. If that is unknown or the seat does not suffice, the catalog may have news.
+    /// Returns the access to a namespace. If the namespace is unknown or the access does not suffice, the catalog may have news.
     async fn latest(
         &self,
         name: &NamespaceName,
@@ -255,7 +283,7 @@ impl ClientContext {
             name: name.clone(),
             revision: policy.revision(),
             tenant: id.map(|id| gate.tenant(name, id)),
-            terms: id.map(|id| policy.terms(id)).unwrap_or_default(),
+            terms: id.map(|id| policy.namespace_policy(id)).unwrap_or_default(),
             is_queued: gate.config.fair && policy.has_rights(),
             granted: Privileges::granted(&*policy, &requester.who, name),
             is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,

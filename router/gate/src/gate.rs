@@ -127,7 +127,7 @@ impl Gate {
             self.tenants.lock().retain(|name, tenant| policy.id(name) == Some(tenant.id));
             self.revision.store(policy.revision(), Relaxed);
             // In a cluster without rights, no watch needs to wake.
-            let may_refuse = policy.cluster().is_some() || !policy.realms().is_empty();
+            let may_refuse = policy.cluster().is_some() || !policy.rights_tables().is_empty();
             *known = policy;
             may_refuse
         });
@@ -153,7 +153,7 @@ impl Gate {
         timeout_at(called + NEWS_WAIT, ask).await.ok();
     }
 
-    /// Admits a connection. Its requests pass through the visitor.
+    /// Admits a connection. Its requests pass through the returned context.
     #[must_use]
     pub fn context(self: &Arc<Gate>, requester: Requester) -> Arc<ClientContext> {
         let context = Arc::new(ClientContext::new(self.clone(), requester));

@@ -2,9 +2,9 @@
 //! came with. It lets teams share a cluster.
 //!
 //! ```text
-//!   connection ──► Visitor::enter ──► rights ──► rate, watches ──► turn ──► Pass ──► the router
-//!                                       │             │                      │
-//!                                       └─ refusals ──┴─► catalog            └─► record of requests, on this node
+//!   call ──► ClientContext::enter ──► rights ──► rate, watches ──► fair queue ──► Permit ──► the router
+//!                                       │             │                            │
+//!                                       └─ refusals ──┴─► catalog                  └─► record of requests, on this node
 //! ```
 //!
 //! | module | task |
@@ -17,6 +17,8 @@
 //!
 //! The crate decides by a [`Policy`], which is the router's view of the catalog. It knows no engine, so the router itself
 //! checks the quotas of bytes and keys. `specs/teams.md` has the rules and their reasons.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod context;
 mod event;

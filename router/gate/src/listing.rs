@@ -12,8 +12,8 @@ use crate::{
     privileges::{Privileges, users},
 };
 
-/// Returns the realms as a client sees them. With `only`, these are the realm of one namespace, and the grants for it in the
-/// realm of the cluster.
+/// Returns the rights tables as a client sees them. With `only`, these are the rights table of one namespace, and the grants for it in the
+/// rights table of the cluster.
 ///
 /// A user sees its own roles, and the grants that it administers. Only an administrator of the cluster sees the hashes of
 /// passwords.
@@ -30,11 +30,14 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
         None if rules => cluster.clone(),
         None => part(cluster, users(who, Some(cluster), None)[0], |_, own| own),
         Some(name) => {
-            let (administers, me) = (administered(name), users(who, Some(cluster), policy.realm_of(name))[0]);
+            let (administers, me) = (administered(name), users(who, Some(cluster), policy.rights_table_of(name))[0]);
             part(cluster, me, |grant, own| grant.namespaces.matches(name) && (own || administers(&grant.range)))
         }
     };
-    let realms = only.map_or_else(|| policy.realms(), |name| vec![(name, policy.realm_of(name).unwrap_or(&nothing))]);
+    let realms = only.map_or_else(
+        || policy.rights_tables(),
+        |name| vec![(name, policy.rights_table_of(name).unwrap_or(&nothing))],
+    );
     let own = realms.into_iter().filter_map(|(name, realm)| {
         let (administers, me) = (administered(name), users(who, Some(cluster), Some(realm))[1]);
         let realm = match administers(&needs::ALL) {
@@ -86,7 +89,7 @@ pub fn whoami(policy: &dyn Policy, requester: &Requester) -> Whoami {
         user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten().cloned().collect()
     };
     let mut grants = cluster.zip(users(who, cluster, None)[0]).map_or(Vec::new(), |(realm, user)| of(realm, user));
-    for (name, realm) in policy.realms() {
+    for (name, realm) in policy.rights_tables() {
         let Some(user) = users(who, cluster, Some(realm))[1] else { continue };
         let root = || Grant { namespaces: name.into(), range: KeyRange::all(), rights: [Right::Admin].into() };
         grants.extend(user.roles.contains(RightsTable::ROOT).then(root).into_iter().chain(of(realm, user)));

@@ -62,6 +62,7 @@ fn of_action<'a>(action: &'a Action, need: &mut impl FnMut(Right, Keys<'a>)) {
         Action::Read { range, .. } => need(Read, Keys::Range(range)),
         Action::Delete { range, .. } => need(Write, Keys::Range(range)),
         Action::If { conditions, .. } => conditions.iter().for_each(|it| need(Read, Keys::Range(&it.range))),
+        Action::Abort { .. } => {}
         // The answer has the sum.
         Action::Typed(TypedAction::Add(element, _)) => {
             [Write, Read].into_iter().for_each(|right| need(right, Keys::One(&element.key)));

@@ -10,33 +10,33 @@ pub trait Policy: Send + Sync + 'static {
     /// Returns the id of a namespace.
     fn id(&self, name: &NamespaceName) -> Option<NamespaceId>;
 
-    /// Returns the realm of a namespace. The catalog's own namespace has the realm of the cluster.
-    fn realm(&self, id: NamespaceId) -> Option<&RightsTable>;
+    /// Returns the rights table of a namespace. The catalog's own namespace has the rights table of the cluster.
+    fn rights_table(&self, id: NamespaceId) -> Option<&RightsTable>;
 
-    /// Returns the realms of all namespaces that have one, but not that of the cluster.
-    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)>;
+    /// Returns the rights tables of all namespaces that have one, but not that of the cluster.
+    fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)>;
 
-    /// Returns whether any realm exists. Until then, the cluster has no tenants.
+    /// Returns whether any rights table exists. Until then, the cluster has no tenants.
     fn has_rights(&self) -> bool {
-        self.cluster().is_some() || !self.realms().is_empty()
+        self.cluster().is_some() || !self.rights_tables().is_empty()
     }
 
-    /// Returns the terms of a namespace.
-    fn terms(&self, id: NamespaceId) -> NamespacePolicy;
+    /// Returns the policy of a namespace.
+    fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy;
 
-    /// Returns the realm of the cluster.
+    /// Returns the rights table of the cluster.
     fn cluster(&self) -> Option<&RightsTable> {
-        self.realm(NamespaceId::SYSTEM)
+        self.rights_table(NamespaceId::SYSTEM)
     }
 
-    /// Returns the realm of a namespace.
-    fn realm_of(&self, name: &NamespaceName) -> Option<&RightsTable> {
-        self.realm(self.id(name).filter(|id| *id != NamespaceId::SYSTEM)?)
+    /// Returns the rights table of a namespace.
+    fn rights_table_of(&self, name: &NamespaceName) -> Option<&RightsTable> {
+        self.rights_table(self.id(name).filter(|id| *id != NamespaceId::SYSTEM)?)
     }
 
     /// Returns whether clients have only granted rights in a namespace.
     fn is_closed(&self, name: &NamespaceName) -> bool {
-        self.cluster().into_iter().chain(self.realm_of(name)).any(|realm| realm.closed)
+        self.cluster().into_iter().chain(self.rights_table_of(name)).any(|realm| realm.closed)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Privileges([Vec<KeyRange>; 3]);
 
-/// Returns the entries that are the client's user: in the realm of the cluster, and in that of a namespace.
+/// Returns the entries that are the client's user: in the rights table of the cluster, and in that of a namespace.
 ///
 /// A namespace's user with a password is a user of its own. One without a password is the cluster's user of that name.
 pub(crate) fn users<'a>(
@@ -59,7 +59,7 @@ impl Privileges {
             }
             _ => {}
         }
-        let realms = [policy.cluster(), policy.realm_of(name)];
+        let realms = [policy.cluster(), policy.rights_table_of(name)];
         let [shared, local] = users(who, realms[0], realms[1]);
         if local.is_some_and(|user| user.roles.contains(RightsTable::ROOT)) {
             privileges.add([Right::Admin], &needs::ALL);

@@ -1,4 +1,4 @@
-//! Changes of a realm.
+//! Changes of a rights table.
 
 use duet_proto::{
     Error, Grant, Grantee, NamespaceName, PasswordHash, RightsChange, RightsFault, RightsTable, User, limits,
@@ -10,7 +10,7 @@ use crate::privileges::{has_no_key, normal};
 /// The highest cost of a password's hash. Each step doubles the time of a login, which is about a second at this one.
 const COST: u8 = 14;
 
-/// Returns a realm after a change. `name` is its namespace, or `None` for the cluster. If nothing changes, the revision
+/// Returns a rights table after a change. `name` is its namespace, or `None` for the cluster. If nothing changes, the revision
 /// stays.
 ///
 /// # Errors

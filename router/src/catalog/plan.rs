@@ -56,7 +56,7 @@ pub(crate) enum Goal {
     Level,
     /// How long the namespace keeps earlier values.
     History(NamespaceId),
-    /// The terms of the namespace.
+    /// The policy of the namespace.
     Policy(NamespaceId),
     /// A confirmation, once the namespace is deleted.
     Gone(NamespaceName, NamespaceId),

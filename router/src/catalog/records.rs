@@ -9,8 +9,8 @@
 //! | `s/` and the namespace's name | [`NamespaceRecord`] |
 //! | `r/` and the namespace's id, twenty digits | [`LastRevision`] |
 //! | `h/` and the namespace's id, twenty digits | [`History`](duet_proto::History) |
-//! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::Realm); that of the cluster has the catalog's id |
-//! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::Terms) |
+//! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::RightsTable); that of the cluster has the catalog's id |
+//! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::NamespacePolicy) |
 //! | `u/level` | [`ClusterLevel`] |
 //! | `u/` and the node's id, ten digits | [`BuildRecord`] |
 //!

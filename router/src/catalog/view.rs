@@ -51,11 +51,11 @@ pub struct View {
     pub level: Option<Entry<ClusterLevel>>,
     /// The builds that nodes run.
     pub builds: OrdMap<NodeId, Entry<BuildRecord>>,
-    /// The table of rights. The realm of the cluster has the id of the catalog's namespace.
+    /// The rights tables. The table of the cluster has the id of the catalog's namespace.
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
     pub terms: OrdMap<NamespaceId, Entry<NamespacePolicy>>,
-    /// The number of changes of realms, terms and the ids of names that this view has seen.
+    /// The number of changes of rights tables, policies and the ids of names that this view has seen.
     pub policy_revision: u64,
     /// Entries that this build cannot read. While there are any, the node deletes no replica.
     pub unreadable: OrdMap<Bytes, EntryError>,
@@ -94,7 +94,7 @@ impl View {
                 self.reached.insert(name, entry);
             }),
             Key::Rights(namespace) => {
-                // A realm that cannot be read permits nothing.
+                // A rights table that cannot be read permits nothing.
                 let closed =
                     || Entry { stamp, record: Arc::new(RightsTable { closed: true, ..RightsTable::default() }) };
                 let entry = read(stamp, bytes);
@@ -243,11 +243,11 @@ impl Policy for View {
         self.namespace(name).map(|entry| entry.record.id)
     }
 
-    fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
+    fn rights_table(&self, id: NamespaceId) -> Option<&RightsTable> {
         self.realms.get(&id).map(|entry| &*entry.record)
     }
 
-    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
+    fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
         let own = self.realms.iter().filter(|(id, _)| **id != NamespaceId::SYSTEM);
         own.filter_map(|(id, entry)| Some((self.by_id.get(id)?, &*entry.record))).collect()
     }
@@ -256,7 +256,7 @@ impl Policy for View {
         !self.realms.is_empty()
     }
 
-    fn terms(&self, id: NamespaceId) -> NamespacePolicy {
+    fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy {
         self.terms.get(&id).map(|entry| *entry.record).unwrap_or_default()
     }
 }

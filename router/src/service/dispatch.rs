@@ -12,8 +12,8 @@ use std::{sync::Arc, time::Duration};
 
 use duet_engine_strong::Recall;
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op, StampWindow,
-    Token, Try, TypedAction, planted_bug,
+    Answer, Consistency, Constraint, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op,
+    StampWindow, Token, Try, TypedAction, planted_bug,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -31,19 +31,6 @@ const MISSING_REPLICA_WAIT: Duration = Duration::from_millis(300);
 /// a quorum would otherwise hold the request until its deadline, while another member can serve it.
 const CATALOG_WAIT: Duration = Duration::from_millis(300);
 
-/// The conditions of a request beside its operation.
-#[derive(Clone, Copy)]
-pub(crate) struct Conditions {
-    /// The limits for the stamp of an eventual write.
-    pub(crate) window: StampWindow,
-    /// The only namespace that may answer.
-    pub(crate) id: Option<NamespaceId>,
-}
-
-impl Conditions {
-    pub(crate) const NONE: Conditions = Conditions { window: StampWindow::ANY, id: None };
-}
-
 /// How a request relates to the current epoch.
 enum Fit {
     /// The engine serves it, with this token.
@@ -58,17 +45,17 @@ impl RouterState {
     pub(crate) async fn dispatch(
         &self,
         request: &DataRequest,
-        conditions: Conditions,
+        constraint: Constraint,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        match self.attempt(request, conditions, deadline).await {
+        match self.attempt(request, constraint, deadline).await {
             Err(Error::Changing { .. }) => {}
             answer => return answer,
         }
         let begun = Instant::now();
         // This is rare and contains another attempt. The box keeps the future of all other requests
         // small.
-        let answer = Box::pin(self.hold(request, conditions, deadline)).await;
+        let answer = Box::pin(self.hold(request, constraint, deadline)).await;
         if request.op.is_write() {
             self.count(|metrics| metrics.waited(begun.elapsed()));
         }
@@ -76,7 +63,7 @@ impl RouterState {
     }
 
     /// Repeats a request until the change of its namespace is complete.
-    async fn hold(&self, request: &DataRequest, conditions: Conditions, deadline: Instant) -> Result<Answer, Error> {
+    async fn hold(&self, request: &DataRequest, constraint: Constraint, deadline: Instant) -> Result<Answer, Error> {
         let begun = Instant::now();
         loop {
             // Subscribe before the attempt, so that no change after it is missed.
@@ -84,7 +71,7 @@ impl RouterState {
             tokio::pin!(view_changed, replicas_changed);
             view_changed.as_mut().enable();
             replicas_changed.as_mut().enable();
-            let error = match self.attempt(request, conditions, deadline).await {
+            let error = match self.attempt(request, constraint, deadline).await {
                 Err(error @ Error::Changing { .. }) => error,
                 answer => return answer,
             };
@@ -114,10 +101,10 @@ impl RouterState {
     async fn attempt(
         &self,
         request: &DataRequest,
-        conditions: Conditions,
+        constraint: Constraint,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let (view, record) = self.find(request, conditions.id, deadline).await?;
+        let (view, record) = self.find(request, constraint.id(), deadline).await?;
         let name = &request.namespace;
         if let NamespaceState::Deleting { .. } = record.state {
             return Err(Error::NamespaceNotFound { name: name.clone() });
@@ -153,7 +140,7 @@ impl RouterState {
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
         let copy = Box::new(DataRequest { namespace, op, tokens, ..*request });
-        match self.call_engine(&record, copy, conditions.window, deadline).await {
+        match self.call_engine(&record, copy, constraint.window(), deadline).await {
             // The next epoch uses the same records, so the read may have seen its writes. Only
             // strong replicas need this check, because eventual ones are frozen before the next
             // epoch begins.

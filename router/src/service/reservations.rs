@@ -210,7 +210,7 @@ fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
                 KeyRange::only_key(range).map(|key| of_key(key, None, old)).unwrap_or_default()
             }
             Action::Typed(action) => of_typed(action, old),
-            Action::Read { .. } | Action::Update { .. } => Growth::default(),
+            Action::Read { .. } | Action::Update { .. } | Action::Abort { .. } => Growth::default(),
         };
         sum = sum + growth;
     }

@@ -6,8 +6,8 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, Build, ClusterName, DataRequest, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
-    NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, StampWindow, Topology, UpgradeInfo, Usage,
+    Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, Error, Level, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, Topology, UpgradeInfo, Usage,
     limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Metrics, PeerLink, RouterState, dispatch::Conditions};
+use super::{Metrics, PeerLink, RouterState};
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
 /// One of the nodes with which the cluster begins.
@@ -108,40 +108,17 @@ impl Router {
     /// members if this node is not one. Requests that are too large or change the catalog are
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        self.check_and_dispatch(request, Conditions::NONE, deadline).await
+        self.call_with(request, Constraint::None, deadline).await
     }
 
-    /// Like [`Router::call`], but only for the namespace with this id. A later one with the same name does not
-    /// answer.
+    /// Like [`Router::call`], under a constraint of the client.
     ///
     /// # Errors
-    /// Those of [`Router::call`], and [`Error::Compacted`] if the namespace was deleted and its name used again.
-    pub async fn call_identified(
-        &self,
-        id: NamespaceId,
-        request: &DataRequest,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        self.check_and_dispatch(request, Conditions { id: Some(id), ..Conditions::NONE }, deadline).await
-    }
-
-    /// Like [`Router::call`], but the stamp of an eventual write must lie in `window`.
-    ///
-    /// # Errors
-    /// Those of [`Router::call`], and [`Error::Late`].
-    pub async fn call_within(
+    /// Those of [`Router::call`], and those of the [`Constraint`].
+    pub async fn call_with(
         &self,
         request: &DataRequest,
-        window: StampWindow,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        self.check_and_dispatch(request, Conditions { window, ..Conditions::NONE }, deadline).await
-    }
-
-    async fn check_and_dispatch(
-        &self,
-        request: &DataRequest,
-        conditions: Conditions,
+        constraint: Constraint,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         request.op.validate(self.inner.config.value_max)?;
@@ -151,6 +128,9 @@ impl Router {
         if request.op.version() > 2 {
             self.inner.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
         }
+        if request.op.version() > 3 {
+            Box::pin(self.inner.needs(Level::ABORTS, "batches that abort", deadline)).await?;
+        }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
             Box::pin(self.inner.needs(Level::CLOCKS, &what, deadline)).await?;
@@ -158,7 +138,7 @@ impl Router {
         if request.op.is_write() {
             plan::protect(&request.namespace)?;
         }
-        self.inner.dispatch(request, conditions, deadline).await
+        self.inner.dispatch(request, constraint, deadline).await
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
@@ -244,7 +224,7 @@ impl Router {
         &self.inner.gate
     }
 
-    /// Returns the use of a namespace on this node, or that of all namespaces with terms.
+    /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
     #[must_use]
     pub fn usage(&self, only: Option<&NamespaceName>) -> Vec<Usage> {
         let (view, gate) = (self.view(), self.gate());
@@ -252,7 +232,7 @@ impl Router {
             only.map_or_else(|| Vec::from_iter(view.terms.keys().copied()), |name| Vec::from_iter(view.id(name)));
         let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
             namespace: name.clone(),
-            terms: view.terms(record.id),
+            terms: view.namespace_policy(record.id),
             amount: (self.inner.serves(record) && record.holds(self.inner.config.me))
                 .then(|| self.inner.amount(record.id)),
             watches: gate.watches(name),

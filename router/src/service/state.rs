@@ -272,7 +272,7 @@ impl RouterState {
             Goal::Done | Goal::Again => Ok(Response::Done),
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
             Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
-            Goal::Policy(id) => Ok(Response::Policy(Box::new(view.terms(id)))),
+            Goal::Policy(id) => Ok(Response::Policy(Box::new(view.namespace_policy(id)))),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);
                 found.map(Response::Node).ok_or(Error::NodeNotFound { node })

@@ -315,7 +315,10 @@ impl Cluster {
     /// Reads a key of the namespace with this id.
     pub(crate) async fn get_of(&self, at: u32, info: &NamespaceInfo, key: &str) -> Result<Answer, Error> {
         let read = request(info.name.as_str(), Op::Get { key: key.to_owned().into() });
-        self.nodes[&at].router.call_identified(info.id, &read, Instant::now() + PATIENCE).await
+        self.nodes[&at]
+            .router
+            .call_with(&read, duet_proto::Constraint::Namespace(info.id), Instant::now() + PATIENCE)
+            .await
     }
 
     /// Returns a request of a client session.

@@ -35,6 +35,8 @@
 //!
 //! The models and the code do not depend on each other. `specs/switch-rules.md` connects them, and
 //! the simulation checks the same properties in the real code.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod explore;
 pub mod late;

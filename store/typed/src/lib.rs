@@ -30,6 +30,8 @@
 //!
 //! Everything here is pure. The engines choose stamps, store the changes, and decide when to sweep. Results depend only
 //! on live rows, because the replicas of a strong epoch may differ in their tombstones. `specs/types.md` has the rules.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod edit;
 mod events;

@@ -1,7 +1,7 @@
 //! `duet-benchmark`: measures real clusters on this machine, also beside etcd and redis. `make bench-…` and
 //! `make figures` call it, and `specs/performance.md` has the results.
 //!
-//! This crate is internal to Duet: its interface may change with any commit.
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 #![allow(clippy::print_stdout, reason = "the output is the purpose of this program")]
 

@@ -14,7 +14,7 @@
 //! on loopback or on addresses of network namespaces that a test creates. Each of these types ends its own processes
 //! when it is dropped, and no others. If the machine lacks a tool or a permission, that is an error: no test is skipped.
 //!
-//! This crate is internal to Duet: its interface may change with any commit.
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod cluster;
 mod direct;

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient, range_request::SortOrder};
-use duet_processes::{Cluster, Host, Layout, Port, until};
+use duet_processes::{Cluster, Host, Layout, Port, post, until};
 use duet_proto::{ClusterName, NodeId, limits};
 use duet_transport::{CertificateAuthority, Identity, Validity};
 use serde_json::{Value, json};
@@ -94,7 +94,7 @@ impl Drop for Watch {
 fn wait_for_level(cluster: &Cluster) -> Result<()> {
     until(
         "the feature level does not rise",
-        || Ok(duet(cluster, &["-o", "json", "upgrade"])?.contains("\"level\":3")),
+        || Ok(duet(cluster, &["-o", "json", "upgrade"])?.contains("\"level\":4")),
     )
 }
 
@@ -445,10 +445,44 @@ fn a_range_arrives_in_parts() -> Result<()> {
             if mode == "strong" {
                 let later = RangeRequest { revision: 1 << 40, ..all.clone() };
                 let refused = merged(&mut client, later).await.err().context("it is not refused")?;
-                ensure!(refused.message() == "etcdserver: mvcc: required revision is a future revision", "{refused}");
+                ensure!(refused.message() == FUTURE, "{refused}");
             }
             Ok(())
         })?;
+    }
+    Ok(())
+}
+
+/// Runs a transaction whose branch `failure` writes a key and reads a future revision. `inner` puts the read into the
+/// branch of an inner transaction that does not run. Returns the error, and whether the key was written.
+pub(crate) fn transaction_with_a_future_read(
+    port: &Port,
+    holds: bool,
+    inner: bool,
+) -> Result<(Option<String>, bool)> {
+    let ask = |path: &str, request: Value| -> Result<Value> {
+        Ok(serde_json::from_str(&post(port, path, &request.to_string())?.1)?)
+    };
+    ask("/v3/kv/deleterange", json!({ "key": "YQ==" }))?;
+    let read = json!({ "request_range": { "key": "YQ==", "revision": 1u64 << 40 } });
+    let read = if inner { json!({ "request_txn": { "failure": [read] } }) } else { read };
+    let compare = json!({ "key": "YQ==", "target": "VERSION", "version": u8::from(!holds) });
+    let put = json!({ "request_put": { "key": "YQ==", "value": "Yg==" } });
+    let answer = ask("/v3/kv/txn", json!({ "compare": [compare], "success": [put], "failure": [put, read] }))?;
+    let written = ask("/v3/kv/range", json!({ "key": "YQ==" }))?["count"] == "1";
+    Ok((answer["message"].as_str().map(str::to_owned), written))
+}
+
+pub(crate) const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
+
+#[test]
+fn a_revision_that_cannot_be_read_fails_only_the_branch_that_runs() -> Result<()> {
+    let (cluster, ports, _) = serving("config")?;
+    wait_for_level(&cluster)?;
+    duet(&cluster, &["ns", "create", "config", "--history", "10m"])?;
+    for (holds, inner, error) in [(true, false, None), (false, false, Some(FUTURE)), (false, true, None)] {
+        let found = transaction_with_a_future_read(&ports[0], holds, inner)?;
+        ensure!(found == (error.map(str::to_owned), error.is_none()), "holds: {holds}, inner: {inner}: {found:?}");
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Sends requests that a running cluster must refuse, each with its typed error. The cluster must
-//! continue to work. `node/tests/refusals.rs` tests the errors that keep a daemon from starting.
+//! continue to work. `daemon/refusals.rs` tests the errors that keep a daemon from starting.
 
 use std::{
     process::{Command, Output},

@@ -6,10 +6,12 @@
 
 use std::{path::PathBuf, process::Stdio, time::Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use duet_client::{ClientError, Error, Level, Mode, NewNamespace};
-use duet_processes::{Cluster, Layout, Ledger, PATIENCE, Writers, retry_until_answered};
+use anyhow::{Context, Result, ensure};
+use duet_client::{Level, Mode, NewNamespace};
+use duet_processes::{Cluster, Layout, Ledger, PATIENCE, Port, Writers, retry_until_answered};
 use tokio::time::{Duration, sleep};
+
+use crate::etcd::{FUTURE, transaction_with_a_future_read};
 
 /// The programs of the release.
 struct Builds {
@@ -18,9 +20,10 @@ struct Builds {
 }
 
 impl Builds {
-    fn find() -> Option<Builds> {
-        let folder = PathBuf::from(std::env::var_os("DUET_RELEASED_BIN_DIR")?);
-        Some(Builds { duetd: folder.join("duetd"), duet: folder.join("duet") })
+    fn find() -> Result<Builds> {
+        let folder = std::env::var_os("DUET_RELEASED_BIN_DIR");
+        let folder = PathBuf::from(folder.context("DUET_RELEASED_BIN_DIR is not set; make upgrade-test sets it")?);
+        Ok(Builds { duetd: folder.join("duetd"), duet: folder.join("duet") })
     }
 
     /// Returns the output of the released `duet`.
@@ -41,11 +44,9 @@ fn replace(cluster: &mut Cluster, id: u32, program: Option<&PathBuf>) -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_the_last_release_without_a_failed_request() -> Result<()> {
-    let Some(builds) = Builds::find() else {
-        println!("SKIPPED: DUET_RELEASED_BIN_DIR is not set; make upgrade-test sets it");
-        return Ok(());
-    };
-    let mut cluster = Cluster::prepare(Layout::local(3))?;
+    let (builds, etcd, mut layout) = (Builds::find()?, Port::claim()?, Layout::local(3));
+    layout.hosts[0].settings = format!(r#"etcd.listeners = {{ "127.0.0.1:{}" = "config" }}"#, etcd.number());
+    let mut cluster = Cluster::prepare(layout)?;
     for id in cluster.ids() {
         cluster.install(id, Some(builds.duetd.clone()))?;
         cluster.spawn(id)?;
@@ -64,15 +65,10 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
     ] {
         client.admin().timeout(PATIENCE).create_namespace(name, new).await?;
     }
-    // The first release has no feature levels.
-    let has_levels = builds.old(&cluster, &["--timeout", "30s", "upgrade", "--raise"]).is_ok();
-    match client.timestamps(1).await {
-        Ok(_) if has_levels => {}
-        Err(ClientError::Cluster(Error::NeedsUpgrade { needs: Level::TIMESTAMPS, has: Level::FIRST, .. }))
-            if !has_levels => {}
-        other => bail!("timestamps of a released cluster: {other:?}"),
-    }
-    let sessions: &[&str] = if has_levels { &["strong", "eventual"] } else { &[] };
+    builds.old(&cluster, &["--timeout", "30s", "upgrade", "--raise"])?;
+    builds.old(&cluster, &["--timeout", "30s", "ns", "create", "config", "--history", "10m"])?;
+    client.timestamps(1).await?;
+    let sessions = ["strong", "eventual"];
     for name in sessions {
         builds.old(&cluster, &["put", name, "session", "x", "--ttl", "10m"])?;
     }
@@ -102,6 +98,11 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
         }
         for (name, _, ledger, _) in &loads {
             ledger.progress(50).await.with_context(|| format!("{name}, after node {id}"))?;
+        }
+        // Until the last node has this build, the cluster has no aborts, and etcd's transactions do without them.
+        for (holds, error) in [(true, None), (false, Some(FUTURE))] {
+            let found = transaction_with_a_future_read(&etcd, holds, false)?;
+            ensure!(found == (error.map(str::to_owned), holds), "after node {id}, a transaction has {found:?}");
         }
         println!("node {id} runs {}", if program.is_some() { "the release" } else { "this build" });
     }
@@ -136,8 +137,7 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
     cluster.spawn(3)?;
     let ended = cluster.wait_end(3)?;
     ensure!(ended.code() == Some(2), "the release on a disk of a later level ended with {ended}");
-    let why = if has_levels { "feature level 3" } else { "layout version 7" };
-    ensure!(cluster.log(3).contains(why), "{}", cluster.log(3));
+    ensure!(cluster.log(3).contains(&format!("feature level {}", Level::NEWEST)), "{}", cluster.log(3));
     cluster.install(3, None)?;
     cluster.revive(3)
 }

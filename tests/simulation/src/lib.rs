@@ -5,7 +5,7 @@
 //! - [`sim`] runs whole nodes and clients in a simulation, from a seed.
 //! - `tests` names the simulations, gives each its seeds, and plants the bugs that they must find.
 //!
-//! This crate is internal to Duet: its interface may change with any commit.
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod checker;
 pub mod sim;

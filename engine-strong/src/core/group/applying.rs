@@ -39,7 +39,7 @@ impl Group {
         Ok(())
     }
 
-    /// Takes the machine back if it is lent, and answers the requests that have waited for it. The next
+    /// Takes the machine back if it is offloaded, and answers the requests that have waited for it. The next
     /// entries may take it away again.
     pub(in crate::core) fn take_back(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         let Some(applied) = self.applier.take_back(self.id, &mut self.raw, cx)? else { return Ok(()) };

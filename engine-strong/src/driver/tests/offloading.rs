@@ -14,7 +14,7 @@ fn start_put(handle: Handle, key: &'static str) -> tokio::task::JoinHandle<Resul
     tokio::spawn(async move { handle.call(NS, E1, put, in_seconds(20)).await })
 }
 
-/// Returns a single node whose machine is lent for a put, and will be until someone asks for it. Raft's
+/// Returns a single node whose machine is offloaded for a put, and will be until someone asks for it. Raft's
 /// next tick is far.
 async fn offloaded() -> Cluster {
     let cluster = Cluster::start(&[1], |config| {
@@ -38,7 +38,7 @@ fn rows(cluster: &Cluster, family: Family) -> usize {
 async fn reads_see_all_writes_however_late_the_task_is() {
     for configure in [offload::<0>, offload::<3>, offload::<{ 1 << 30 }>] {
         let (mut cluster, leader) = three(configure).await;
-        // There are always further entries, so the machine is lent again as soon as it is back.
+        // There are always further entries, so the machine is offloaded again as soon as it is back.
         let handle = cluster.handle(leader);
         let load = tokio::spawn(async move {
             loop {

@@ -67,6 +67,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
             .prop_map(|(range, limit, keys_only)| Action::Read { range, limit, keys_only }),
         4 => (0u8..6, any::<u8>(), lifetime.clone())
             .prop_map(|(at, value, lifetime)| Action::Put { key: key(at), value: vec![value].into(), lifetime }),
+        1 => (0u32..2).prop_map(|reason| Action::Abort { reason }),
         1 => range().prop_map(|range| Action::Delete { range, limit: 9 }),
         1 => (0u8..6, prop::option::of(any::<u8>()), prop::option::of(lifetime)).prop_map(|(at, value, lifetime)| {
             Action::Update { key: key(at), value: value.map(|value| vec![value].into()), lifetime }
@@ -177,6 +178,7 @@ impl Model {
             actions = rest;
             match action {
                 Action::Typed(_) => unreachable!("typed values have tests of their own"),
+                Action::Abort { reason } => return Err(Error::Aborted { reason: *reason }),
                 Action::Read { range, limit, keys_only } => {
                     let found: Vec<_> = self.values.iter().filter(|(key, _)| range.contains(key)).collect();
                     let single = range.only_key().is_some();

@@ -108,7 +108,7 @@ impl Naive {
                     };
                     Vec::new()
                 }
-                Action::Update { .. } => unreachable!(),
+                Action::Update { .. } | Action::Abort { .. } => unreachable!(),
             };
             self.results.push(result);
         }

@@ -36,15 +36,15 @@ impl Policy for Catalog {
         self.names.iter().position(|known| known == name).map(|at| NamespaceId(NamespaceId::SYSTEM.0 + at as u64))
     }
 
-    fn realm(&self, id: NamespaceId) -> Option<&RightsTable> {
+    fn rights_table(&self, id: NamespaceId) -> Option<&RightsTable> {
         self.realms.get(&id)
     }
 
-    fn realms(&self) -> Vec<(&NamespaceName, &RightsTable)> {
-        self.names.iter().filter_map(|name| Some((name, self.realm_of(name)?))).collect()
+    fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
+        self.names.iter().filter_map(|name| Some((name, self.rights_table_of(name)?))).collect()
     }
 
-    fn terms(&self, _: NamespaceId) -> NamespacePolicy {
+    fn namespace_policy(&self, _: NamespaceId) -> NamespacePolicy {
         self.terms
     }
 }

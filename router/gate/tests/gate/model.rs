@@ -33,7 +33,7 @@ const BOUNDS: [&str; 19] = [
 ];
 const USERS: [&str; 2] = ["ada", "bo"];
 
-/// The table as flat lists. Each row has its realm.
+/// The table as flat lists. Each row has its rights table.
 #[derive(Debug, Default)]
 struct Naive {
     closed: Vec<Option<&'static str>>,

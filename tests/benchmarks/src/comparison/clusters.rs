@@ -25,8 +25,9 @@ impl Nodes {
 
     /// Starts nodes with at least two threads, so that their engines have several drivers.
     pub(super) async fn start_parallel(connections: u32) -> Result<Nodes> {
-        let threads = std::thread::available_parallelism()?.get().div_ceil(2).max(2);
-        let host = |_| Host { settings: format!("threads = {threads}"), ..Host::local() };
+        // On larger machines, the daemon itself chooses several.
+        let settings = if std::thread::available_parallelism()?.get() <= 2 { "threads = 2" } else { "" };
+        let host = |_| Host { settings: settings.into(), ..Host::local() };
         Nodes::start_as(connections, Layout { hosts: (0..3).map(host).collect() }, Vec::new()).await
     }
 

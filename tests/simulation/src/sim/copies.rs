@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::{Namespace, NewNamespace};
-use duet_proto::{Mode, Role};
+use duet_proto::Mode;
 use tokio::time::{Instant, sleep};
 
 use super::{Bug, Finding, Plan, RECOVERY, World, simulate};
@@ -22,10 +22,7 @@ pub fn run_copied(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
-        let admin = client.admin().timeout(RECOVERY);
-        admin.create_namespace("carts", NewNamespace::eventual()).await.map_err(|e| format!("create: {e}"))?;
-        let carts = client.namespace("carts").map_err(|e| e.to_string())?;
+        let (_, carts) = world.create("carts", NewNamespace::eventual()).await?;
         let mut written = 0;
         write_for(&carts, Duration::from_secs(1), &mut written).await?;
         world.copy(ORIGINAL, COPY).await?;

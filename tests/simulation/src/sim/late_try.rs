@@ -10,7 +10,7 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Bug, Finding, Plan, RECOVERY, World, simulate,
+    Bug, Finding, Plan, RECOVERY, World, simulate, text,
     world::{address, client_address},
 };
 
@@ -23,17 +23,14 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
-        let admin = client.admin().timeout(RECOVERY);
-        let told = |error: duet_client::ClientError| error.to_string();
-        admin.create_namespace("carts", NewNamespace::strong()).await.map_err(told)?;
-        let carts = client.namespace("carts").map_err(told)?.timeout(RECOVERY);
-        carts.put("k", "first").await.map_err(told)?;
+        let (client, carts) = world.create("carts", NewNamespace::strong()).await?;
+        let (admin, carts) = (client.admin().timeout(RECOVERY), carts.timeout(RECOVERY));
+        carts.put("k", "first").await.map_err(text)?;
         for mode in [Mode::Eventual, Mode::Strong] {
-            admin.switch_mode("carts", mode, Vec::new()).await.map_err(told)?;
+            admin.switch_mode("carts", mode, Vec::new()).await.map_err(text)?;
             let deadline = Instant::now() + RECOVERY;
             loop {
-                let info = admin.namespace("carts").await.map_err(told)?;
+                let info = admin.namespace("carts").await.map_err(text)?;
                 if info.mode == mode && info.phase == Phase::Stable {
                     break;
                 }
@@ -43,7 +40,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 sleep(Duration::from_millis(100)).await;
             }
         }
-        carts.put("k", "new").await.map_err(told)?;
+        carts.put("k", "new").await.map_err(text)?;
         for node in 1..=plan.nodes {
             let attempt = Try {
                 session: SessionId(u128::from(node)),
@@ -63,7 +60,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             // The client that had sent it has gone, so its refusal does not matter.
             let _ = client.ask(NodeId(node), Request::Data(late)).await;
         }
-        let found = carts.get("k").await.map_err(told)?.map(|found| found.value);
+        let found = carts.get("k").await.map_err(text)?.map(|found| found.value);
         if found.as_deref() != Some(b"new") {
             return Err(format!("a write of an earlier strong epoch ran in a later one: {found:?}"));
         }
@@ -81,12 +78,9 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
-        let told = |error: duet_client::ClientError| error.to_string();
-        let admin = client.admin().timeout(RECOVERY);
-        admin.create_namespace("carts", NewNamespace::eventual()).await.map_err(told)?;
-        let carts = client.namespace("carts").map_err(told)?.timeout(RECOVERY);
-        let latest = carts.put("k", "new").await.map_err(told)?;
+        let (client, carts) = world.create("carts", NewNamespace::eventual()).await?;
+        let carts = carts.timeout(RECOVERY);
+        let latest = carts.put("k", "new").await.map_err(text)?;
         for node in 1..=plan.nodes {
             let data = DataRequest {
                 namespace: carts.name().clone(),
@@ -101,7 +95,7 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             let _ = client.ask(NodeId(node), Request::TimedWrite(TimedWrite { data, window })).await;
         }
         for node in 1..=plan.nodes {
-            let found = carts.on(NodeId(node)).get("k").await.map_err(told)?.map(|found| found.value);
+            let found = carts.on(NodeId(node)).get("k").await.map_err(text)?.map(|found| found.value);
             if found.as_deref() != Some(b"new") {
                 return Err(format!("an abandoned write has replaced a later one: {found:?}"));
             }
@@ -120,16 +114,15 @@ pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let told = |error: duet_client::ClientError| error.to_string();
         let late = world.client(1, Role::Admin).await?.admin().timeout(RECOVERY);
         let admin = world.client(2, Role::Admin).await?.admin().timeout(RECOVERY);
-        late.create_namespace("carts", NewNamespace::strong()).await.map_err(told)?;
+        late.create_namespace("carts", NewNamespace::strong()).await.map_err(text)?;
         (1..=plan.nodes).for_each(|node| world.net.block(client_address(1), address(node).ip()));
         if late.clone().timeout(Duration::from_millis(100)).delete_namespace("carts").await.is_ok() {
             return Err("the delete was not held back".into());
         }
-        admin.delete_namespace("carts").await.map_err(told)?;
-        admin.create_namespace("carts", NewNamespace::strong()).await.map_err(told)?;
+        admin.delete_namespace("carts").await.map_err(text)?;
+        admin.create_namespace("carts", NewNamespace::strong()).await.map_err(text)?;
         world.net.heal();
         sleep(Duration::from_secs(5)).await;
         admin.namespace("carts").await.map_err(|error| format!("after a late delete: {error}"))?;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use duet_client::{Namespace, NewNamespace};
-use duet_proto::{Mode, Role};
+use duet_proto::Mode;
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -55,14 +55,12 @@ pub fn run_lifetimes(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<Life
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x11fe);
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
         let namespace = match mode {
             Mode::Strong => NewNamespace::strong(),
             Mode::Eventual => NewNamespace::eventual(),
         };
-        let created = client.admin().timeout(RECOVERY).create_namespace("logins", namespace).await;
-        created.map_err(|e| format!("create: {e}"))?;
-        let logins = client.namespace("logins").map_err(|e| e.to_string())?.timeout(Duration::from_secs(3));
+        let (_, logins) = world.create("logins", namespace).await?;
+        let logins = logins.timeout(Duration::from_secs(3));
 
         let (stop, found) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Lifetimes::default())));
         let writer = tokio::spawn(write(logins.clone(), rng.random(), stop.clone(), found.clone()));

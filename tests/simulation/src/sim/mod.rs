@@ -23,6 +23,7 @@ mod nemesis;
 mod plan;
 mod restored;
 mod resuming;
+mod routes;
 mod sessions;
 mod stopping;
 mod switcher;
@@ -48,6 +49,7 @@ pub use merging::{Merged, run_merging};
 pub use plan::{Fault, Plan};
 pub use restored::run_restored;
 pub use resuming::run_missed_end;
+pub use routes::run_routes;
 pub use stopping::run_stopping;
 pub use switcher::Switches;
 pub use switching::{SwitchPlan, SwitchReport, SwitchedSpacePlan, run_switching};
@@ -59,6 +61,11 @@ use crate::checker::{History, Verdict, linearizable, stamps_rise};
 
 /// The time in which the cluster must answer and agree after all faults have healed.
 const RECOVERY: Duration = Duration::from_secs(60);
+
+/// Returns an error as the text of a violation.
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
 
 /// The result of a run without errors.
 #[derive(Clone, Debug, PartialEq, Eq)]

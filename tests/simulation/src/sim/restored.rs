@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use duet_client::{Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId, Role};
+use duet_proto::{Mode, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, simulate};
+use super::{Bug, Finding, Plan, World, simulate};
 
 /// The time in which a node with such a disk must end.
 const NOTICE: Duration = Duration::from_secs(10);
@@ -28,14 +28,11 @@ pub fn run_restored(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<(), F
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
         let namespace = match mode {
             Mode::Strong => NewNamespace::strong(),
             Mode::Eventual => NewNamespace { copies: 2, ..NewNamespace::eventual() },
         };
-        let created = client.admin().timeout(RECOVERY).create_namespace("carts", namespace).await;
-        created.map_err(|e| format!("create: {e}"))?;
-        let carts = client.namespace("carts").map_err(|e| e.to_string())?;
+        let (_, carts) = world.create("carts", namespace).await?;
         let mut written = 0;
         write(&carts, 20 + seed % 7, &mut written).await?;
 

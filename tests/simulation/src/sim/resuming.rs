@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use duet_client::{ClientError, Error, Event, KeyRange, Namespace, NewNamespace, WatchCursor};
-use duet_proto::{NodeId, Role};
+use duet_proto::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate};
+use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate, text};
 
 const LIFETIME: Duration = Duration::from_secs(10);
 
@@ -19,23 +19,21 @@ pub fn run_missed_end(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
         let mut world = World::start(&plan, planted).await?;
-        let client = world.client(1, Role::Admin).await?;
-        let told = |error: ClientError| error.to_string();
-        client.admin().timeout(RECOVERY).create_namespace("up", NewNamespace::eventual()).await.map_err(told)?;
-        let up = client.namespace("up").map_err(told)?.timeout(RECOVERY).session(false);
+        let (_, up) = world.create("up", NewNamespace::eventual()).await?;
+        let up = up.timeout(RECOVERY).session(false);
         let (first, other) = (up.on(NodeId(1)), up.on(NodeId(2)));
-        let mut changes = until(async || first.watch(KeyRange::all()).start().await.map_err(told)).await?;
-        until(async || first.put_for("service", "here", LIFETIME).await.map_err(told)).await?;
-        changes.next().await.transpose().map_err(told)?;
+        let mut changes = until(async || first.watch(KeyRange::all()).start().await.map_err(text)).await?;
+        until(async || first.put_for("service", "here", LIFETIME).await.map_err(text)).await?;
+        changes.next().await.transpose().map_err(text)?;
         let cursor = changes.cursor().ok_or("the watcher has no cursor")?;
         drop(changes);
-        let is_there = async |there: bool| match other.get("service").await.map_err(told)?.is_some() {
+        let is_there = async |there: bool| match other.get("service").await.map_err(text)?.is_some() {
             found if found == there => Ok(()),
             found => Err(format!("the value exists: {found}")),
         };
         until(async || is_there(true).await).await?;
         world.crash(1);
-        other.put("later", "").await.map_err(told)?;
+        other.put("later", "").await.map_err(text)?;
         changed_keys(&other, &cursor).await.map_err(|error| format!("before the end: {error}"))?;
         sleep(LIFETIME).await;
         until(async || is_there(false).await).await?;

@@ -22,7 +22,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{sleep, timeout};
 
-use super::{Bug, Finding, RECOVERY, SwitchPlan, World, crossing, merging::until, simulate, switcher};
+use super::{Bug, Finding, RECOVERY, SwitchPlan, World, crossing, merging::until, simulate, switcher, text};
 
 /// The numbers of the clients.
 const ADMIN: u32 = 130;
@@ -279,8 +279,4 @@ fn grant(namespaces: &str, prefix: &'static str) -> Result<Grant, ClientError> {
 
 async fn retry<T>(attempt: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, String> {
     until(async || attempt().await.map_err(text)).await
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

@@ -77,7 +77,7 @@ async fn drive(plan: &Plan, planted: Option<Bug>) -> Result<(Report, usize), Str
     }
     let observer = world.client(99, Role::Client).await?;
     let deadline = Instant::now() + RECOVERY;
-    while observer.upgrade().await.is_ok_and(|info| info.level < Level::CLOCKS) {
+    while observer.upgrade().await.is_ok_and(|info| info.level < Level::NEWEST) {
         world.run_until(Instant::now() + Duration::from_millis(100)).await?;
         if Instant::now() > deadline {
             return Err(format!("the level does not rise: {:?}", observer.upgrade().await));

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use duet_client::Client;
+use duet_client::{Client, Namespace, NewNamespace};
 use duet_engine_strong::Offload;
 use duet_node::{Node, Parts, config::Resolved};
 use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role};
@@ -27,8 +27,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 pub use duet_node::Planted as Bug;
 
 use super::{
+    RECOVERY,
     audit::Disks,
     plan::{Fault, Plan},
+    text,
     watch::Watch,
 };
 
@@ -181,6 +183,15 @@ impl World {
             .connect()
             .await
             .map_err(|error| format!("client {number} cannot connect: {error}"))
+    }
+
+    /// Creates a namespace with client 1, an administrator. Returns that client, and the namespace for it.
+    pub(super) async fn create(&mut self, name: &str, new: NewNamespace) -> Result<(Client, Namespace), String> {
+        let client = self.client(1, Role::Admin).await?;
+        let created = client.admin().timeout(RECOVERY).create_namespace(name, new).await;
+        created.map_err(|error| format!("create {name}: {error}"))?;
+        let namespace = client.namespace(name).map_err(text)?;
+        Ok((client, namespace))
     }
 
     pub(super) async fn boot(&mut self, id: u32) -> Result<(), String> {

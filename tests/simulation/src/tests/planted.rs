@@ -68,6 +68,7 @@ planted! {
     space_that_is_not_reserved: teams, Router::SpaceNotReserved, ["with a quota of"];
     the_rights_of_the_first_request: teams, Router::Gate(Gate::RightsOfFirstRequest), ["outlives its right"];
     a_watch_that_outlives_its_right: teams, Router::Gate(Gate::WatchesOutliveRights), ["outlives its right"];
+    a_call_of_a_watch_that_is_not_checked: routes, Router::Gate(Gate::WatchesOutliveRights), ["is not refused"];
 }
 
 /// Returns the name of a bug for `BUG=`, such as `ForgetVote`.

@@ -53,6 +53,7 @@ simulations! {
     clocks_set_right, 1 of 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
     missed_end, 2 of 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
     late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
+    routes, 3 of 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }

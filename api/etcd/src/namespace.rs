@@ -5,24 +5,24 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use duet_client::{
-    ActionResult, Attributes, BatchResult, Client, ClientError, Consistency, Entry, Epoch, Error, KeyRange, LeaseId,
-    LocalTerm, Mode, Namespace, NamespaceName, NodeId, Stamp,
+use duet_front::{Call, Host, Origin, Route};
+use duet_gate::{Charge, ClientContext};
+use duet_proto::{
+    Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, Constraint, DataRequest, Entry, Epoch,
+    Error, KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Operation, Outcome,
+    Place, Query, Response, Revisions, Stamp, WatchCursor,
 };
-use duet_gate::{Charge, ClientContext, Permit};
-use duet_proto::{Action, Answer, Meta, NamespaceId, Op, Outcome, Place, Revisions, WatchCursor};
-use futures::future::BoxFuture;
 use tokio::time::sleep;
 use tonic::Status;
 
 use crate::{
     TIMEOUT, error,
     eventual::{self, Eventual, LeaseNumbers},
-    header::{Origin, number},
+    header::{MemberIdentity, number},
     kv::Counts,
     wire::{etcdserverpb::ResponseHeader, mvccpb::KeyValue},
 };
@@ -34,26 +34,36 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct EtcdNamespace {
     state: Arc<State>,
-    /// `None` for the node itself.
-    call: Option<Arc<Call>>,
+    /// `None` for a monitor, which can learn no keys.
+    call: Option<Arc<ClientCall>>,
 }
 
 /// One call of a client. It may need several operations.
 #[derive(Debug)]
-struct Call {
+struct ClientCall {
     context: Arc<ClientContext>,
     /// Whether further operations are free of the quota of requests.
     is_charged: AtomicBool,
 }
 
+impl ClientCall {
+    /// Returns how an operation counts for the quotas. The first operation of a call is its request.
+    fn charge(&self, op: &Op) -> Charge {
+        match op.watch() {
+            Some(_) => Charge::OpenWatch,
+            None if self.is_charged.swap(true, Relaxed) => Charge::Part,
+            None => Charge::Request,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct State {
-    client: Client,
-    namespace: Namespace,
+    host: Arc<dyn Host>,
+    name: NamespaceName,
     /// `None` if there was no such namespace.
     id: Option<NamespaceId>,
-    node: NodeId,
-    origin: Origin,
+    identity: MemberIdentity,
     counts: Counts,
     eventual: Eventual,
     leases: Arc<LeaseNumbers>,
@@ -64,8 +74,8 @@ struct State {
 const HISTORY_BEGINS: Duration = Duration::from_secs(7);
 /// The pause between two looks for it.
 const HISTORY_LOOK: Duration = Duration::from_millis(20);
-/// The time for a member to tell the term.
-const TELLS: Duration = Duration::from_secs(1);
+/// The time for a member to report the term.
+const TERM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The latest term that this node knows of a namespace.
 #[derive(Debug, Default)]
@@ -83,19 +93,19 @@ impl Term {
 
     /// Asks a member for the term, as it is at the time of this call or later. A request that was done does not fail if no
     /// member tells it: clients then ask another node.
-    async fn fetch(&self, namespace: &Namespace) {
+    async fn fetch(&self, namespace: &EtcdNamespace) {
         let called = Instant::now();
         let mut asked = self.asked.lock().await;
         if asked.is_some_and(|asked| asked >= called) {
             return;
         }
         let begun = Instant::now();
-        match namespace.timeout(TELLS).term().await {
-            Ok(term) => {
+        match namespace.query(Route::Member(None), Query::Term(namespace.name().clone()), TERM_TIMEOUT).await {
+            Ok(Response::Term(term)) => {
                 self.note(term);
                 *asked = Some(begun);
             }
-            Err(error) => tracing::debug!(%error, "no member tells the term"),
+            answer => tracing::debug!(?answer, "no member reports the term"),
         }
     }
 
@@ -136,38 +146,28 @@ pub(crate) struct Done {
 }
 
 impl EtcdNamespace {
-    /// Returns a namespace for the node itself.
-    pub(crate) fn new(
-        client: &Client,
-        cluster: &str,
-        name: &NamespaceName,
-        node: NodeId,
-        leases: Arc<LeaseNumbers>,
-    ) -> Result<EtcdNamespace, Status> {
-        // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
-        let namespace = client.namespace(name.as_str()).map_err(|error| error::status(&error))?.session(false);
-        let known = client.known_here(name);
-        let eventual = Eventual::default();
+    /// Returns a namespace for a monitor.
+    pub(crate) fn new(host: Arc<dyn Host>, name: &NamespaceName, leases: Arc<LeaseNumbers>) -> EtcdNamespace {
+        let (known, eventual) = (host.namespace(name), Eventual::default());
         if let Some(known) = &known {
             eventual.note(known.mode);
         }
         let state = State {
-            client: client.clone(),
-            namespace,
+            name: name.clone(),
             id: known.map(|known| known.id),
-            node,
-            origin: Origin::new(cluster, name, node),
+            identity: MemberIdentity::new(host.cluster().as_str(), name, host.id()),
             counts: Counts::default(),
             eventual,
             leases,
             term: Term::default(),
+            host,
         };
-        Ok(EtcdNamespace { state: Arc::new(state), call: None })
+        EtcdNamespace { state: Arc::new(state), call: None }
     }
 
     /// Returns the same namespace for a call of a client.
     pub(crate) fn on_behalf_of(self, context: Arc<ClientContext>) -> EtcdNamespace {
-        EtcdNamespace { call: Some(Arc::new(Call { context, is_charged: false.into() })), ..self }
+        EtcdNamespace { call: Some(Arc::new(ClientCall { context, is_charged: false.into() })), ..self }
     }
 
     /// Returns the same namespace for the call that has used another one.
@@ -175,8 +175,8 @@ impl EtcdNamespace {
         EtcdNamespace { call: other.call.clone(), ..self }
     }
 
-    /// Returns the same namespace with the rights of the node, for operations that tell the client no data.
-    pub(crate) fn as_node(&self) -> EtcdNamespace {
+    /// Returns the same namespace for a monitor: it needs no rights, and can only learn revisions and positions.
+    pub(crate) fn as_monitor(&self) -> EtcdNamespace {
         EtcdNamespace { state: self.state.clone(), call: None }
     }
 
@@ -192,24 +192,20 @@ impl EtcdNamespace {
 
     /// Returns `false` if this node has a replica that has no contact with a leader.
     pub(crate) fn in_contact(&self) -> bool {
-        self.state.client.in_contact(self.name())
+        self.state.host.in_contact(self.name())
     }
 
     /// Returns whether the name still belongs to this namespace.
     pub(crate) fn is_current(&self) -> bool {
-        self.state.client.known_here(self.name()).map(|known| known.id) == self.state.id
+        self.state.host.namespace(self.name()).map(|known| known.id) == self.state.id
     }
 
     pub(crate) fn name(&self) -> &NamespaceName {
-        self.state.namespace.name()
+        &self.state.name
     }
 
     pub(crate) fn node(&self) -> NodeId {
-        self.state.node
-    }
-
-    pub(crate) fn namespace(&self) -> &Namespace {
-        &self.state.namespace
+        self.state.host.id()
     }
 
     pub(crate) fn counts(&self) -> &Counts {
@@ -222,8 +218,7 @@ impl EtcdNamespace {
 
     /// Returns the time of the node's clock, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        let wall = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        self.state.client.local_ms().unwrap_or_else(wall)
+        self.state.host.now_ms()
     }
 
     /// Returns the time for the answer to a request that was not sent yet. Eventual namespaces make revisions of it.
@@ -236,14 +231,8 @@ impl EtcdNamespace {
         self.state.leases.next(self.now_ms(), ttl_s, self.node())
     }
 
-    /// Returns the namespace for reads. A serializable read sees the data of this node, however old.
-    pub(crate) fn reading(&self, serializable: bool) -> Namespace {
-        let consistency = if serializable { Consistency::Local } else { Consistency::Linearizable };
-        self.state.namespace.consistency(consistency)
-    }
-
     pub(crate) fn header(&self, at: ReadPoint) -> Option<ResponseHeader> {
-        Some(self.state.origin.header(at.revision, at.term))
+        Some(self.state.identity.header(at.revision, at.term))
     }
 
     /// Returns the header of an answer that must have one, also if no member can tell the present moment.
@@ -254,18 +243,18 @@ impl EtcdNamespace {
     }
 
     /// Runs a batch.
-    pub(crate) async fn batch(&self, namespace: &Namespace, actions: Vec<Action>) -> Result<Done, Status> {
-        self.try_batch(namespace, actions).await.map_err(|error| error::status(&error))
+    pub(crate) async fn batch(&self, consistency: Consistency, actions: Vec<Action>) -> Result<Done, Status> {
+        self.try_batch(consistency, actions).await.map_err(|error| error::status(&error))
     }
 
     /// Runs a batch, for callers that must know the error.
-    pub(crate) async fn try_batch(&self, namespace: &Namespace, actions: Vec<Action>) -> Result<Done, ClientError> {
+    pub(crate) async fn try_batch(&self, consistency: Consistency, actions: Vec<Action>) -> Result<Done, Error> {
         if self.eventual().is_known() {
             // A watch may continue from the revision of this answer.
             Box::pin(self.remember()).await;
         }
         let began = self.began();
-        let answer = self.ask(namespace, Op::Batch { actions }).await?;
+        let answer = self.ask(consistency, Op::Batch { actions }).await?;
         match answer.outcome {
             Outcome::Batch(BatchResult { revision, compacted, results, .. }) => {
                 let at = ReadPoint { compacted, ..self.read_point(revision, &answer.meta, began) };
@@ -276,70 +265,68 @@ impl EtcdNamespace {
     }
 
     /// Runs an operation.
-    pub(crate) async fn run(&self, namespace: &Namespace, op: Op) -> Result<Answer, Status> {
-        self.ask(namespace, op).await.map_err(|error| error::status(&error))
+    pub(crate) async fn run(&self, consistency: Consistency, op: Op) -> Result<Answer, Status> {
+        self.ask(consistency, op).await.map_err(|error| error::status(&error))
     }
 
-    /// Passes the gate with an operation of the client. Without a charge, the first operation of a call is its request.
-    pub(crate) async fn enter(&self, op: &Op, charge: Option<Charge>) -> Result<Permit, ClientError> {
-        let Some(call) = &self.call else { return Ok(Permit::default()) };
-        let charge =
-            charge.unwrap_or(if call.is_charged.swap(true, Relaxed) { Charge::Part } else { Charge::Request });
-        if charge == Charge::Part && matches!(op, Op::Batch { actions } if actions.is_empty()) {
-            // It only asks for the revision.
-            return Ok(Permit::default());
-        }
-        let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(self.lease_keys(lease)) };
-        Ok(call.context.enter(self.name(), op, charge, &lease_keys, tokio::time::Instant::now() + TIMEOUT).await?)
+    /// Runs an operation, for callers that must know the error.
+    pub(crate) async fn ask(&self, consistency: Consistency, op: Op) -> Result<Answer, Error> {
+        self.ask_member(None, consistency, op).await
     }
 
-    async fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
-        match self.reading(false).run(Op::Leases { id: Some(lease) }).await.map(|answer| answer.outcome) {
-            Ok(Outcome::Leases { leases, .. }) => Ok(leases.into_iter().flat_map(|lease| lease.keys).collect()),
-            Ok(other) => Err(self.cause(&unexpected_answer(&other))),
-            Err(error) => Err(self.cause(&error)),
-        }
-    }
-
-    /// Returns an error of the client library as one of the cluster.
-    pub(crate) fn cause(&self, error: &ClientError) -> Error {
-        match error {
-            ClientError::Cluster(error) => error.clone(),
-            error => Error::Unavailable { node: self.node(), why: error.to_string() },
-        }
-    }
-
-    /// Runs an operation, for callers that must know the error. All operations pass here: they need the gate, and clients
-    /// compare the terms in the headers of all answers.
-    pub(crate) async fn ask(&self, namespace: &Namespace, op: Op) -> Result<Answer, ClientError> {
-        let permit = self.enter(&op, None).await?;
-        let answer = namespace.run(op).await;
-        permit.end(answer.as_ref().err().map(|error| self.cause(error)).as_ref());
-        let answer = answer?;
-        match self.state.client.term_here(self.name()) {
+    /// Runs an operation on any member, or `only` on one. All operations on data pass here, because clients compare the
+    /// terms in the headers of all answers.
+    pub(crate) async fn ask_member(
+        &self,
+        only: Option<NodeId>,
+        consistency: Consistency,
+        op: Op,
+    ) -> Result<Answer, Error> {
+        let origin =
+            self.call.as_ref().map_or(Origin::Monitor, |call| Origin::Client(&call.context, call.charge(&op)));
+        let request = DataRequest { consistency, ..DataRequest::new(self.name().clone(), op) };
+        let operation = Operation::Data(request, Constraint::None);
+        let call = Call { operation, route: Route::Member(only), timeout: TIMEOUT };
+        let Response::Data(answer) = self.state.host.call(origin, call).await? else {
+            return Err(Error::Internal { node: self.node(), why: "an operation on data has another answer".into() });
+        };
+        match self.state.host.term(self.name()) {
             LocalTerm::Known(term) => self.state.term.note(term),
             // Boxed, because usually this node is a member.
-            LocalTerm::Elsewhere => Box::pin(self.state.term.fetch(&self.state.namespace)).await,
+            LocalTerm::Elsewhere => Box::pin(self.state.term.fetch(self)).await,
             LocalTerm::Untold => {}
         }
         Ok(answer)
     }
 
+    /// Asks a node about its state. Every etcd client may know the members of its namespace and their state.
+    pub(crate) async fn query(&self, route: Route, query: Query, timeout: Duration) -> Result<Response, Error> {
+        self.state.host.call(Origin::Monitor, Call { operation: Operation::Query(query), route, timeout }).await
+    }
+
+    /// Runs an operation of administration for the client.
+    pub(crate) async fn administer(&self, admin: Admin) -> Result<Response, Error> {
+        let origin =
+            self.call.as_ref().map_or(Origin::Monitor, |call| Origin::Client(&call.context, Charge::Request));
+        let call = Call { operation: Operation::Admin(admin, None), route: Route::Local, timeout: TIMEOUT };
+        self.state.host.call(origin, call).await
+    }
+
     /// Returns the present moment.
-    pub(crate) async fn now(&self, namespace: &Namespace) -> Result<ReadPoint, Status> {
-        Ok(self.batch(namespace, Vec::new()).await?.at)
+    pub(crate) async fn now(&self, consistency: Consistency) -> Result<ReadPoint, Status> {
+        Ok(self.batch(consistency, Vec::new()).await?.at)
     }
 
     /// Returns whether the namespace has a history while it is strong.
     pub(crate) fn keeps_history(&self) -> bool {
-        self.state.client.known_here(self.name()).is_some_and(|known| known.history)
+        self.state.host.namespace(self.name()).is_some_and(|known| known.history)
     }
 
     /// Returns the present moment. Right after a switch to strong, this waits until the history begins.
     pub(crate) async fn with_history(&self, serializable: bool) -> Result<ReadPoint, Status> {
-        let (namespace, deadline) = (self.reading(serializable), Instant::now() + HISTORY_BEGINS);
+        let (consistency, deadline) = (read_consistency(serializable), Instant::now() + HISTORY_BEGINS);
         loop {
-            let now = self.now(&namespace).await?;
+            let now = self.now(consistency).await?;
             let begins = now.mode == Mode::Strong && now.compacted == 0 && self.keeps_history();
             if !begins || Instant::now() >= deadline {
                 return Ok(now);
@@ -439,6 +426,11 @@ impl EtcdNamespace {
     }
 }
 
+/// Returns the consistency of a read. A serializable read sees the data of this node, however old.
+pub(crate) fn read_consistency(serializable: bool) -> Consistency {
+    if serializable { Consistency::Local } else { Consistency::Linearizable }
+}
+
 /// Returns the range of etcd's two keys: one key without an end, and all from `key` on with an end of one zero byte.
 pub(crate) fn key_range(key: &Bytes, end: &Bytes) -> KeyRange {
     match &end[..] {
@@ -452,7 +444,7 @@ pub(crate) fn unexpected(outcome: &Outcome) -> Status {
     error::status(&unexpected_answer(outcome))
 }
 
-fn unexpected_answer(outcome: &Outcome) -> ClientError {
+pub(crate) fn unexpected_answer(outcome: &Outcome) -> Error {
     let why = format!("an unexpected answer: {outcome:?}").chars().take(200).collect();
-    ClientError::Cluster(Error::InvalidRequest { why })
+    Error::InvalidRequest { why }
 }

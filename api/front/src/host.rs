@@ -1,0 +1,68 @@
+//! The node, as a protocol sees it.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use duet_gate::{Charge, ClientContext, Gate};
+use duet_proto::{ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Operation, Response};
+use duet_transport::BoxFuture;
+
+/// The node in which a protocol runs. [`Host::call`] is the only function that reaches data, and it checks rights and
+/// quotas itself. The other functions return facts that the node has in memory.
+pub trait Host: fmt::Debug + Send + Sync + 'static {
+    /// Checks a call, and runs it or forwards it. If the future is dropped, the operation may still run.
+    fn call<'a>(&'a self, origin: Origin<'a>, call: Call) -> BoxFuture<'a, Result<Response, Error>>;
+
+    /// Returns the gate, which knows the users and makes the [`ClientContext`] of a connection.
+    fn gate(&self) -> &Arc<Gate>;
+
+    /// Returns the id of the node.
+    fn id(&self) -> NodeId;
+
+    /// Returns the name of the cluster.
+    fn cluster(&self) -> &ClusterName;
+
+    /// Returns the time of the node's clock, in milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+
+    /// Returns the namespace with a name, if the node knows one.
+    fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace>;
+
+    /// Returns the term of a namespace: a number that rises with each leader.
+    fn term(&self, name: &NamespaceName) -> LocalTerm;
+
+    /// Returns `false` if the node has a strong replica of a namespace that has no contact with a leader.
+    fn in_contact(&self, name: &NamespaceName) -> bool;
+}
+
+/// The party for which a call runs.
+#[derive(Clone, Copy, Debug)]
+pub enum Origin<'a> {
+    /// A client, with its rights and quotas.
+    Client(&'a ClientContext, Charge),
+    /// A check of health, a metric, or the header of an answer. It needs no user, and can learn no key and change
+    /// nothing: it may only ask queries, and for the current position of a namespace.
+    Monitor,
+}
+
+/// An operation, with the node that must run it.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The operation.
+    pub operation: Operation,
+    /// The node that runs it.
+    pub route: Route,
+    /// The time for the answer. A watch may take its time of waiting in addition.
+    pub timeout: Duration,
+}
+
+/// The node that runs an operation. Administration always runs on the node that knows the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// This node. If it is no member of the namespace, the error names the members. For clients that know the cluster.
+    Local,
+    /// One node, which gets the operation once and unchanged. For clients that know the cluster but reach only this node.
+    Node(NodeId),
+    /// Any member of the namespace, or a certain one. This node numbers the write, follows switches and retries. For
+    /// clients that know nothing of the cluster.
+    Member(Option<NodeId>),
+}

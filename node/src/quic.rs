@@ -1,0 +1,116 @@
+//! Duet's own protocol: a frame in, a call of the service, a frame out.
+//!
+//! One task per connection holds the futures of all its requests, so that requests overlap without a task for each,
+//! and they end with the connection. The transport reads no further from a connection that has too
+//! many requests waiting: the client feels QUIC's flow control instead of a growing queue.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duet_front::{Call, Origin, Route};
+use duet_gate::{Charge, ClientContext};
+use duet_proto::{
+    Error, Requester, Resource, Response,
+    frame::{self, RequestFrame, ResponseFrame},
+    limits,
+};
+use duet_transport::{ClientConnection, ReplySender};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::task::JoinSet;
+
+use crate::{node::Node, service::hold};
+
+/// Accepts client connections until the endpoint closes.
+pub(crate) async fn accept(node: Node) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                if let Err(error) = ended {
+                    tracing::error!(%error, "a task that served a connection has failed");
+                }
+            }
+            next = node.endpoint().accept() => match next {
+                Some(connection) => drop(connections.spawn(serve(node.clone(), connection))),
+                None => return,
+            },
+        }
+    }
+}
+
+async fn serve(node: Node, mut connection: ClientConnection) {
+    let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
+    let client = node.router().gate().context(requester);
+    let (version, mut waiting) = (connection.version, FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = waiting.next(), if !waiting.is_empty() => {}
+            next = connection.next() => match next {
+                Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
+                Some(request) => waiting.push(answer(&node, &client, version, request.body, request.reply)),
+                None => break,
+            },
+        }
+    }
+    // The client sends no more requests. Answer the open ones.
+    while waiting.next().await.is_some() {}
+}
+
+/// Refuses a request that its client has withdrawn before it was complete.
+fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
+    if let Some(id) = frame::id_of(beginning) {
+        let error = Error::TimedOut { after_ms: 0, why: "the client has taken the request back".into() };
+        reply.send(frame::encode(&ResponseFrame { id, response: Response::Error(error) }));
+    }
+}
+
+async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, mut reply: ReplySender) {
+    // Borrow the call: futures would store a moved value twice.
+    let (id, result) = match &decode(&body) {
+        Ok((id, call)) if hold(&call.operation).is_some() => {
+            (*id, Box::pin(watch(node, client, call, &mut reply)).await)
+        }
+        Ok((id, call)) => (*id, node.service().call(Origin::Client(client, Charge::Request), call).await),
+        // The frame's length was right, so the next one can be read: this one alone is refused.
+        Err(error) => {
+            node.counters().requests.malformed(error);
+            (frame::id_of(&body).unwrap_or_default(), Err(error.clone()))
+        }
+    };
+    let response = result.unwrap_or_else(|error| Response::Error(error.for_version(version)));
+    let mut body = frame::encode(&ResponseFrame { id, response });
+    if body.len() > limits::CLIENT_FRAME {
+        // Only listings become that long. The receiver would close the connection, with all its
+        // other requests.
+        let (what, size, limit) = (Resource::Frame, body.len() as u64, limits::CLIENT_FRAME as u64);
+        body = frame::encode(&ResponseFrame { id, response: Response::Error(Error::TooLarge { what, size, limit }) });
+    }
+    reply.send(body);
+}
+
+/// Returns the id and the call of a frame.
+fn decode(body: &Bytes) -> Result<(u64, Call), Error> {
+    let RequestFrame { id, timeout_ms, request } = frame::decode(body)?;
+    let timeout = Duration::from_millis(timeout_ms.into());
+    Ok((id, Call { operation: request.try_into()?, route: Route::Local, timeout }))
+}
+
+/// Holds a watch until it has changes, but not longer than its connection lasts.
+async fn watch(node: &Node, client: &ClientContext, call: &Call, reply: &mut ReplySender) -> Result<Response, Error> {
+    let refusal = if reply.hold() {
+        tokio::select! {
+            biased;
+            result = node.service().call(Origin::Client(client, Charge::Request), call) => return result,
+            () = reply.due() => {
+                let why = "the connection is about to close; the watch can continue on another one".into();
+                Error::Unavailable { node: node.config().node, why }
+            }
+        }
+    } else {
+        Error::Overloaded { why: format!("the connection has {} watches; open another one", limits::HELD_REQUESTS) }
+    };
+    node.count_request(&call.operation).end(Some(&refusal));
+    Err(refusal)
+}

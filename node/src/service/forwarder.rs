@@ -1,0 +1,103 @@
+//! Sends checked operations to the members of their namespace.
+//!
+//! An etcd client knows neither members nor epochs, and cannot retry a write safely. The node does that for it, with the
+//! retry rules of the client library, so that these rules exist once. If the library chooses this node, the operation
+//! reaches the router by a function call.
+
+use std::{sync::Arc, time::Duration};
+
+use duet_client::{BoxFuture, Client, ClientError, LocalNode};
+use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response};
+use duet_transport::{Network, Tls};
+
+use crate::node::WeakNode;
+
+/// The connections of a node to the other members, with the node's own certificate.
+#[derive(Debug)]
+pub(crate) struct Forwarder {
+    node: NodeId,
+    client: Client,
+}
+
+impl Forwarder {
+    /// Returns the forwarder of a node. It opens no socket until an operation must go to another node.
+    pub(crate) fn new(
+        node: WeakNode,
+        tls: Tls,
+        network: Arc<dyn Network>,
+        seed: Option<u64>,
+    ) -> Result<Forwarder, ClientError> {
+        let id = node.id();
+        // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
+        let builder =
+            Client::builder().within(id, Arc::new(InProcess(node))).tls(tls).network(network).session(false);
+        let client = seed.into_iter().fold(builder, |builder, seed| builder.seed(seed)).build()?;
+        Ok(Forwarder { node: id, client })
+    }
+
+    /// Uses another certificate for new connections.
+    pub(crate) fn renew(&self, tls: Tls) -> Result<(), Error> {
+        self.client.renew(tls).map_err(|error| self.cause(error))
+    }
+
+    /// Runs an operation on a member of its namespace, or `only` on one node.
+    pub(super) async fn send(
+        &self,
+        only: Option<NodeId>,
+        operation: &Operation,
+        timeout: Duration,
+    ) -> Result<Response, Error> {
+        let namespace = |name: &str| {
+            let namespace = self.client.namespace(name).map_err(|error| self.cause(error))?.timeout(timeout);
+            Ok::<_, Error>(only.map_or_else(|| namespace.clone(), |node| namespace.on(node)))
+        };
+        let response = match operation {
+            Operation::Data(data, Constraint::None) => {
+                let namespace = namespace(data.namespace.as_str())?.consistency(data.consistency);
+                namespace.run(data.op.clone()).await.map(Response::Data)
+            }
+            Operation::Query(Query::Term(name)) => namespace(name.as_str())?.term().await.map(Response::Term),
+            _ => return Err(Error::InvalidRequest { why: "this request must name the node that runs it".into() }),
+        };
+        response.map_err(|error| self.cause(error))
+    }
+
+    /// Sends an operation to a node, once and unchanged.
+    pub(super) async fn relay(
+        &self,
+        to: NodeId,
+        operation: &Operation,
+        timeout: Duration,
+    ) -> Result<Response, Error> {
+        match self.client.pass_on(to, operation.clone().into(), timeout).await? {
+            Response::Error(error) => Err(error),
+            response => Ok(response),
+        }
+    }
+
+    /// Returns an error of the client library as an error of this node. It still says whether a write may have run.
+    fn cause(&self, error: ClientError) -> Error {
+        match error {
+            ClientError::Cluster(error) => error,
+            ClientError::TimedOut { after, why } => Error::TimedOut { after_ms: after.as_millis() as u64, why },
+            ClientError::Unexpected { .. } => Error::OutcomeUnknown { why: error.to_string() },
+            error => Error::Unavailable { node: self.node, why: error.to_string() },
+        }
+    }
+}
+
+/// This node, as one of the members among which the forwarder chooses.
+#[derive(Debug)]
+struct InProcess(WeakNode);
+
+impl LocalNode for InProcess {
+    fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
+        let node = self.0.upgrade();
+        let answer = async move { node?.service().run_forwarded(&request.try_into()?, timeout).await };
+        Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| node.now_ms())
+    }
+}

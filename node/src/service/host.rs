@@ -1,0 +1,64 @@
+//! The node for protocols that have listeners of their own.
+
+use std::sync::Arc;
+
+use duet_front::{Call, Host, Origin};
+use duet_gate::Gate;
+use duet_proto::{ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Response};
+use duet_transport::BoxFuture;
+
+use crate::{Node, node::WeakNode};
+
+/// A node that its protocols do not keep alive. A connection that outlasts the stop therefore does not hold the store.
+#[derive(Debug)]
+pub(crate) struct NodeHost {
+    node: WeakNode,
+    cluster: ClusterName,
+    gate: Arc<Gate>,
+}
+
+impl NodeHost {
+    pub(crate) fn new(node: &Node) -> NodeHost {
+        NodeHost {
+            node: node.downgrade(),
+            cluster: node.config().cluster.clone(),
+            gate: node.router().gate().clone(),
+        }
+    }
+}
+
+impl Host for NodeHost {
+    fn call<'a>(&'a self, origin: Origin<'a>, call: Call) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(async move { self.node.upgrade()?.service().call(origin, &call).await })
+    }
+
+    fn gate(&self) -> &Arc<Gate> {
+        &self.gate
+    }
+
+    fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    fn cluster(&self) -> &ClusterName {
+        &self.cluster
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.upgrade().map_or(0, |node| node.now_ms())
+    }
+
+    fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace> {
+        let view = self.node.upgrade().ok()?.router().view();
+        let record = &view.namespace(name)?.record;
+        Some(LocalNamespace { id: record.id, mode: record.mode, history: view.history(record.id).is_some() })
+    }
+
+    fn term(&self, name: &NamespaceName) -> LocalTerm {
+        self.node.upgrade().map_or(LocalTerm::Untold, |node| node.term(name))
+    }
+
+    fn in_contact(&self, name: &NamespaceName) -> bool {
+        self.node.upgrade().is_ok_and(|node| node.router().in_contact(name))
+    }
+}

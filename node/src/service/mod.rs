@@ -1,0 +1,270 @@
+//! The one way into a node. QUIC, etcd's API and the console all call [`Service::call`].
+//!
+//! ```text
+//!  QUIC ────── Route::Local ──┐                           ┌─► run ─► router ─► engine
+//!  console ─── Route::Node ───┼─► call: rights, quotas ───┤    ▲
+//!  etcd's API  Route::Member ─┘                           └─► forwarder ─► another member
+//! ```
+//!
+//! The node that knows the client checks a call, once. Another member gets it from this node, and trusts that check.
+
+mod forwarder;
+mod host;
+
+use bytes::Bytes;
+use duet_front::{Call, Origin, Route};
+use duet_gate::{Charge, ClientContext};
+use duet_proto::{
+    Answer, Constraint, DataRequest, Error, LeaseId, Op, Operation, Outcome, Query, Response, Role, Topology,
+    WatchStart, limits, readable::span,
+};
+use futures::future::BoxFuture;
+use tokio::time::{Duration, Instant, timeout_at};
+
+pub(crate) use self::{forwarder::Forwarder, host::NodeHost};
+use crate::Node;
+
+/// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault
+/// behind the router leaves no client waiting.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// The service of a node for its clients.
+#[derive(Clone, Copy, Debug)]
+pub struct Service<'a> {
+    node: &'a Node,
+}
+
+/// The time of one call.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    timeout: Duration,
+}
+
+impl<'a> Service<'a> {
+    pub(crate) fn new(node: &'a Node) -> Service<'a> {
+        Service { node }
+    }
+
+    /// Checks the rights and quotas of a call. Then runs it on this node, or forwards it.
+    ///
+    /// # Errors
+    /// The refusals of the gate, and the errors of the operation.
+    pub async fn call(self, origin: Origin<'_>, call: &Call) -> Result<Response, Error> {
+        let (operation, route) = (&call.operation, self.route(call));
+        // The metrics of a node have the requests that it answers itself.
+        let counted = (route == Route::Local).then(|| self.node.count_request(operation));
+        let deadline = self.deadline(call.timeout, route);
+        let result = match origin {
+            Origin::Client(client, charge) => self.call_for_client(client, charge, operation, route, deadline).await,
+            Origin::Monitor => Box::pin(self.call_for_monitor(operation, route, deadline)).await,
+        };
+        if let Some(counted) = counted {
+            counted.end(result.as_ref().err());
+        }
+        result
+    }
+
+    /// Runs an operation for which the forwarder has chosen this node. Its call has passed the gate.
+    async fn run_forwarded(self, operation: &Operation, timeout: Duration) -> Result<Response, Error> {
+        let counted = self.node.count_request(operation);
+        let result = match self.node.admit() {
+            Ok(()) => self.run(operation, Route::Local, self.deadline(timeout, Route::Local)).await,
+            Err(stopping) => Err(stopping),
+        };
+        counted.end(result.as_ref().err());
+        result
+    }
+
+    /// Returns the route that a call takes.
+    fn route(self, call: &Call) -> Route {
+        match (&call.operation, call.route) {
+            (_, Route::Node(node)) if node == self.node.config().node => Route::Local,
+            // Each node knows the catalog, and only this one knows the client.
+            (Operation::Admin(..) | Operation::Timestamps(_) | Operation::Query(Query::Whoami), _) => Route::Local,
+            (Operation::Data(..) | Operation::Query(Query::Term(_)), route) => route,
+            (Operation::Query(_), Route::Member(node)) => node.map_or(Route::Local, Route::Node),
+            (Operation::Query(_), route) => route,
+        }
+    }
+
+    fn deadline(self, timeout: Duration, route: Route) -> Deadline {
+        let timeout = if route == Route::Local { timeout.min(self.node.config().timing.request) } else { timeout };
+        Deadline { at: Instant::now() + timeout, timeout }
+    }
+
+    async fn call_for_client(
+        self,
+        client: &ClientContext,
+        charge: Charge,
+        operation: &Operation,
+        route: Route,
+        deadline: Deadline,
+    ) -> Result<Response, Error> {
+        // Other members still serve the clients of a node that is stopping.
+        if route == Route::Local {
+            self.node.admit()?;
+        }
+        let Operation::Data(data, _) = operation else {
+            // Rare steps are boxed, because the future of each request has room for the largest step.
+            let response = Box::pin(self.handle_control(client, operation, route, deadline)).await?;
+            return Ok(filter_visible(client, response));
+        };
+        let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(self.lease_keys(data, lease, route, deadline)) };
+        let permit = client.enter(&data.namespace, &data.op, charge, &lease_keys, deadline.at).await?;
+        let running = self.run(operation, route, deadline);
+        let result = match data.op.watch() {
+            Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, running)).await?,
+            None => running.await,
+        };
+        permit.end(result.as_ref().err());
+        result
+    }
+
+    /// Checks and runs an operation that is not for data.
+    async fn handle_control(
+        self,
+        client: &ClientContext,
+        operation: &Operation,
+        route: Route,
+        deadline: Deadline,
+    ) -> Result<Response, Error> {
+        let router = self.node.router();
+        match operation {
+            Operation::Admin(admin, id) => {
+                client.permit(admin, deadline.at).await?;
+                let done = router.admin_identified(client.requester(), admin.clone(), *id, deadline.at);
+                return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(operation, deadline))?;
+            }
+            Operation::Query(Query::Whoami) => {
+                router.gate().catch_up().await;
+                let whoami = duet_gate::whoami(&*router.gate().policy(), client.requester());
+                return Ok(Response::Whoami(Box::new(whoami)));
+            }
+            Operation::Query(Query::EtcdUrls(name) | Query::Term(name)) => client.see(name)?,
+            _ => {}
+        }
+        self.run(operation, route, deadline).await
+    }
+
+    async fn call_for_monitor(
+        self,
+        operation: &Operation,
+        route: Route,
+        deadline: Deadline,
+    ) -> Result<Response, Error> {
+        if !reveals_no_data(operation) {
+            return Err(Error::Unauthorized { needed: Role::Admin, has: Role::Client });
+        }
+        if route == Route::Local {
+            self.node.admit()?;
+        }
+        let mut response = self.run(operation, route, deadline).await?;
+        if let Response::Data(Answer { outcome: Outcome::Watched(page), .. }) = &mut response {
+            page.events.clear();
+        }
+        Ok(response)
+    }
+
+    /// Runs or forwards an operation that has passed the gate.
+    async fn run(self, operation: &Operation, route: Route, deadline: Deadline) -> Result<Response, Error> {
+        let left = || deadline.at.saturating_duration_since(Instant::now());
+        let running = async {
+            match (operation, route) {
+                (Operation::Data(data, constraint), Route::Local) => {
+                    self.node.router().call_with(data, *constraint, deadline.at).await.map(Response::Data)
+                }
+                (_, Route::Local) => Box::pin(self.answer(operation, deadline)).await,
+                (_, Route::Node(node)) => Box::pin(self.node.forwarder()?.relay(node, operation, left())).await,
+                (_, Route::Member(only)) => Box::pin(self.node.forwarder()?.send(only, operation, left())).await,
+            }
+        };
+        let end = deadline.at + GRACE + hold(operation).unwrap_or_default();
+        timeout_at(end, running).await.unwrap_or_else(|_| Err(late(operation, deadline)))
+    }
+
+    /// Answers an operation that needs neither a namespace's data nor the client's name.
+    async fn answer(self, operation: &Operation, deadline: Deadline) -> Result<Response, Error> {
+        let (node, router) = (self.node, self.node.router());
+        Ok(match operation {
+            Operation::Timestamps(count) => {
+                Response::Timestamps { first: router.timestamps(*count, deadline.at).await? }
+            }
+            Operation::Query(Query::Topology) => Response::Topology(router.topology()),
+            Operation::Query(Query::Status) => Response::Status(Box::new(node.status().await)),
+            Operation::Query(Query::Upgrade) => Response::Upgrade(Box::new(router.upgrade())),
+            Operation::Query(Query::Certificates) => Response::Certificates(node.certificates().ends()),
+            Operation::Query(Query::Peers) => Response::Peers(node.endpoint().peers().status()),
+            Operation::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
+            Operation::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
+            Operation::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
+            Operation::Query(Query::Whoami) | Operation::Admin(..) | Operation::Data(..) => {
+                return Err(self.internal("the request has no client"));
+            }
+        })
+    }
+
+    /// Returns the keys of a lease in the namespace of a request.
+    async fn lease_keys(
+        self,
+        data: &DataRequest,
+        lease: LeaseId,
+        route: Route,
+        deadline: Deadline,
+    ) -> Result<Vec<Bytes>, Error> {
+        let request = DataRequest::new(data.namespace.clone(), Op::Leases { id: Some(lease) });
+        let operation = Operation::Data(DataRequest { epoch: data.epoch, ..request }, Constraint::None);
+        let route = if let Route::Member(_) = route { Route::Member(None) } else { route };
+        match self.run(&operation, route, deadline).await? {
+            Response::Data(Answer { outcome: Outcome::Leases { leases, .. }, .. }) => {
+                Ok(leases.into_iter().flat_map(|lease| lease.keys).collect())
+            }
+            _ => Err(self.internal("a request for a lease has another answer")),
+        }
+    }
+
+    fn internal(self, why: &str) -> Error {
+        Error::Internal { node: self.node.config().node, why: why.into() }
+    }
+}
+
+/// Returns how long a watch may wait for changes, and `None` for other operations.
+pub(crate) fn hold(operation: &Operation) -> Option<Duration> {
+    Some(Duration::from_millis(operation.data()?.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
+}
+
+fn late(operation: &Operation, deadline: Deadline) -> Error {
+    let after_ms = deadline.timeout.as_millis() as u64;
+    match operation.is_write() {
+        true => Error::OutcomeUnknown { why: format!("no confirmation within {}", span(after_ms)) },
+        false => Error::TimedOut { after_ms, why: "the namespace did not answer".into() },
+    }
+}
+
+/// Returns whether an operation changes nothing, and its answer has neither keys nor users.
+fn reveals_no_data(operation: &Operation) -> bool {
+    match operation {
+        Operation::Query(query) => *query != Query::Whoami,
+        Operation::Data(DataRequest { op: Op::Batch { actions }, .. }, _) => actions.is_empty(),
+        // It asks for the current position. A change that comes just then is removed from the answer.
+        Operation::Data(DataRequest { op: Op::Watch(watch), .. }, _) => watch.start == WatchStart::Now,
+        Operation::Data(..) | Operation::Admin(..) | Operation::Timestamps(_) => false,
+    }
+}
+
+/// Removes the namespaces that a client may not know of.
+fn filter_visible(client: &ClientContext, mut response: Response) -> Response {
+    match &mut response {
+        Response::Topology(Topology { namespaces, .. }) | Response::Namespaces(namespaces) => {
+            namespaces.retain(|info| client.sees(&info.name));
+        }
+        Response::Status(status) => {
+            status.namespaces.retain(|replica| client.sees(&replica.name));
+            status.expected.retain(|(name, _)| client.sees(name));
+            status.answered.retain(|answered| client.sees(&answered.namespace));
+        }
+        Response::Usage(usage) => usage.retain(|usage| client.sees(&usage.namespace)),
+        _ => {}
+    }
+    response
+}

@@ -1,0 +1,171 @@
+//! Calls of a node's service by each route, as QUIC, the console and etcd's API make them. The route must never change a
+//! verdict of the gate, and a forwarded write must run once, also in a switch and while a member is down.
+
+use std::{sync::Arc, time::Duration};
+
+use duet_client::{Admin, Grant, Grantee, NewNamespace, Right};
+use duet_front::{Call, Origin, Route};
+use duet_gate::{Charge, ClientContext};
+use duet_node::Node;
+use duet_proto::{
+    Action, Answer, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime, Mode, Mutation,
+    NamespaceName, NodeId, Op, Operation, Outcome, Query, Requester, Response, Role, TypedAction, Watch, WatchStart,
+    Who,
+};
+use tokio::time::sleep;
+
+use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate, text};
+
+const NAMESPACE: &str = "orders";
+/// The node that has no replica.
+const OUTSIDER: u32 = 4;
+/// The additions of each phase.
+const ADDITIONS: i64 = 20;
+
+/// Runs one seed.
+///
+/// # Errors
+/// The first violation.
+pub fn run_routes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut world = World::start(&Plan { nodes: 4, ..Plan::scripted(seed) }, planted).await?;
+        let members = NewNamespace { members: [1, 2, 3].map(NodeId).into(), ..NewNamespace::strong() };
+        let (operator, _) = world.create(NAMESPACE, members).await?;
+        let admin = operator.admin().timeout(RECOVERY);
+        let grant = Grant::new(NAMESPACE, [Right::Read, Right::Write]).map_err(text)?.of(KeyRange::prefix("team/"));
+        until(async || admin.grant(Grantee::User("team".into()), grant.clone()).await.map_err(text)).await?;
+        admin.set_closed(None, true).await.map_err(text)?;
+        let node = |id: u32| world.machines[&id].node.clone().ok_or(format!("node {id} is down"));
+        let (member, outsider) = (node(1)?, node(OUTSIDER)?);
+        for node in [&member, &outsider] {
+            let is_ready =
+                || node.router().gate().policy().is_closed(&name()) && node.router().upgrade().level == Level::NEWEST;
+            until(async || is_ready().then_some(()).ok_or("the cluster is not closed, or not at its level".into()))
+                .await?;
+        }
+        for (node, route) in [
+            (&member, Route::Local),
+            (&member, Route::Member(None)),
+            (&outsider, Route::Node(NodeId(2))),
+            (&outsider, Route::Member(None)),
+            (&outsider, Route::Member(Some(NodeId(3)))),
+        ] {
+            verdicts(node, route)
+                .await
+                .map_err(|why| format!("by {route:?} on node {}: {why}", node.config().node))?;
+        }
+        drop(member);
+        forwarded_writes_run_once(&mut world, &outsider, &admin, seed).await?;
+        world.stop();
+        Ok(())
+    })
+}
+
+/// Checks the calls of a user with rights, of a stranger and of a monitor.
+async fn verdicts(node: &Node, route: Route) -> Result<(), String> {
+    let (team, stranger) = (user(node, "team"), user(node, "stranger"));
+    let as_team = Origin::Client(&team, Charge::Request);
+    let put = |key: &'static str| Op::Write { mutation: Mutation::put(key, "value") };
+    let get = |key: &'static str| Op::Get { key: key.into() };
+    let watch =
+        |start| Op::Watch(Box::new(Watch { range: KeyRange::all(), start, previous: false, bytes: 100, hold_ms: 0 }));
+    until(async || call(node, as_team, route, put("team/1")).await.map_err(text)).await?;
+
+    let Outcome::Watched(position) =
+        call(node, Origin::Monitor, route, watch(WatchStart::Now)).await.map_err(text)?
+    else {
+        return Err("a monitor gets no position".into());
+    };
+    let changes = || watch(WatchStart::After(position.next.clone()));
+    let charges = [Charge::Request, Charge::Part, Charge::OpenWatch];
+    for origin in charges.map(|charge| Origin::Client(&stranger, charge)).into_iter().chain([Origin::Monitor]) {
+        for op in [get("team/1"), put("team/1"), changes()] {
+            match call(node, origin, route, op.clone()).await {
+                Err(Error::Denied(_) | Error::Unauthorized { .. }) => {}
+                other => return Err(format!("a call without a right is not refused: {op:?} has {other:?}")),
+            }
+        }
+    }
+    let outside = call(node, as_team, route, put("other/1")).await;
+    if !matches!(outside, Err(Error::Denied(_))) {
+        return Err(format!("a call without a right is not refused: a put has {outside:?}"));
+    }
+    let topology = Call { operation: Operation::Query(Query::Topology), route, timeout: RECOVERY };
+    match node.service().call(Origin::Client(&stranger, Charge::Request), &topology).await {
+        Ok(Response::Topology(seen)) if seen.namespaces.iter().all(|info| info.name != name()) => {}
+        other => return Err(format!("a stranger sees the namespace: {other:?}")),
+    }
+
+    let undone = Action::Put { key: "team/undone".into(), value: "value".into(), lifetime: Lifetime::Unlimited };
+    let aborted = call(node, as_team, route, Op::Batch { actions: vec![undone, Action::Abort { reason: 7 }] }).await;
+    match (aborted, call(node, as_team, route, get("team/undone")).await) {
+        (Err(Error::Aborted { reason: 7 }), Ok(Outcome::Value(None))) => Ok(()),
+        other => Err(format!("an abort does not undo its batch: {other:?}")),
+    }
+}
+
+/// Adds to a counter through a node without a replica: while a member crashes, and in a switch there and back.
+async fn forwarded_writes_run_once(world: &mut World, node: &Node, admin: &Admin, seed: u64) -> Result<(), String> {
+    let team = user(node, "team");
+    let add = async |amount| {
+        let counter = Element { key: "team/count".into(), kind: Kind::Counter, name: Default::default() };
+        let op = Op::Batch { actions: vec![Action::Typed(TypedAction::Add(counter, amount))] };
+        call(node, Origin::Client(&team, Charge::Request), Route::Member(None), op)
+            .await
+            .map_err(|error| format!("an addition: {error}"))
+    };
+    let add_some = async || {
+        for _ in 0..ADDITIONS {
+            add(1).await?;
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok::<_, String>(())
+    };
+    let leader = world.look().await?.last().map_or(1, |(_, leader)| *leader).min(OUTSIDER - 1);
+    let crash = async {
+        sleep(Duration::from_millis(20 + seed % 100)).await;
+        world.crash(leader);
+    };
+    tokio::join!(add_some(), crash).0?;
+    world.boot(leader).await?;
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let switch = async {
+            until(async || admin.switch_mode(NAMESPACE, mode, Vec::new()).await.map_err(text)).await?;
+            let is_over = async || admin.switch(NAMESPACE).await.is_ok_and(|switch| switch.progress.is_none());
+            until(async || is_over().await.then_some(()).ok_or(format!("the switch to {mode} does not end"))).await
+        };
+        tokio::try_join!(add_some(), switch)?;
+    }
+    let sum = world
+        .client(2, Role::Admin)
+        .await?
+        .namespace(NAMESPACE)
+        .map_err(text)?
+        .counter("team/count")
+        .get()
+        .await
+        .map_err(text)?;
+    if sum == Some(3 * ADDITIONS) {
+        Ok(())
+    } else {
+        Err(format!("{} forwarded additions have the sum {sum:?}", 3 * ADDITIONS))
+    }
+}
+
+fn name() -> NamespaceName {
+    NamespaceName::new(NAMESPACE).expect("a valid name")
+}
+
+fn user(node: &Node, name: &str) -> Arc<ClientContext> {
+    node.router()
+        .gate()
+        .context(Requester { who: Who::Client { name: name.into(), role: Role::Client }, address: None })
+}
+
+async fn call(node: &Node, origin: Origin<'_>, route: Route, op: Op) -> Result<Outcome, Error> {
+    let operation = Operation::Data(DataRequest::new(name(), op), Constraint::None);
+    match node.service().call(origin, &Call { operation, route, timeout: RECOVERY }).await? {
+        Response::Data(Answer { outcome, .. }) => Ok(outcome),
+        other => Err(Error::InvalidRequest { why: format!("the answer is {other:?}") }),
+    }
+}
