@@ -1,25 +1,25 @@
 //! Calls of a node's service by each route, as QUIC, the console and etcd's API make them. The route must never change a
 //! verdict of the gate, and a forwarded write must run once, also in a switch and while a member is down.
 
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use duet_client::{Admin, Grant, Grantee, NewNamespace, Right};
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_node::Node;
 use duet_proto::{
-    Action, Answer, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime, Mode, Mutation,
+    Action, Answer, Class, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime, Mode, Mutation,
     NamespaceName, NodeId, Op, Operation, Outcome, Query, Requester, Response, Role, TypedAction, Watch, WatchStart,
     Who,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate, text};
 
 const NAMESPACE: &str = "orders";
 /// The node that has no replica.
 const OUTSIDER: u32 = 4;
-/// The additions of each phase.
+/// The acknowledged additions of each phase.
 const ADDITIONS: i64 = 20;
 
 /// Runs one seed.
@@ -30,8 +30,9 @@ pub fn run_routes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let mut world = World::start(&Plan { nodes: 4, ..Plan::scripted(seed) }, planted).await?;
         let members = NewNamespace { members: [1, 2, 3].map(NodeId).into(), ..NewNamespace::strong() };
-        let (operator, _) = world.create(NAMESPACE, members).await?;
-        let admin = operator.admin().timeout(RECOVERY);
+        let admin = world.client(1, Role::Admin).await?.admin().timeout(RECOVERY);
+        // The catalog needs a moment to learn which nodes have started.
+        until(async || admin.create_namespace(NAMESPACE, members.clone()).await.map_err(text)).await?;
         let grant = Grant::new(NAMESPACE, [Right::Read, Right::Write]).map_err(text)?.of(KeyRange::prefix("team/"));
         until(async || admin.grant(Grantee::User("team".into()), grant.clone()).await.map_err(text)).await?;
         admin.set_closed(None, true).await.map_err(text)?;
@@ -107,19 +108,25 @@ async fn verdicts(node: &Node, route: Route) -> Result<(), String> {
 /// Adds to a counter through a node without a replica: while a member crashes, and in a switch there and back.
 async fn forwarded_writes_run_once(world: &mut World, node: &Node, admin: &Admin, seed: u64) -> Result<(), String> {
     let team = user(node, "team");
-    let add = async |amount| {
-        let counter = Element { key: "team/count".into(), kind: Kind::Counter, name: Default::default() };
-        let op = Op::Batch { actions: vec![Action::Typed(TypedAction::Add(counter, amount))] };
-        call(node, Origin::Client(&team, Charge::Request), Route::Member(None), op)
-            .await
-            .map_err(|error| format!("an addition: {error}"))
-    };
+    let (acknowledged, unknown) = (Cell::new(0), Cell::new(0));
     let add_some = async || {
-        for _ in 0..ADDITIONS {
-            add(1).await?;
+        let counter = Element { key: "team/count".into(), kind: Kind::Counter, name: Default::default() };
+        let add = Op::Batch { actions: vec![Action::Typed(TypedAction::Add(counter, 1))] };
+        let (enough, deadline) = (acknowledged.get() + ADDITIONS, Instant::now() + RECOVERY);
+        while acknowledged.get() < enough {
+            match call(node, Origin::Client(&team, Charge::Request), Route::Member(None), add.clone()).await {
+                Ok(_) => acknowledged.update(|count| count + 1),
+                // An election can take longer than a request waits for a quorum.
+                Err(error) if error.class() == Class::Unknown => unknown.update(|count| count + 1),
+                Err(error) if error.class() == Class::Retry => {}
+                Err(error) => return Err(format!("an addition: {error}")),
+            }
+            if Instant::now() > deadline {
+                return Err("forwarded additions do not continue".to_owned());
+            }
             sleep(Duration::from_millis(10)).await;
         }
-        Ok::<_, String>(())
+        Ok(())
     };
     let leader = world.look().await?.last().map_or(1, |(_, leader)| *leader).min(OUTSIDER - 1);
     let crash = async {
@@ -145,10 +152,10 @@ async fn forwarded_writes_run_once(world: &mut World, node: &Node, admin: &Admin
         .get()
         .await
         .map_err(text)?;
-    if sum == Some(3 * ADDITIONS) {
-        Ok(())
-    } else {
-        Err(format!("{} forwarded additions have the sum {sum:?}", 3 * ADDITIONS))
+    let possible = acknowledged.get()..=acknowledged.get() + unknown.get();
+    match sum.is_some_and(|sum| possible.contains(&sum)) {
+        true => Ok(()),
+        false => Err(format!("the forwarded additions have the sum {sum:?} instead of {possible:?}")),
     }
 }
 

@@ -32,20 +32,31 @@ macro_rules! simulations {
 }
 
 simulations! {
-    strong, 20 of 200: |seed, bug| strong(&Plan::draw(seed), bug), [];
+    strong, 20 of 200: |seed, bug| strong(&Plan::draw(seed), bug),
+        [100 "acknowledged writes"];
     late_leaders: |seed, bug| strong(&Plan::ambush(seed, late_leader), bug), [];
     crashing_voters: |seed, bug| strong(&Plan::ambush(seed, |_| Fault::CrashVoters), bug), [];
-    eventual, 12 of 100: eventual, [];
-    switches, 4 of 48: |seed, bug| switches(&SwitchPlan::draw(seed), bug), [];
+    eventual, 12 of 100: eventual,
+        [100 "acknowledged writes", 5 "anti-entropy sessions", 5 "forgotten tombstones"];
+    switches, 4 of 48: |seed, bug| switches(&SwitchPlan::draw(seed), bug),
+        [400 "acknowledged writes", 42 "switches", 2 "switches without a member"];
     hard_switches: |seed, bug| switches(&SwitchPlan::ambush(seed), bug), [];
-    watches, 3 of 24: watches, [];
-    continued_watches, 4 of 24: continued_watches, [];
-    typed, 4 of 24: typed, [];
-    teams, 4 of 16: teams, [];
-    clean_stops, 1 of 10: clean_stops, [];
-    upgrades, 3 of 12: upgrades, [];
-    strong_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Strong, bug), [];
-    eventual_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Eventual, bug), [];
+    watches, 3 of 24: watches,
+        [20 "switches", 5 "turns of locks", 300 "watched changes"];
+    continued_watches, 4 of 24: continued_watches,
+        [10 "complete watches", 5 "compacted watches", 5 "switches", 0.5 "deleted namespaces"];
+    typed, 4 of 24: typed,
+        [50 "kept additions", 30 "removed additions", 2 "expired additions", 100 "watched changes", 10 "switches"];
+    teams, 4 of 16: teams,
+        [8 "changes of rights", 40 "denials", 20 "refusals by quotas", 8 "switches"];
+    clean_stops, 1 of 10: clean_stops,
+        [1000 "acknowledged writes"];
+    upgrades, 3 of 12: upgrades,
+        [100 "acknowledged writes", 100 "timestamps"];
+    strong_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Strong, bug),
+        [50 "expiries", 40 "looks at leased values", 2 "wrong clocks"];
+    eventual_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Eventual, bug),
+        [50 "expiries", 2 "wrong clocks"];
     // These follow a script, which waits for each of its events.
     strong_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
     eventual_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Eventual, bug).map(scripted), [];
