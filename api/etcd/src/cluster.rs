@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_front::Route;
-use duet_proto::{Boot, NodeInfo, PeerStatus, Query, Response};
-use duet_proto::{Consistency, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
+use duet_proto::{
+    Boot, Consistency, Mode, NamespaceName, NamespaceStatus, NodeId, NodeInfo, NodeStatus, PeerStatus, Query,
+    Response,
+};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;

@@ -30,8 +30,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_proto::{Action, LeaseChange, Lifetime, Op, Outcome, Watch, WatchCursor, WatchStart};
-use duet_proto::{ActionResult, Consistency, Error, KeyRange, LeaseId, Mode, NodeId, limits};
+use duet_proto::{
+    Action, ActionResult, Consistency, Error, KeyRange, LeaseChange, LeaseId, Lifetime, Mode, NodeId, Op, Outcome,
+    Watch, WatchCursor, WatchStart, limits,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tonic::{Code, Status};
 

@@ -3,8 +3,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use duet_proto::{Action, Lifetime, Op, Outcome, next_key};
-use duet_proto::{ActionResult, BatchResult, Consistency, KeyRange, Mode, ScanLimit, limits};
+use duet_proto::{
+    Action, ActionResult, BatchResult, Consistency, KeyRange, Lifetime, Mode, Op, Outcome, ScanLimit, limits,
+    next_key,
+};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
@@ -113,9 +115,22 @@ impl EtcdNamespace {
         now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
         match now.mode {
-            Mode::Strong => self.past(request, range, read_revision(request, now)?).await,
+            Mode::Strong => self.past(request, range, self.read_revision(request, now).await?).await,
             Mode::Eventual => self.eventual_range(request, range, now).await,
         }
+    }
+
+    /// Returns the revision as of which a strong namespace is read.
+    pub(crate) async fn read_revision(&self, request: &RangeRequest, now: ReadPoint) -> Result<u64, Status> {
+        let revision = if request.revision > 0 { request.revision.cast_unsigned() } else { now.revision };
+        // This member may not have stored the compaction yet.
+        if (now.compacted..=now.revision).contains(&revision) {
+            return Ok(revision);
+        }
+        // No call has named the keys so far. As in etcd, a missing right comes before a wrong revision.
+        let read = Action::Read { range: key_range(&request.key, &request.range_end), limit: 1, keys_only: true };
+        self.batch(Consistency::Local, vec![read]).await?;
+        Err(if revision > now.revision { error::future_revision() } else { error::compacted() })
     }
 
     /// Returns a page of all entries from a key on, and the key at which the next page begins. Of an eventual
@@ -331,19 +346,6 @@ impl EtcdNamespace {
 pub(crate) fn after(key: &Bytes) -> Bytes {
     let rest = KeyRange::all().after(key);
     rest.map_or_else(|| next_key(key), |rest| rest.start)
-}
-
-/// Returns the revision as of which a strong namespace is read.
-pub(crate) fn read_revision(request: &RangeRequest, now: ReadPoint) -> Result<u64, Status> {
-    let revision = if request.revision > 0 { request.revision.cast_unsigned() } else { now.revision };
-    if revision > now.revision {
-        return Err(error::future_revision());
-    }
-    // This member may not have stored the compaction yet.
-    if revision < now.compacted {
-        return Err(error::compacted());
-    }
-    Ok(revision)
 }
 
 /// Returns whether only entries of some revisions are wanted.

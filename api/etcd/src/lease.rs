@@ -1,7 +1,6 @@
 //! Leases.
 
-use duet_proto::{Consistency, LeaseId, Mode, limits};
-use duet_proto::{LeaseChange, LeaseInfo, Op, Outcome};
+use duet_proto::{Consistency, LeaseChange, LeaseId, LeaseInfo, Mode, Op, Outcome, limits};
 use tonic::{Code, Status};
 
 use crate::{

@@ -1,15 +1,14 @@
 //! `RangeStream`: the answer to a read in parts. Neither the node nor the client has more than one part in memory.
 
 use bytes::Bytes;
-use duet_proto::Action;
-use duet_proto::{ActionResult, KeyRange, Mode, ScanLimit, limits};
+use duet_proto::{Action, ActionResult, KeyRange, Mode, ScanLimit, limits};
 use futures::stream;
 use prost::Message;
 use tonic::Status;
 
 use crate::{
     error,
-    kv::{PastPage, after, check_range, has_bounds, read_revision},
+    kv::{PastPage, after, check_range, has_bounds},
     namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency},
     room::Room,
     service::Answers,
@@ -67,7 +66,7 @@ impl Parts {
     async fn begin(space: EtcdNamespace, request: RangeRequest) -> Result<Parts, Status> {
         check(&request)?;
         let now = space.with_history(request.serializable).await?;
-        let revision = if now.mode == Mode::Strong { read_revision(&request, now)? } else { 0 };
+        let revision = if now.mode == Mode::Strong { space.read_revision(&request, now).await? } else { 0 };
         let rest = key_range(&request.key, &request.range_end);
         Ok(Parts { space, request, rest, now, revision, sent: 0 })
     }

@@ -12,8 +12,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use duet_proto::{Action, Comparison, Condition, KeyRange, Level, Test, limits};
-use duet_proto::{ActionResult, Consistency, Error, LeaseId};
+use duet_proto::{
+    Action, ActionResult, Comparison, Condition, Consistency, Error, KeyRange, LeaseId, Level, Test, limits,
+};
 use tonic::{Code, Status};
 
 use crate::{

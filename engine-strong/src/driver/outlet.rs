@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duet_proto::NodeId;
-use duet_proto::frame::FrameSink;
+use duet_proto::{NodeId, frame::FrameSink};
 use duet_store::{Committer, Submission};
 use parking_lot::Mutex;
 use tokio::time::Instant;

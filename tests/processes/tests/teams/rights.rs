@@ -200,6 +200,9 @@ fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
                 let future = TxnOp::get("/a/1", Some(GetOptions::new().with_revision(1 << 30)));
                 let revision = dev.txn(holds().or_else([future])).await?.header().context("a header")?.revision();
                 denied(dev.get("/other", Some(GetOptions::new().with_revision(revision))).await)?;
+                let later = || Some(GetOptions::new().with_revision(1 << 30));
+                denied(dev.get("/other", later()).await)?;
+                denied(dev.txn(holds().or_else([TxnOp::get("/other", later())])).await)?;
                 let lock = dev.lock("/a/door", None).await?;
                 dev.unlock(lock.key()).await?;
                 dev.compact(revision, None).await?;
