@@ -186,7 +186,8 @@ impl World {
         if before.state != NamespaceState::Stable && after.state == NamespaceState::Stable {
             let earlier = |w: &&Write| w.acknowledged.as_ref().is_some_and(|(version, _)| *version < before.version);
             for write in self.writes.iter().filter(earlier).filter(|w| w.is_promised(&self.lost)) {
-                for member in &after.members {
+                // A member may have lost its disk after its report.
+                for member in after.members.iter().filter(|member| !self.lost.contains(member)) {
                     let held = self.replicas.get(member).map_or(Hlc::ZERO, |r| r.frontier.get(write.origin));
                     assert!(held >= write.hlc, "{member} lacks {write:?}");
                 }
