@@ -138,8 +138,9 @@ run-tests: test-deps test-programs
 	$(NEXTEST) $(call SELECT,all())
 	cargo test $(EVERYTHING) --doc
 
-# The last release, from the repository's history. It shares the compiled dependencies of `make build`. Its own crates get
-# another profile, so that Cargo tells them from the present ones; they also compile faster without the optimizer.
+# The last release, from the repository's history. It shares the compiled dependencies of `make build`, so they need
+# the same settings. Its own crates get another profile, so that Cargo tells them from the present ones; they also
+# compile faster without the optimizer.
 RELEASED ?= d9fd985
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
 export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
@@ -149,6 +150,7 @@ $(RELEASED_BUILD)/debug/duet:
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
 	 CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(RELEASED_BUILD) \
 	 cargo build --locked -p duet-node -p duet-cli --bins \
+	 --config 'profile.dev.package."*".debug-assertions=false' --config 'profile.dev.package."*".overflow-checks=false' \
 	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.opt-level=0 --config profile.dev.package.\1.debug=false/p' Cargo.lock)
 
 test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, other languages' clients, the browser, Kubernetes, the benchmarks and an upgrade
