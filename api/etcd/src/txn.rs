@@ -44,25 +44,28 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
     check(&request, OPERATIONS, DEPTH)?;
     keys_once(&request)?;
     let mut past = VecDeque::new();
-    for range in earlier_reads(&request) {
+    for range in earlier_reads(&request.success).into_iter().chain(earlier_reads(&request.failure)) {
         past.push_back(match Box::pin(space.range(range.clone())).await {
             // Only the branch that runs needs its revisions.
             Err(status) if status.code() == Code::OutOfRange => Err(status),
             read => Ok(read?),
         });
     }
-    let mut may_wait = true;
+    let why = |reason: u32| past.get(reason as usize).and_then(|read| read.as_ref().err());
+    let (mut may_wait, mut may_abort) = (true, true);
     let done = loop {
-        let mut actions = Vec::new();
-        add(&request, &mut (0..).zip(&past).map(abort_for), &mut actions)?;
-        match space.try_batch(Consistency::Linearizable, actions).await {
-            Ok(done) => break done,
-            Err(Error::Aborted { reason }) if let Some(Err(why)) = past.get(reason as usize) => {
-                return Err(why.clone());
+        let mut branches = branches(&request, &mut (0..).zip(&past).map(abort_for))?;
+        let [success, failure] = if may_abort { [None; 2] } else { branches.each_mut().map(disable_if_aborting) };
+        match space.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await {
+            Ok(done) => {
+                let held = matches!(done.results.first(), Some(ActionResult::If { held: true }));
+                match (if held { success } else { failure }).and_then(why) {
+                    Some(why) => return Err(why.clone()),
+                    None => break done,
+                }
             }
-            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
-                return Box::pin(run_without_aborts(space, request, past)).await;
-            }
+            Err(Error::Aborted { reason }) if let Some(why) = why(reason) => return Err(why.clone()),
+            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) if may_abort => may_abort = false,
             // Nothing was done. Right after a switch to strong, revisions cannot be compared until the history begins.
             Err(Error::InvalidRequest { .. }) if may_wait && space.keeps_history() => {
                 Box::pin(space.with_history(false)).await?;
@@ -80,19 +83,20 @@ fn abort_for((reason, read): (u32, &Result<RangeResponse, Status>)) -> Option<Ac
     read.is_err().then_some(Action::Abort { reason })
 }
 
-/// Runs a transaction with failed reads while the cluster's feature level has no aborts. A branch with such a read is
-/// emptied, and fails if it is chosen. It also fails if the read is in a part of an inner transaction that would not run.
-async fn run_without_aborts(
-    space: &EtcdNamespace,
-    mut request: TxnRequest,
-    mut past: VecDeque<Result<RangeResponse, Status>>,
-) -> Result<TxnResponse, Status> {
-    let [success, failure] = [&mut request.success, &mut request.failure].map(|branch| {
-        let reads = earlier_reads(&TxnRequest { success: branch.clone(), ..TxnRequest::default() }).len();
-        past.drain(..reads).find_map(Result::err).inspect(|_| branch.clear())
-    });
-    let response = run(space, request).await?;
-    (if response.succeeded { success } else { failure }).map_or(Ok(response), Err)
+/// Rewrites a branch with an abort for a feature level that has no aborts, and returns the first abort's reason.
+///
+/// The actions move into a part of an `If` that never runs, so that the gate still checks their rights. The caller fails
+/// the transaction if this branch is chosen, even if the abort is in a part of an inner transaction that would not run.
+fn disable_if_aborting(branch: &mut Vec<Action>) -> Option<u32> {
+    let skip = |actions| Action::If { conditions: Vec::new(), at_start: true, then: 0, otherwise: actions };
+    let mut first = None;
+    for action in branch.iter_mut() {
+        if let Action::Abort { reason } = *action {
+            first = first.or(Some(reason));
+            *action = skip(0);
+        }
+    }
+    first.inspect(|_| branch.insert(0, skip(branch.len() as u32)))
 }
 
 /// Returns the write of a single put.
@@ -181,31 +185,25 @@ fn keys_once(request: &TxnRequest) -> Result<Changed, Status> {
     Ok(changed)
 }
 
-fn operations(request: &TxnRequest) -> impl Iterator<Item = &Request> {
-    request.success.iter().chain(&request.failure).filter_map(|operation| operation.request.as_ref())
-}
-
-/// Returns the reads as of an earlier revision, in the order of the request.
-fn earlier_reads(request: &TxnRequest) -> Vec<&RangeRequest> {
-    let reads = operations(request).flat_map(|operation| match operation {
-        Request::RequestRange(range) if range.revision > 0 => vec![range],
-        Request::RequestTxn(txn) => earlier_reads(txn),
+/// Returns the reads of a branch as of an earlier revision, in the order of the request.
+fn earlier_reads(branch: &[RequestOp]) -> Vec<&RangeRequest> {
+    let reads = branch.iter().flat_map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) if range.revision > 0 => vec![range],
+        Some(Request::RequestTxn(txn)) => [earlier_reads(&txn.success), earlier_reads(&txn.failure)].concat(),
         _ => Vec::new(),
     });
     reads.collect()
 }
 
-/// Adds the actions of a transaction. `aborts` has an item for each read as of an earlier revision.
-fn add(
+/// Returns the actions of both branches. `aborts` has an item for each read as of an earlier revision.
+fn branches(
     request: &TxnRequest,
     aborts: &mut impl Iterator<Item = Option<Action>>,
-    actions: &mut Vec<Action>,
-) -> Result<(), Status> {
-    let conditions = request.compare.iter().map(condition).collect::<Result<_, _>>()?;
-    let (mut then, mut otherwise) = (Vec::new(), Vec::new());
-    for (operations, branch) in [(&request.success, &mut then), (&request.failure, &mut otherwise)] {
+) -> Result<[Vec<Action>; 2], Status> {
+    let mut both = [Vec::new(), Vec::new()];
+    for (operations, branch) in [&request.success, &request.failure].into_iter().zip(&mut both) {
         for operation in operations {
-            match operation.request.clone() {
+            match &operation.request {
                 Some(Request::RequestRange(range)) if range.revision <= 0 => {
                     branch.push(whole(key_range(&range.key, &range.range_end)));
                 }
@@ -214,7 +212,7 @@ fn add(
                     if request.prev_kv {
                         branch.push(Action::get(request.key.clone()));
                     }
-                    branch.push(put(request));
+                    branch.push(put(request.clone()));
                 }
                 Some(Request::RequestDeleteRange(delete)) => {
                     let range = key_range(&delete.key, &delete.range_end);
@@ -223,23 +221,24 @@ fn add(
                     }
                     branch.push(Action::Delete { range, limit: 0 });
                 }
-                Some(Request::RequestTxn(txn)) => add(&txn, aborts, branch)?,
+                Some(Request::RequestTxn(txn)) => branch.extend(choose(&txn.compare, branches(txn, aborts)?)?),
                 None => {}
             }
         }
     }
-    if then.len() + otherwise.len() + actions.len() >= limits::TXN_OPS {
+    Ok(both)
+}
+
+/// Returns the actions that run one of two branches.
+fn choose(compare: &[Compare], [then, otherwise]: [Vec<Action>; 2]) -> Result<Vec<Action>, Status> {
+    let conditions = compare.iter().map(condition).collect::<Result<_, _>>()?;
+    if then.len() + otherwise.len() >= limits::TXN_OPS {
         return Err(error::too_many_operations());
     }
-    actions.push(Action::If {
-        conditions,
-        // etcd chooses all branches before the first operation.
-        at_start: true,
-        then: then.len() as u32,
-        otherwise: otherwise.len() as u32,
-    });
-    actions.extend(then.into_iter().chain(otherwise));
-    Ok(())
+    // etcd chooses all branches before the first operation.
+    let choice =
+        Action::If { conditions, at_start: true, then: then.len() as u32, otherwise: otherwise.len() as u32 };
+    Ok([choice].into_iter().chain(then).chain(otherwise).collect())
 }
 
 /// Returns a read of a whole range.
@@ -310,8 +309,7 @@ impl AnswerBuilder<'_> {
         };
         // Those of the other branch were read, too.
         let skip = |past: &mut VecDeque<RangeResponse>, operations: &[RequestOp]| {
-            let branch = TxnRequest { success: operations.to_vec(), ..TxnRequest::default() };
-            past.drain(..earlier_reads(&branch).len().min(past.len()));
+            past.drain(..earlier_reads(operations).len().min(past.len()));
         };
         if !held {
             skip(&mut self.past, &request.success);
@@ -347,5 +345,23 @@ impl AnswerBuilder<'_> {
             skip(&mut self.past, &request.failure);
         }
         Ok(TxnResponse { header: self.space.header(self.at), succeeded: held, responses })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disabled_branch_keeps_the_actions_that_need_rights() {
+        let write = put(PutRequest { key: "secret".into(), ..PutRequest::default() });
+        let skip = |otherwise| Action::If { conditions: Vec::new(), at_start: true, then: 0, otherwise };
+
+        let mut branch = vec![write.clone(), Action::Abort { reason: 2 }, Action::Abort { reason: 3 }];
+        assert_eq!(disable_if_aborting(&mut branch), Some(2));
+        assert_eq!(branch, [skip(3), write.clone(), skip(0), skip(0)]);
+
+        let mut branch = vec![write.clone()];
+        assert_eq!((disable_if_aborting(&mut branch), branch), (None, vec![write]));
     }
 }
