@@ -56,6 +56,12 @@ impl<'a> Service<'a> {
         let counted = (route == Route::Local).then(|| self.node.count_request(operation));
         let deadline = self.deadline(call.timeout, route);
         let result = match origin {
+            // Other members still serve the clients of a node that is stopping.
+            _ if route == Route::Local
+                && let Err(stopping) = self.node.admit() =>
+            {
+                Err(stopping)
+            }
             Origin::Client(client, charge) => self.call_for_client(client, charge, operation, route, deadline).await,
             Origin::Monitor => Box::pin(self.call_for_monitor(operation, route, deadline)).await,
         };
@@ -78,12 +84,15 @@ impl<'a> Service<'a> {
 
     /// Returns the route that a call takes.
     fn route(self, call: &Call) -> Route {
+        let this = self.node.config().node;
         match (&call.operation, call.route) {
-            (_, Route::Node(node)) if node == self.node.config().node => Route::Local,
+            (_, Route::Node(node)) if node == this => Route::Local,
             // Each node knows the catalog, and only this one knows the client.
             (Operation::Admin(..) | Operation::Timestamps(_) | Operation::Query(Query::Whoami), _) => Route::Local,
             (Operation::Data(..) | Operation::Query(Query::Term(_)), route) => route,
-            (Operation::Query(_), Route::Member(node)) => node.map_or(Route::Local, Route::Node),
+            (Operation::Query(_), Route::Member(node)) => {
+                node.filter(|node| *node != this).map_or(Route::Local, Route::Node)
+            }
             (Operation::Query(_), route) => route,
         }
     }
@@ -101,10 +110,6 @@ impl<'a> Service<'a> {
         route: Route,
         deadline: Deadline,
     ) -> Result<Response, Error> {
-        // Other members still serve the clients of a node that is stopping.
-        if route == Route::Local {
-            self.node.admit()?;
-        }
         let Operation::Data(data, _) = operation else {
             // Rare steps are boxed, because the future of each request has room for the largest step.
             let response = Box::pin(self.handle_control(client, operation, route, deadline)).await?;
@@ -155,9 +160,6 @@ impl<'a> Service<'a> {
     ) -> Result<Response, Error> {
         if !reveals_no_data(operation) {
             return Err(Error::Unauthorized { needed: Role::Admin, has: Role::Client });
-        }
-        if route == Route::Local {
-            self.node.admit()?;
         }
         let mut response = self.run(operation, route, deadline).await?;
         if let Response::Data(Answer { outcome: Outcome::Watched(page), .. }) = &mut response {

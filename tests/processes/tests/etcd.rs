@@ -92,10 +92,9 @@ impl Drop for Watch {
 
 /// Waits until the cluster has every feature of this build.
 fn wait_for_level(cluster: &Cluster) -> Result<()> {
-    until(
-        "the feature level does not rise",
-        || Ok(duet(cluster, &["-o", "json", "upgrade"])?.contains("\"level\":4")),
-    )
+    until("the feature level does not rise", || {
+        Ok(duet(cluster, &["-o", "json", "upgrade"])?.contains(&format!("\"level\":{}", duet_proto::Level::NEWEST)))
+    })
 }
 
 /// Returns a revision or another number, which JSON has as text.
