@@ -294,34 +294,28 @@ pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Locks a mutex, also after a panic of another thread. The data is intact then, because each
-/// change of it is a single assignment.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Board {
     pub(crate) fn windows(&self) -> MutexGuard<'_, BTreeMap<EpochId, Arc<Window>>> {
-        lock(&self.windows)
+        self.windows.lock()
     }
 
     pub(crate) fn metrics(&self) -> MutexGuard<'_, BTreeMap<usize, Metrics>> {
-        lock(&self.metrics)
+        self.metrics.lock()
     }
 
     /// Returns the state of the other nodes according to gossip.
     pub(crate) fn alive(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeGossip>> {
-        lock(&self.alive)
+        self.alive.lock()
     }
 
     /// Returns the state of this node that gossip publishes.
     pub(crate) fn own_state(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, ReplicaGossip>> {
-        lock(&self.own_state)
+        self.own_state.lock()
     }
 
     /// Returns the peers for gossip, as each driver knows them.
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<usize, BTreeSet<NodeId>>> {
-        lock(&self.peers)
+        self.peers.lock()
     }
 }
 

@@ -140,8 +140,6 @@ impl Window {
         self.news.notify_waiters();
     }
 
-    /// Locks the state, also after a panic of another thread. The state is intact then, because
-    /// each change is a single assignment.
     fn lock(&self) -> MutexGuard<'_, Shown> {
         self.shown.lock()
     }

@@ -156,7 +156,6 @@ impl NodeClock {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// Locks the time, also after a panic of another thread. Each change leaves it intact.
     fn time(&self) -> MutexGuard<'_, SharedTime> {
         self.time.lock()
     }

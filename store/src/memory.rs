@@ -241,8 +241,6 @@ impl MemoryStore {
         self.lock().unsynced.len()
     }
 
-    /// Locks the state, also after a panic of another thread. The maps are intact then, because
-    /// they are replaced as a whole.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }

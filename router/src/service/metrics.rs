@@ -43,8 +43,7 @@ impl Metrics {
 }
 
 impl RouterState {
-    /// Changes the counters. A panic elsewhere cannot leave them half changed, so a poisoned lock
-    /// is usable.
+    /// Changes the counters.
     pub(crate) fn count(&self, change: impl FnOnce(&mut Metrics)) {
         change(&mut self.metrics.lock());
     }
