@@ -44,7 +44,7 @@ LAY := BOLT=$(BOLT) tools/profile/layout
 .PHONY: help deps test-deps build release linked profile profile-check layout demo playground clean-playground
 .PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
-.PHONY: figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor
+.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -75,7 +75,7 @@ PRUNE := -Clink-arg=-Wl,--gc-sections
 # With the default of one counter for each indirect call, instrumented programs run out of them, and warn about it.
 COUNTERS := -Cllvm-args=-vp-counters-per-site=8
 # Build scripts and macros also write counts. These go to another folder and are not used.
-profile: test-programs ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
+profile: load-program ## renews the profiles for release builds (compiles everything twice; needs llvm-profdata)
 	rm -rf $(TRAIN)/raw
 	CARGO_TARGET_DIR=$(TRAIN) LLVM_PROFILE_FILE=$(TRAIN)/build/%m.profraw $(call TUNED,-Cprofile-generate=$(TRAIN)/raw $(PRUNE) $(COUNTERS)) -p duet-node -p duet-cli
 	tools/profile/train $(TRAIN)/release $(BIN)
@@ -85,7 +85,7 @@ profile: test-programs ## renews the profiles for release builds (compiles every
 profile-check: ## fails if the profiles for release builds no longer fit the code
 	@tools/profile/fit
 
-layout: linked test-programs ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
+layout: linked load-program ## renews only the profile with which BOLT arranges the code of duetd (needs BOLT)
 	rm -rf $(TRAIN)/layout
 	$(LAY) count $(DUETD) $(TRAIN)/layout/bin/duetd $(TRAIN)/layout/raw
 	cp $(DUET) $(TRAIN)/layout/bin
@@ -124,10 +124,12 @@ test-fast: deps ## tests the crates that need no RocksDB, or some of them: CRATE
 
 test: check run-tests ## runs all checks, and tests of every kind; WITHOUT_ROOT=1 leaves out those that need root
 
-# Process tests run the programs of `make build`. The second build replaces them by programs with features for tests.
-test-programs: build
+# Process tests run programs with the features of `make build`. The second build replaces them by programs with features
+# for tests.
+test-programs: deps
+	cargo build --profile test -p duet-node -p duet-cli --bins
 	mkdir -p $(BIN)/plain && ln -f $(BIN)/duet $(BIN)/duetd $(BIN)/plain
-	cargo build $(EVERYTHING) --bins --tests --examples
+	cargo build --profile test $(EVERYTHING) --bins --tests --examples
 
 # .config/nextest.toml says which tests are left to `make test-all`.
 NEXTEST := cargo nextest run $(EVERYTHING) --tests
@@ -147,10 +149,11 @@ export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
 $(RELEASED_BUILD)/debug/duet:
 	rm -rf $(RELEASED_BUILD) && mkdir -p $(RELEASED_BUILD)/source
 	git archive $(RELEASED) | tar x -m -C $(RELEASED_BUILD)/source
+	sed -n '/^\[profile.dev.package\]/,/^$$/p' Cargo.toml >$(RELEASED_BUILD)/dependencies.toml
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
 	 CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(RELEASED_BUILD) \
 	 cargo build --locked -p duet-node -p duet-cli --bins \
-	 --config 'profile.dev.package."*".debug-assertions=false' --config 'profile.dev.package."*".overflow-checks=false' \
+	 --config $(RELEASED_BUILD)/dependencies.toml \
 	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.opt-level=0 --config profile.dev.package.\1.debug=false/p' Cargo.lock)
 
 test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, other languages' clients, the browser, Kubernetes, the benchmarks and an upgrade
@@ -209,10 +212,14 @@ deb: release ## builds a Debian package in debian/ of the target folder; needs c
 deb-test: deb ## installs, runs, upgrades, removes and purges the package in a container; needs root
 	tests/containers/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
 
-figures: test-programs ## measures failovers, restarts and idle load (several minutes): ONLY="failover restart"
-	$(BIN)/duet-benchmark figures $(ONLY)
+# The load for figures and profiles. The one that is built with the tests is not optimized.
+load-program: deps
+	cargo build -p duet-benchmarks
 
-bench-switch: release test-programs ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
+figures: build load-program ## measures failovers, restarts and idle load (several minutes): ONLY="failover restart"
+	DUET_BIN_DIR=$(BIN) $(BIN)/duet-benchmark figures $(ONLY)
+
+bench-switch: release load-program ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
 	DUET_BIN_DIR=$(CARGO_TARGET_DIR)/release $(BIN)/duet-benchmark switch $(BENCH) $(if $(SHORT),--short)
 
 # The benchmarks are built apart from the measured programs. Together, these would get features that only the benchmarks need.
