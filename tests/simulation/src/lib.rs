@@ -7,6 +7,9 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+// No crate uses this library. `cargo test --doc` would still compile it, for more than a minute.
+#![cfg(any(test, doc))]
+
 pub mod checker;
 pub mod sim;
 #[cfg(test)]
