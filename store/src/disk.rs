@@ -14,7 +14,7 @@ const MEASUREMENT_VALID: Duration = Duration::from_millis(200);
 /// Compactions are limited in size, so the store never needs more.
 const WORKING_SPACE_MARGIN: u64 = 2 << 30;
 /// The free space below which deletes are refused too, because the log still needs some space.
-const DELETE_RESERVE: u64 = 16 << 20;
+pub(crate) const DELETE_RESERVE: u64 = 16 << 20;
 
 /// The free space has reached the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

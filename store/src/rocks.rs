@@ -44,7 +44,7 @@ use self::{
 };
 use crate::{
     Batch, Edit, Family, FamilyTables, Level, Scan, Snapshot, Store, StoreError, StoreStats, Tables, View,
-    blocking_wait::blocking_wait, row_cache::RowCache,
+    blocking_wait::blocking_wait, disk::DELETE_RESERVE, row_cache::RowCache,
 };
 
 /// The resources of the store. It uses them only as needed: an idle node stays well below 100 MiB.
@@ -330,15 +330,9 @@ impl Store for RocksStore {
         for file in self.db.live_files().unwrap_or_default() {
             *levels.entry(file.column_family_name).or_default().entry(file.level).or_default() += file.size as u64;
         }
-        let compaction = |levels: &BTreeMap<i32, u64>| {
-            // A compaction of level 0 merges all its tables with the first non-empty level below
-            // it.
-            let first: u64 =
-                levels.iter().take(if levels.contains_key(&0) { 2 } else { 0 }).map(|(_, bytes)| bytes).sum();
-            levels.values().sum::<u64>().min(first.max(COMPACTION_BYTES + TABLE_BYTES))
-        };
-        let compaction = levels.values().map(compaction).max().unwrap_or(0);
-        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction
+        let compaction = levels.values().map(compaction_space).max().unwrap_or(0);
+        // Deletes must still be accepted while a compaction takes all of its space.
+        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction + DELETE_RESERVE
     }
 
     fn reclaim(&self) {
@@ -510,6 +504,15 @@ fn check_tables(db: &DB, folder: &Path) -> Result<(), StoreError> {
     missing.map_or(Ok(()), |what| Err(StoreError::corrupt(format!("the table file {what}; {REPLACE_ADVICE}"))))
 }
 
+/// Returns the free space that the largest compaction of a family needs. `levels` has the bytes in each of its levels.
+fn compaction_space(levels: &BTreeMap<i32, u64>) -> u64 {
+    // A compaction of level 0 merges all its tables with the first non-empty level below it.
+    let first: u64 = levels.values().take(if levels.contains_key(&0) { 2 } else { 0 }).sum();
+    let input = levels.values().sum::<u64>().min(first.max(COMPACTION_BYTES + TABLE_BYTES));
+    // RocksDB allocates each output file in advance, with a tenth more than it expects. The last one may stay nearly empty.
+    input + input.min(TABLE_BYTES) * 11 / 10
+}
+
 /// The size of a table file.
 const TABLE_BYTES: u64 = 32 << 20;
 /// The largest size of one compaction below level 0, in bytes. It needs as much free space until it
@@ -648,6 +651,17 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn a_compaction_needs_space_for_its_input_and_for_a_preallocated_table() {
+        let mebibytes = |levels: &[(i32, u64)]| {
+            compaction_space(&levels.iter().map(|(level, size)| (*level, size << 20)).collect()) >> 20
+        };
+        assert_eq!(mebibytes(&[]), 0);
+        assert_eq!(mebibytes(&[(0, 10)]), 21);
+        assert_eq!(mebibytes(&[(0, 48), (6, 64)]), 147);
+        assert_eq!(mebibytes(&[(5, 500), (6, 5000)]), 195);
+    }
 
     #[test]
     fn an_error_that_follows_from_a_full_disk_names_the_disk() {

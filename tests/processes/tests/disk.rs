@@ -195,12 +195,12 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_free_space_on_a_full_disk() -> Result<()> {
-    fill_and_delete(DISK, NewNamespace::strong(), 100 << 10).await
+    fill_and_delete(DISK + 48, NewNamespace::strong(), 100 << 10).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_free_space_on_a_full_disk_in_eventual_mode() -> Result<()> {
-    fill_and_delete(DISK, NewNamespace::eventual(), 100 << 10).await
+    fill_and_delete(DISK + 48, NewNamespace::eventual(), 100 << 10).await
 }
 
 /// The tables have several levels. A compaction writes its output before it removes its input.
