@@ -27,7 +27,7 @@ public class Switches {
   /** Keeps the load low: other clients share the machine. */
   static final long PAUSE_MS = 50;
   /** How long a request may take. */
-  static final long PATIENCE_S = 5;
+  static final long PATIENCE_S = 30;
 
   static final ByteSequence NUMBER = bytes("java/number");
   static volatile boolean ended = false;
@@ -36,6 +36,8 @@ public class Switches {
   public static void main(String[] arguments) throws Exception {
     String[] endpoints = Arrays.stream(arguments[0].split(",")).map(host -> "http://" + host).toArray(String[]::new);
     client = Client.builder().endpoints(endpoints).build();
+    // The first request loads the library's classes, which can take longer than a request may on a busy machine.
+    client.getKVClient().get(NUMBER).get();
     start("put", Switches::write);
     start("get", Switches::read);
     start("watch", Switches::watch);

@@ -8,7 +8,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 // A pause keeps the load low: other clients share the machine.
 const PAUSE = 50;
 // How long a request may take.
-const PATIENCE = 5000;
+const PATIENCE = 30000;
 
 const hosts = process.argv[2].split(',').map((host) => `http://${host}`);
 // A deadline would end the streams of watches and leases, too.

@@ -13,7 +13,7 @@ import etcd3
 # A pause keeps the load low: other clients share the machine.
 PAUSE = 0.05
 # How long a request may take.
-PATIENCE = 5
+PATIENCE = 30
 
 ended = threading.Event()
 

@@ -22,7 +22,7 @@ const (
 	// pause keeps the load low: other clients share the machine.
 	pause = 50 * time.Millisecond
 	// patience is how long a request may take.
-	patience = 5 * time.Second
+	patience = 30 * time.Second
 )
 
 func main() {

@@ -13,7 +13,7 @@ use tokio::{
 /// Keeps the load low: other clients share the machine.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(30);
 const NUMBER: &str = "rust/number";
 
 /// Starts the program. It ends with the runtime.

@@ -12,6 +12,7 @@ use std::{
     process::{Child, Command, Stdio},
     sync::mpsc::{Receiver, Sender, channel},
     thread,
+    time::Instant,
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -120,8 +121,11 @@ impl Program {
             self.note(&line)?;
         }
         let (mut put, mut missing) = (None, BTreeSet::from(["put", "get", "watch", "lease", lock]));
+        // One task may have ended while the others keep printing.
+        let deadline = Instant::now() + 2 * PATIENCE;
         while !missing.is_empty() {
-            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+            let left = deadline.checked_duration_since(Instant::now());
+            let Some(line) = left.and_then(|left| self.lines.recv_timeout(left).ok()) else {
                 bail!("{}: {missing:?} do not happen; errors: {:#?}", self.client.name, self.errors)
             };
             self.note(&line)?;
