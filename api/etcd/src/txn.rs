@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use crate::{
     error,
     kv::{check_range, lifetime},
-    namespace::{EtcdNamespace, ReadPoint, key_range},
+    namespace::{Done, EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -43,7 +43,7 @@ const DEPTH: usize = 16;
 pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<TxnResponse, Status> {
     check(&request, OPERATIONS, DEPTH)?;
     keys_once(&request)?;
-    let mut past = VecDeque::new();
+    let mut past = PastReads::new();
     for range in earlier_reads(&request.success).into_iter().chain(earlier_reads(&request.failure)) {
         past.push_back(match Box::pin(space.range(range.clone())).await {
             // Only the branch that runs needs its revisions.
@@ -51,21 +51,20 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
             read => Ok(read?),
         });
     }
-    let why = |reason: u32| past.get(reason as usize).and_then(|read| read.as_ref().err());
-    let (mut may_wait, mut may_abort) = (true, true);
+    let mut may_wait = true;
     let done = loop {
-        let mut branches = branches(&request, &mut (0..).zip(&past).map(abort_for))?;
-        let [success, failure] = if may_abort { [None; 2] } else { branches.each_mut().map(disable_if_aborting) };
-        match space.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await {
-            Ok(done) => {
-                let held = matches!(done.results.first(), Some(ActionResult::If { held: true }));
-                match (if held { success } else { failure }).and_then(why) {
-                    Some(why) => return Err(why.clone()),
-                    None => break done,
-                }
+        let actions = choose(&request.compare, branches(&request, &mut aborts(&past))?)?;
+        let ran = match space.try_batch(Consistency::Linearizable, actions).await {
+            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
+                Box::pin(run_without_aborts(space, &request, &past)).await?
             }
-            Err(Error::Aborted { reason }) if let Some(why) = why(reason) => return Err(why.clone()),
-            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) if may_abort => may_abort = false,
+            ran => ran,
+        };
+        match ran {
+            Ok(done) => break done,
+            Err(Error::Aborted { reason }) if let Some(Err(why)) = past.get(reason as usize) => {
+                return Err(why.clone());
+            }
             // Nothing was done. Right after a switch to strong, revisions cannot be compared until the history begins.
             Err(Error::InvalidRequest { .. }) if may_wait && space.keeps_history() => {
                 Box::pin(space.with_history(false)).await?;
@@ -78,9 +77,28 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
     AnswerBuilder { space, at: done.at, results: done.results.into_iter(), past }.txn(&request)
 }
 
-/// Returns the abort that stands for a read as of an earlier revision, if the read has failed.
-fn abort_for((reason, read): (u32, &Result<RangeResponse, Status>)) -> Option<Action> {
-    read.is_err().then_some(Action::Abort { reason })
+/// The reads as of an earlier revision, in the order of the request.
+type PastReads = VecDeque<Result<RangeResponse, Status>>;
+
+/// Returns an abort for each read that has failed. Its reason is the read's position.
+fn aborts(past: &PastReads) -> impl Iterator<Item = Option<Action>> {
+    (0..).zip(past).map(|(reason, read)| read.is_err().then_some(Action::Abort { reason }))
+}
+
+/// Runs a transaction at a feature level that has no aborts, and returns what its batch would have returned.
+async fn run_without_aborts(
+    space: &EtcdNamespace,
+    request: &TxnRequest,
+    past: &PastReads,
+) -> Result<Result<Done, Error>, Status> {
+    let mut branches = branches(request, &mut aborts(past))?;
+    let [success, failure] = branches.each_mut().map(disable_if_aborting);
+    let ran = space.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await;
+    Ok(ran.and_then(|done| {
+        let held = matches!(done.results.first(), Some(ActionResult::If { held: true }));
+        let reason = if held { success } else { failure };
+        reason.map_or(Ok(done), |reason| Err(Error::Aborted { reason }))
+    }))
 }
 
 /// Rewrites a branch with an abort for a feature level that has no aborts, and returns the first abort's reason.
@@ -96,7 +114,10 @@ fn disable_if_aborting(branch: &mut Vec<Action>) -> Option<u32> {
             *action = skip(0);
         }
     }
-    first.inspect(|_| branch.insert(0, skip(branch.len() as u32)))
+    if first.is_some() {
+        branch.insert(0, skip(branch.len() as u32));
+    }
+    first
 }
 
 /// Returns the write of a single put.

@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout_at};
 
 pub(crate) use self::{forwarder::Forwarder, host::NodeHost};
-use crate::Node;
+use crate::{Node, metrics::CountedRequest};
 
 /// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault
 /// behind the router leaves no client waiting.
@@ -52,16 +52,10 @@ impl<'a> Service<'a> {
     /// The refusals of the gate, and the errors of the operation.
     pub async fn call(self, origin: Origin<'_>, call: &Call) -> Result<Response, Error> {
         let (operation, route) = (&call.operation, self.route(call));
-        // The metrics of a node have the requests that it answers itself.
-        let counted = (route == Route::Local).then(|| self.node.count_request(operation));
         let deadline = self.deadline(call.timeout, route);
+        // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
+        let counted = if route == Route::Local { Some(self.admit(operation)?) } else { None };
         let result = match origin {
-            // Other members still serve the clients of a node that is stopping.
-            _ if route == Route::Local
-                && let Err(stopping) = self.node.admit() =>
-            {
-                Err(stopping)
-            }
             Origin::Client(client, charge) => self.call_for_client(client, charge, operation, route, deadline).await,
             Origin::Monitor => Box::pin(self.call_for_monitor(operation, route, deadline)).await,
         };
@@ -73,28 +67,34 @@ impl<'a> Service<'a> {
 
     /// Runs an operation for which the forwarder has chosen this node. Its call has passed the gate.
     async fn run_forwarded(self, operation: &Operation, timeout: Duration) -> Result<Response, Error> {
-        let counted = self.node.count_request(operation);
-        let result = match self.node.admit() {
-            Ok(()) => self.run(operation, Route::Local, self.deadline(timeout, Route::Local)).await,
-            Err(stopping) => Err(stopping),
-        };
+        let counted = self.admit(operation)?;
+        let result = self.run(operation, Route::Local, self.deadline(timeout, Route::Local)).await;
         counted.end(result.as_ref().err());
         result
     }
 
+    /// Counts an operation that runs on this node, and refuses it if the node is stopping.
+    fn admit(self, operation: &Operation) -> Result<CountedRequest<'a>, Error> {
+        let counted = self.node.count_request(operation);
+        match self.node.admit() {
+            Ok(()) => Ok(counted),
+            Err(stopping) => {
+                counted.end(Some(&stopping));
+                Err(stopping)
+            }
+        }
+    }
+
     /// Returns the route that a call takes.
     fn route(self, call: &Call) -> Route {
-        let this = self.node.config().node;
-        match (&call.operation, call.route) {
-            (_, Route::Node(node)) if node == this => Route::Local,
+        let route = match (&call.operation, call.route) {
             // Each node knows the catalog, and only this one knows the client.
             (Operation::Admin(..) | Operation::Timestamps(_) | Operation::Query(Query::Whoami), _) => Route::Local,
             (Operation::Data(..) | Operation::Query(Query::Term(_)), route) => route,
-            (Operation::Query(_), Route::Member(node)) => {
-                node.filter(|node| *node != this).map_or(Route::Local, Route::Node)
-            }
+            (Operation::Query(_), Route::Member(node)) => node.map_or(Route::Local, Route::Node),
             (Operation::Query(_), route) => route,
-        }
+        };
+        if route == Route::Node(self.node.config().node) { Route::Local } else { route }
     }
 
     fn deadline(self, timeout: Duration, route: Route) -> Deadline {
