@@ -14,7 +14,7 @@ const MEASUREMENT_VALID: Duration = Duration::from_millis(200);
 /// Compactions are limited in size, so the store never needs more.
 const WORKING_SPACE_MARGIN: u64 = 2 << 30;
 /// The free space below which deletes are refused too, because the log still needs some space.
-pub(crate) const DELETE_RESERVE: u64 = 16 << 20;
+const DELETE_RESERVE: u64 = 16 << 20;
 
 /// The free space has reached the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,8 +65,8 @@ fn only_deletes(op: &Op) -> bool {
 /// Keeps a part of the disk free, so that RocksDB never runs out of space. Reads, compaction,
 /// elections and deletes continue while other client writes are refused.
 ///
-/// The reserve is the configured one, or [the store's working space](Store::working_space) if that
-/// is larger.
+/// The reserve is the configured one, or [the store's working space](Store::working_space) and
+/// room for deletes if that is larger.
 ///
 /// A check before every write is cheap, because the disk is measured at most every 200 ms.
 #[derive(Clone)]
@@ -129,7 +129,9 @@ impl DiskGuard {
                 let free = self.store.free_space().unwrap_or(known);
                 let mut reserve = self.configured;
                 if reserve > 0 && free <= reserve.saturating_add(WORKING_SPACE_MARGIN) {
-                    reserve = reserve.max(self.store.working_space());
+                    // Deletes must still be accepted while a compaction takes all of its space.
+                    let working = self.store.working_space();
+                    reserve = reserve.max(working + DELETE_RESERVE.min(working / 3));
                 }
                 if reserve > 0 && free <= reserve {
                     self.store.reclaim();

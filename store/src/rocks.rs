@@ -44,7 +44,7 @@ use self::{
 };
 use crate::{
     Batch, Edit, Family, FamilyTables, Level, Scan, Snapshot, Store, StoreError, StoreStats, Tables, View,
-    blocking_wait::blocking_wait, disk::DELETE_RESERVE, row_cache::RowCache,
+    blocking_wait::blocking_wait, row_cache::RowCache,
 };
 
 /// The resources of the store. It uses them only as needed: an idle node stays well below 100 MiB.
@@ -331,8 +331,7 @@ impl Store for RocksStore {
             *levels.entry(file.column_family_name).or_default().entry(file.level).or_default() += file.size as u64;
         }
         let compaction = levels.values().map(compaction_space).max().unwrap_or(0);
-        // Deletes must still be accepted while a compaction takes all of its space.
-        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction + DELETE_RESERVE
+        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction
     }
 
     fn reclaim(&self) {

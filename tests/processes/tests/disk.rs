@@ -17,6 +17,8 @@ use rand_chacha::ChaCha8Rng;
 const NAMESPACE: &str = "orders";
 /// The size of the small disk, in mebibytes. RocksDB allocates most of it in advance, for its log.
 const DISK: u32 = 320;
+/// The size of a disk on which tables are written before it is full. Their compaction enlarges the reserve.
+const DISK_WITH_TABLES: u32 = 368;
 /// The free space that the node keeps, in bytes.
 const RESERVE: u64 = 32 << 20;
 
@@ -195,12 +197,12 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_free_space_on_a_full_disk() -> Result<()> {
-    fill_and_delete(DISK + 48, NewNamespace::strong(), 100 << 10).await
+    fill_and_delete(DISK_WITH_TABLES, NewNamespace::strong(), 100 << 10).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_free_space_on_a_full_disk_in_eventual_mode() -> Result<()> {
-    fill_and_delete(DISK + 48, NewNamespace::eventual(), 100 << 10).await
+    fill_and_delete(DISK_WITH_TABLES, NewNamespace::eventual(), 100 << 10).await
 }
 
 /// The tables have several levels. A compaction writes its output before it removes its input.
