@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
 use hdrhistogram::Histogram;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{Failure, Kind};
 
@@ -113,7 +113,7 @@ impl Record {
 
     /// Adds an answer.
     pub(crate) fn take(&self, client: usize, answer: Answer) {
-        let mut shard = lock(&self.shards[client % SHARDS]);
+        let mut shard = self.shards[client % SHARDS].lock();
         let (seen, lately) = &mut *shard;
         match &answer.result {
             Ok(_) => lately.times.saturating_record(micros(answer.took)),
@@ -130,7 +130,7 @@ impl Record {
         let mut times = histogram(2);
         let mut failed = 0;
         for shard in &self.shards {
-            let lately = &mut lock(shard).1;
+            let lately = &mut shard.lock().1;
             let _ = times.add(&lately.times);
             lately.times.reset();
             failed += std::mem::take(&mut lately.failed);
@@ -142,14 +142,10 @@ impl Record {
     pub(crate) fn all(&self) -> Seen {
         let mut all = Seen::default();
         for shard in &self.shards {
-            all.merge(std::mem::take(&mut lock(shard).0));
+            all.merge(std::mem::take(&mut shard.lock().0));
         }
         all
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

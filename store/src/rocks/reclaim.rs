@@ -3,7 +3,7 @@
 use std::{sync::Arc, thread};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rocksdb::{CompactOptions, DB};
 
 use super::handle;
@@ -35,7 +35,7 @@ impl Reclaimer {
         });
         let mut deleted = deleted.peekable();
         if deleted.peek().is_some() {
-            let mut ranges = lock(&self.ranges);
+            let mut ranges = self.ranges.lock();
             deleted.for_each(|(family, from, to)| note(&mut ranges, (family, from.clone(), to.clone())));
         }
     }
@@ -43,11 +43,11 @@ impl Reclaimer {
     /// Compacts the tables with deleted rows. A flush may have to wait for others, so this runs on
     /// its own thread.
     pub(super) fn reclaim(&self, db: &Arc<DB>) {
-        let mut compaction = lock(&self.compaction);
+        let mut compaction = self.compaction.lock();
         if compaction.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
-        let ranges = std::mem::take(&mut *lock(&self.ranges));
+        let ranges = std::mem::take(&mut *self.ranges.lock());
         if ranges.is_empty() {
             return;
         }
@@ -57,7 +57,7 @@ impl Reclaimer {
                 let mut ranges = ranges.iter().filter(|(of, ..)| *of == family).peekable();
                 let (Ok(handle), true) = (handle(&db, family), ranges.peek().is_some()) else { continue };
                 if db.flush_cf(handle).is_err() {
-                    let mut again = lock(&again);
+                    let mut again = again.lock();
                     ranges.for_each(|range| note(&mut again, range.clone()));
                     continue;
                 }
@@ -74,7 +74,7 @@ impl Reclaimer {
 
     /// Stops the compaction before the database is closed.
     pub(super) fn stop(&self, db: &DB) {
-        if let Some(thread) = lock(&self.compaction).take() {
+        if let Some(thread) = self.compaction.lock().take() {
             // On a completely full disk, the compaction could wait forever.
             db.cancel_all_background_work(false);
             let _ = thread.join();
@@ -98,8 +98,4 @@ fn note(ranges: &mut Vec<Range>, range: Range) {
         }
         *ranges = joined;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

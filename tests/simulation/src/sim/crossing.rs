@@ -53,30 +53,26 @@ pub(super) struct SwitchedSpace {
     tokens: Mutex<Vec<Token>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl SwitchedSpace {
     /// Returns the recorded requests and answers.
     pub(super) fn chronicle(&self) -> MutexGuard<'_, Chronicle> {
-        lock(&self.chronicle)
+        self.chronicle.lock()
     }
 
     /// Returns the epochs that have ended.
     pub(super) fn epochs(&self) -> Epochs {
-        lock(&self.epochs).1.clone()
+        self.epochs.lock().1.clone()
     }
 
     /// Returns the latest epoch in the catalog, and its mode.
     pub(super) fn now(&self) -> (Epoch, Mode) {
-        let epochs = lock(&self.epochs);
+        let epochs = self.epochs.lock();
         (epochs.0, epochs.1.mode(epochs.0))
     }
 
     /// Notes that an operator is about to exclude these members from a switch.
     pub(super) fn exclude(&self, epoch: Epoch, nodes: &[NodeId]) {
-        let mut excluded = lock(&self.excluded);
+        let mut excluded = self.excluded.lock();
         for node in nodes {
             excluded.entry(*node).or_insert(epoch);
         }
@@ -89,7 +85,7 @@ impl SwitchedSpace {
     /// or if a switch left out members that may have the only copies of writes, without an operator's
     /// request.
     pub(super) fn learn(&self, info: &SwitchInfo) -> Result<(), String> {
-        let mut epochs = lock(&self.epochs);
+        let mut epochs = self.epochs.lock();
         // If there were several switches of one epoch, the last one has ended it. It may be marked
         // as aborted: a switch to eventual cannot be stopped, and the namespace is switched back
         // afterwards.
@@ -102,7 +98,7 @@ impl SwitchedSpace {
                 alone: past.apart.len() >= self.copies as usize,
                 forgotten: past.forgotten.clone(),
             };
-            let excluded = |node: &NodeId| lock(&self.excluded).get(node).is_some_and(|since| *since <= past.epoch);
+            let excluded = |node: &NodeId| self.excluded.lock().get(node).is_some_and(|since| *since <= past.epoch);
             if ended.alone && !ended.apart.iter().all(excluded) {
                 return Err(format!("{}: epoch {} ended without enough: {past:?}", self.name, past.epoch));
             }
@@ -295,7 +291,7 @@ impl Worker {
     /// Leaves its token for another session, and continues from the token of another one.
     fn hand_over(&self) {
         let mine = self.namespace.tokens();
-        let left = std::mem::replace(&mut *lock(&self.space.tokens), mine);
+        let left = std::mem::replace(&mut *self.space.tokens.lock(), mine);
         self.namespace.resume(&left);
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_client::{Admin, Namespace, NewNamespace};
 use duet_proto::{Mode, Role};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
@@ -50,10 +50,6 @@ pub(super) struct Lockers {
     tasks: Vec<JoinHandle<()>>,
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock()
-}
-
 /// Creates a namespace for the lock, and starts the clients.
 pub(super) async fn start(world: &mut World, seed: u64, turns: LockTurns) -> Result<Lockers, String> {
     let LockTurns { namespace: name, first, lease, switched } = turns;
@@ -93,7 +89,7 @@ async fn take_turns(namespace: Namespace, lease: Duration, mut rng: ChaCha8Rng, 
         };
         let token = held.token();
         {
-            let mut seen = lock(&seen);
+            let mut seen = seen.lock();
             if let Some(other) = seen.holder.replace(token) {
                 seen.wrong.get_or_insert(format!("{token} has the lock while {other} still holds it"));
                 return;
@@ -111,7 +107,7 @@ async fn take_turns(namespace: Namespace, lease: Duration, mut rng: ChaCha8Rng, 
             () = held.lost() => {}
             () = sleep(work) => {}
         }
-        lock(&seen).holder = None;
+        seen.lock().holder = None;
         if rng.random() {
             // If this fails, the lease ends by itself.
             drop(held.release().await);
@@ -123,7 +119,7 @@ impl Lockers {
     /// Stops the clients, and returns how often the lock was held.
     pub(super) fn finish(self) -> Result<usize, String> {
         self.tasks.iter().for_each(JoinHandle::abort);
-        let seen = lock(&self.seen);
+        let seen = self.seen.lock();
         match &seen.wrong {
             Some(what) => Err(format!("the lock: {what}")),
             None => Ok(seen.turns),

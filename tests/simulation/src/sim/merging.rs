@@ -17,7 +17,7 @@ use duet_client::{Changes, ClientError, Element, Error, Event, Item, KeyRange, N
 use duet_proto::{NodeId, Outcome, Role};
 use duet_typed::ledger::{Checked, Ledger, SHORT_MS};
 use futures::TryStreamExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -133,9 +133,9 @@ impl Clients {
 
     async fn finish(&self, merged: &mut Merged) -> Result<(), String> {
         let items = until(async || self.settled().await).await?;
-        let Checked { kept, removed, ended } = lock(&self.ledger).judge(&items)?;
+        let Checked { kept, removed, ended } = self.ledger.lock().judge(&items)?;
         let elements: BTreeMap<Element, Bytes> = items.into_iter().map(|item| (item.element, item.value)).collect();
-        until(async || match &*lock(&self.copy) {
+        until(async || match &*self.copy.lock() {
             Copy { elements: known, .. } if *known == elements => Ok(()),
             Copy { elements: known, events, ended } => {
                 let differs = |element: &&Element| known.get(*element) != elements.get(*element);
@@ -158,7 +158,7 @@ impl Clients {
         self.watcher.abort();
         let sum = merged.checked;
         merged.checked = Checked { kept: sum.kept + kept, removed: sum.removed + removed, ended: sum.ended + ended };
-        merged.events += lock(&self.copy).events.len();
+        merged.events += self.copy.lock().events.len();
         Ok(())
     }
 
@@ -186,7 +186,7 @@ async fn work(
     stop: Arc<AtomicBool>,
 ) -> Result<(), String> {
     while !stop.load(Ordering::Relaxed) {
-        let (request, op) = lock(&ledger).draw(&mut rng);
+        let (request, op) = ledger.lock().draw(&mut rng);
         let answer = match namespace.run(op).await.map(|answer| answer.outcome) {
             Ok(Outcome::Batch(result)) => Ok(result),
             Ok(other) => return Err(format!("{other:?} to a batch")),
@@ -195,7 +195,7 @@ async fn work(
             }
             Err(error) => Err(error.class()),
         };
-        lock(&ledger).answered(request, answer)?;
+        ledger.lock().answered(request, answer)?;
         sleep(Duration::from_millis(rng.random_range(1..150))).await;
     }
     Ok(())
@@ -203,7 +203,7 @@ async fn work(
 
 async fn follow(mut changes: Changes, copy: Arc<Mutex<Copy>>) {
     while let Some(event) = changes.next().await {
-        let mut copy = lock(&copy);
+        let mut copy = copy.lock();
         match &event {
             Ok(Event::Restarted) => copy.elements.clear(),
             Ok(Event::PresentItem(item)) => drop(copy.elements.insert(item.element.clone(), item.value.clone())),
@@ -228,8 +228,4 @@ pub(super) async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Re
             result => return result,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -85,7 +85,7 @@ impl Load {
 
     /// Returns the longest times in which one client got no answer, between `from` and `to`.
     pub(super) fn gaps(&self, from: Instant, to: Instant) -> Gaps {
-        let longest = |tasks: &[Answers]| tasks.iter().map(|answers| gap(&lock(answers), from, to)).max();
+        let longest = |tasks: &[Answers]| tasks.iter().map(|answers| gap(&answers.lock(), from, to)).max();
         Gaps { writes: longest(&self.writes).unwrap_or_default(), reads: longest(&self.reads).unwrap_or_default() }
     }
 
@@ -95,7 +95,7 @@ impl Load {
         while let Some(ended) = self.tasks.join_next().await {
             ended?;
         }
-        Ok((self.ledger, lock(&self.errors).clone()))
+        Ok((self.ledger, self.errors.lock().clone()))
     }
 }
 
@@ -107,10 +107,6 @@ fn gap(answers: &[Instant], from: Instant, to: Instant) -> Duration {
     pairs.map(|pair| pair[1] - pair[0]).max().unwrap_or(to - from)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 struct Teller {
     stop: Arc<AtomicBool>,
     answers: Answers,
@@ -120,8 +116,8 @@ struct Teller {
 impl Teller {
     fn told<T>(&self, what: &str, answer: Result<T, duet_client::ClientError>) {
         match answer {
-            Ok(_) => lock(&self.answers).push(Instant::now()),
-            Err(error) => lock(&self.errors).push(format!("{what}: {error}")),
+            Ok(_) => self.answers.lock().push(Instant::now()),
+            Err(error) => self.errors.lock().push(format!("{what}: {error}")),
         }
     }
 }
