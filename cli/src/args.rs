@@ -316,6 +316,9 @@ pub(crate) struct Put {
     /// Delete the value after this time, such as 90s, 12h or 30d
     #[arg(long, value_parser = lifetime, value_name = "TIME")]
     pub(crate) ttl: Option<Duration>,
+    /// Set a counter to the value, which must be a whole number
+    #[arg(long)]
+    pub(crate) counter: bool,
     #[command(flatten)]
     pub(crate) escapes: Escapes,
 }
@@ -380,7 +383,7 @@ pub(crate) struct Get {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Print the value without a newline after it
+    /// Print the value without a newline after it, and unchanged also on a terminal
     #[arg(long)]
     pub(crate) raw: bool,
     /// Print the version before the value, for use with `duet cas --expect`

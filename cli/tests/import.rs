@@ -131,7 +131,8 @@ fn exports_of_other_stores_are_read() {
     let etcd = "{\"header\":{\"revision\":8},\"kvs\":[{\"key\":\"L2E=\",\"create_revision\":2,\"mod_revision\":2,\"version\":1,\
                 \"value\":\"b25lCnR3bw==\",\"lease\":55},{\"key\":\"L2I=\",\"create_revision\":3,\"mod_revision\":3,\"version\":1}],\
                 \"count\":2}\n";
-    reads("etcd.json", etcd, &[], &[("/a", "one\ntwo"), ("/b", "")]);
+    reads("etcd.json", etcd.replace(",\"lease\":55", ""), &[], &[("/a", "one\ntwo"), ("/b", "")]);
+    reads("etcd.json", etcd, &[], &[("/b", "")]);
     assert!(try_import("etcd.json", etcd, &[]).err.contains("1 key has a lease"));
     reads("none.json", "{\"header\":{\"revision\":8}}", &[], &[]);
     let limited = etcd.replace("\"count\"", "\"more\":true,\"count\"");
@@ -383,4 +384,21 @@ fn a_directory_and_contradicting_options_are_refused() {
     assert!(ended.code == Some(1) && ended.err.contains("is a directory"), "{}", ended.err);
     let ended = duet(&["import", "shop", "-", "--format", "jsonl", "--delimiter", ";", "--dry-run"], b"");
     assert!(ended.code == Some(2) && ended.err.contains("--delimiter"), "{}", ended.err);
+}
+
+#[test]
+fn a_field_of_duet_is_understood_or_refused() {
+    let login = |end: &str| format!(r#"{{"key":"login","value":"v","expires_ms":{end}}}"#);
+    assert_eq!(try_import("a.jsonl", login(r#""4102444800000""#), &[]).out, login("4102444800000") + "\n");
+    reads("a.jsonl", login("null"), &[], &[("login", "v")]);
+    for end in [r#""2100-01-01T00:00:00Z""#, "-1", "true", "[]"] {
+        refuses("a.jsonl", login(end), &[], &["line 1", "expires_ms", "milliseconds since 1970"]);
+    }
+    for (fields, advice) in [
+        (r#""type":"counter""#, "\"counter\" instead"),
+        (r#""type":"Map","field":"apples""#, "\"field_value\" instead"),
+        (r#""member":"red""#, "expected one of"),
+    ] {
+        refuses("a.jsonl", format!(r#"{{"key":"k",{fields},"value":"5"}}"#), &[], &["key k", advice]);
+    }
 }

@@ -61,6 +61,11 @@ impl Batch {
         self.push(Action::Typed(action))
     }
 
+    /// Sets a counter, as [`Counter::set`](crate::Counter::set) does.
+    pub fn set_counter(self, key: impl IntoBytes, number: i64) -> Batch {
+        self.typed(TypedAction::Put(Element::counter(key), number.to_string().into()))
+    }
+
     /// Reads a key.
     pub fn get(self, key: impl IntoBytes) -> Batch {
         self.push(Action::get(key.into_bytes()))

@@ -113,6 +113,7 @@ mod plan;
 mod pool;
 mod request;
 mod retry;
+mod safeguards;
 mod scan;
 mod seen;
 mod state;
@@ -136,9 +137,10 @@ pub use duet_proto::{
     GroupRole, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level,
     LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, NamedRightsTable, NamespaceId, NamespaceInfo,
     NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern,
-    Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, Recorded, Recording, Resource, Retention, Revisions, Right,
-    RightsChange, RightsFault, RightsTable, Role, ScanLimit, Stamp, SwitchInfo, SwitchPast, SwitchProgress,
-    SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
+    Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention,
+    Revisions, Right, RightsChange, RightsFault, RightsTable, Role, Safeguards, ScanLimit, Stamp, SwitchInfo,
+    SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User,
+    WhenFull, Whoami, audit, limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};

@@ -43,7 +43,7 @@ impl Client {
         .await
     }
 
-    async fn of_each<T>(
+    pub(crate) async fn of_each<T>(
         &self,
         request: &Request,
         read: fn(&Response) -> Option<T>,

@@ -123,6 +123,15 @@ impl Counter {
         self.0.add(Bytes::new(), amount).await
     }
 
+    /// Sets the number. Unlike an addition, this can be repeated: of two numbers that are set at the same time, the later one
+    /// wins. Additions that the member has not seen are added to it. Needs feature level 4.
+    ///
+    /// # Errors
+    /// As [`Namespace::put`], and `WrongType`.
+    pub async fn set(&self, number: i64) -> Result<(), ClientError> {
+        self.0.namespace.batch().set_counter(self.0.key.clone(), number).run().await.map(drop)
+    }
+
     /// Returns the number, or `None` if the counter does not exist. A sum beyond 64 bits is returned as the nearest one.
     ///
     /// # Errors

@@ -1,6 +1,10 @@
 //! The configuration of the engine.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::AtomicU32},
+    time::Duration,
+};
 
 use duet_proto::{Boot, Level, NodeId};
 use duet_store::Feeds;
@@ -15,6 +19,8 @@ pub struct Config {
     /// The highest feature level that this build supports. A replica stops at a log command that it
     /// cannot read.
     pub newest: Level,
+    /// The feature level of the cluster, as far as this node knows. It selects the rules for new entries.
+    pub level: Arc<AtomicU32>,
     /// The tick of Raft's clock, 5 ms to 1 s. Default 50 ms.
     pub tick: Duration,
     /// The range of the election timeout in ticks. Each group draws a new value every time. Must
@@ -76,6 +82,11 @@ impl Default for Offload {
 }
 
 impl Config {
+    /// Returns the feature level of the cluster.
+    pub(crate) fn level(&self) -> Level {
+        Level(self.level.load(std::sync::atomic::Ordering::Relaxed))
+    }
+
     /// Returns the default configuration for a node.
     #[must_use]
     pub fn new(node: NodeId, boot: Boot) -> Config {
@@ -83,6 +94,7 @@ impl Config {
             node,
             boot,
             newest: Level::NEWEST,
+            level: Arc::new(Level::FIRST.0.into()),
             tick: Duration::from_millis(50),
             election: 12..20,
             heartbeat: 2,

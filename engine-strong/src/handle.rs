@@ -2,6 +2,7 @@
 
 mod reads;
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::Sum,
@@ -9,7 +10,8 @@ use std::{
 };
 
 use duet_proto::{
-    Answer, DataRequest, Epoch, EpochId, Error, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome, Stamp,
+    Answer, DataRequest, Epoch, EpochId, Error, Level, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome,
+    Stamp,
 };
 use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
 use parking_lot::Mutex;
@@ -248,6 +250,7 @@ pub struct Handle {
     pub(crate) board: Arc<Mutex<Board>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) level: Arc<AtomicU32>,
     /// The table that was needed last.
     pub(crate) ended: Arc<Mutex<Ended>>,
 }
@@ -328,7 +331,7 @@ impl Handle {
 
     /// Proposes a command of the node itself and waits until it is applied here. Returns the stamp
     /// of the answer. Lost proposals are repeated, because applying them twice does no harm. Commands
-    /// of a later [`Level`](duet_proto::Level) than that of the cluster stop replicas of older builds.
+    /// of a later [`Level`] than that of the cluster stop replicas of older builds.
     ///
     /// # Errors
     /// Those of [`Handle::call`] for a write.
@@ -358,6 +361,11 @@ impl Handle {
     #[must_use]
     pub fn feed(&self, namespace: NamespaceId) -> Arc<Feed> {
         self.feeds.of(namespace)
+    }
+
+    /// Tells the engine the feature level of the cluster. Later proposals are applied by its rules.
+    pub fn set_level(&self, level: Level) {
+        self.level.fetch_max(level.0, Ordering::Relaxed);
     }
 
     /// Ends the watches of a namespace that this node no longer has.

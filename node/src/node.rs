@@ -177,6 +177,10 @@ impl Node {
         let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
         let mut settings = Settings::new(&config, start, &build, process, seed);
+        if seed.is_some() {
+            // A simulation repeats every byte.
+            settings.router.secret = duet_router::Secret::default();
+        }
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
         let settings = if cfg!(feature = "planted") { settings.plant(parts.planted) } else { settings };

@@ -162,6 +162,7 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         value_max: config.limits.value_bytes,
         build,
         process,
+        secret: duet_router::Secret(rand::random()),
         gate: duet_gate::Config { fair: config.limits.fair, files: config.audit.clone(), planted: None },
         planted: None,
     }

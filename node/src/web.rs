@@ -56,7 +56,8 @@ impl Authenticator for Browser {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
         let Console { host, tls, sessions, .. } = &*self.console;
         let gate = host.gate();
-        let (who, address) = (duet_front::person(token, &self.caller, &*gate.policy())?, self.caller.address);
+        let (who, address) =
+            (duet_front::person(token, &self.caller, &*gate.policy(), gate.now_ms())?, self.caller.address);
         let mut sessions = sessions.lock();
         let known = sessions.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
         let session = match known.and_then(|at| sessions.remove(at)) {
@@ -80,8 +81,12 @@ impl Authenticator for Browser {
         Box::pin(async move {
             let (gate, users) = (self.console.host.gate(), &self.console.users);
             gate.catch_up().await;
-            let token = users.log_in(user, password, &*gate.policy()).await;
-            token.inspect_err(|denied| self.caller.note_refusal(gate, "log in", Some(user), *denied)).ok()
+            let token = users.log_in(user, password, &*gate.policy(), gate.now_ms()).await;
+            let token =
+                token.inspect_err(|denied| self.caller.note_refusal(gate, "log in", Some(user), *denied)).ok()?;
+            self.caller
+                .note_login(gate, duet_front::person(Some(&token), &self.caller, &*gate.policy(), gate.now_ms())?);
+            Some(token)
         })
     }
 }

@@ -162,6 +162,37 @@ pub enum Admin {
         /// The namespace.
         name: NamespaceName,
     },
+    /// Forbids or allows switches of the mode. This and all later requests exist from protocol version 4 on.
+    SetPinned {
+        /// The namespace.
+        name: NamespaceName,
+        /// Whether switches are refused.
+        pinned: bool,
+    },
+    /// Begins or ends a restore, during which only the administrators of the cluster are served.
+    SetRestoring {
+        /// The namespace. It need not exist yet.
+        name: NamespaceName,
+        /// Whether the restore is under way.
+        restoring: bool,
+    },
+    /// Raises the revision of a namespace above that of the present time. Its history begins again there.
+    RaiseRevision {
+        /// The namespace.
+        name: NamespaceName,
+        /// A revision that the new one must exceed, too.
+        above: u64,
+    },
+    /// Returns the safeguards of a namespace.
+    ShowSafeguards {
+        /// The namespace.
+        name: NamespaceName,
+    },
+    /// Returns the clients of the node that answers that have lately used comparisons.
+    ListComparing {
+        /// The namespace.
+        name: NamespaceName,
+    },
 }
 
 impl Admin {
@@ -189,7 +220,12 @@ impl Admin {
             | Admin::SetQuota { name, .. }
             | Admin::SetRecording { name, .. }
             | Admin::ShowTerms { name }
-            | Admin::Recount { name } => Some(name),
+            | Admin::Recount { name }
+            | Admin::SetPinned { name, .. }
+            | Admin::SetRestoring { name, .. }
+            | Admin::RaiseRevision { name, .. }
+            | Admin::ShowSafeguards { name, .. }
+            | Admin::ListComparing { name, .. } => Some(name),
         }
     }
 
@@ -207,6 +243,8 @@ impl Admin {
                 | Admin::ListUngranted { .. }
                 | Admin::ShowTerms { .. }
                 | Admin::Recount { .. }
+                | Admin::ShowSafeguards { .. }
+                | Admin::ListComparing { .. }
         )
     }
 
@@ -224,6 +262,11 @@ impl Admin {
             | Admin::SetRecording { .. }
             | Admin::ShowTerms { .. }
             | Admin::Recount { .. } => 3,
+            Admin::SetPinned { .. }
+            | Admin::SetRestoring { .. }
+            | Admin::RaiseRevision { .. }
+            | Admin::ShowSafeguards { .. }
+            | Admin::ListComparing { .. } => 4,
             _ => 1,
         }
     }

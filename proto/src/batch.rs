@@ -315,7 +315,7 @@ impl Action {
     pub(crate) fn version(&self) -> u32 {
         match self {
             Action::Abort { .. } => 4,
-            Action::Typed(_) => 3,
+            Action::Typed(action) => action.version(),
             Action::If { conditions, .. } if conditions.iter().any(|it| matches!(it.test, Test::Element(..))) => 3,
             Action::Read { .. }
             | Action::Put { .. }
@@ -331,7 +331,9 @@ impl Action {
             Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
                 key.len() + value.len()
             }
-            Action::Typed(TypedAction::Put(Element { key, name, .. }, value)) => key.len() + name.len() + value.len(),
+            Action::Typed(TypedAction::Put(element, value) | TypedAction::Restore(element, value)) => {
+                element.key.len() + element.name.len() + value.len()
+            }
             Action::Typed(TypedAction::Add(Element { key, name, .. }, _)) => key.len() + name.len(),
             _ => 0,
         }

@@ -101,6 +101,12 @@ impl fmt::Display for Digest {
     }
 }
 
+/// Returns the 64-bit FNV-1a hash, which the files of etcd use.
+#[must_use]
+pub fn fnv64a(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -340,8 +340,8 @@ pub enum Error {
         /// The first revision that is still there, if the namespace counts them.
         first: Option<u64>,
     },
-    /// The key has a value of another type than the write needs. From protocol version 3 on.
-    #[error("the key {} has a {}, which this write cannot change; delete it first, or use another key",
+    /// The key has a value of another type than the request needs. From protocol version 3 on.
+    #[error("the key {} has a {}, but the request is for another type; use another key, or delete this one before a write",
             quoted(.key), .found.map_or("plain value", Kind::name))]
     WrongType {
         /// The key.

@@ -31,6 +31,10 @@ impl Level {
     pub const TEAMS: Level = Level::CLOCKS;
     /// A batch can [abort](crate::Action::Abort).
     pub const ABORTS: Level = Level(4);
+    /// The same level, for [safeguards](crate::Safeguards), the secret of tokens, and revisions that never fall.
+    pub const SAFEGUARDS: Level = Level::ABORTS;
+    /// The same level, for counters that are set, and for deletes of typed values that hold against late writes.
+    pub const FINAL_DELETES: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;
 

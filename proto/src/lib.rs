@@ -33,6 +33,7 @@ mod record;
 mod request;
 mod requester;
 mod response;
+pub mod revision;
 mod rights;
 pub mod row;
 mod stamp;
@@ -47,7 +48,7 @@ pub use batch::{
     Action, ActionResult, BatchResult, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime, Parts,
     Retention, Test, parts,
 };
-pub use digest::{Digest, Summary};
+pub use digest::{Digest, Summary, fnv64a};
 pub use error::{Class, Error, QuorumView, Resource};
 pub use hlc::{ClockFault, Hlc, HlcState};
 pub use ids::{
@@ -57,7 +58,9 @@ pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
 pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
-pub use policy::{Amount, NamespacePolicy, Quota, QuotaLimit, Recorded, Recording, Usage, WhenFull};
+pub use policy::{
+    Amount, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards, Usage, WhenFull,
+};
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
 pub use request::{

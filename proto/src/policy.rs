@@ -18,6 +18,28 @@ pub struct NamespacePolicy {
     pub recording: Recording,
 }
 
+/// The settings that protect the clients of a namespace from its operators' work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// Whether switches of the mode are refused.
+    pub pinned: bool,
+    /// Whether a restore is under way. Until its end, only the administrators of the cluster are served.
+    pub restoring: bool,
+    /// The revision to which the namespace is raised, or 0.
+    pub first_revision: u64,
+    /// How often the rights table was opened. Each time ends the tokens of its users.
+    pub token_generation: u64,
+}
+
+/// A client that has lately made some kind of request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RecentClient {
+    /// The user, if the client has proved to be one.
+    pub user: Option<String>,
+    /// Its host.
+    pub host: Option<std::net::IpAddr>,
+}
+
 /// The quotas of a namespace. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {

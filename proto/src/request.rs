@@ -123,7 +123,7 @@ impl Request {
     pub fn name(&self) -> &'static str {
         match self {
             Request::Topology => "the topology",
-            _ if self.data().is_some_and(|data| data.op.version() > 3) => "batches that abort",
+            _ if self.data().is_some_and(|data| data.op.version() > 3) => "aborts, and counters that are set",
             _ if self.data().is_some_and(|data| data.op.version() > 2) => "counters, sets and maps",
             Request::Data(DataRequest { op: Op::Watch(_), .. }) => "watches",
             Request::Data(DataRequest { op: Op::Lease { .. } | Op::Leases { .. }, .. }) => "leases",
@@ -138,6 +138,7 @@ impl Request {
             Request::Admin(Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }) => {
                 "histories"
             }
+            Request::Admin(admin) if admin.version() > 3 => "pins and other safeguards",
             Request::Admin(admin) if admin.version() > 2 => "rights and quotas",
             Request::Whoami | Request::Usage { .. } => "rights and quotas",
             Request::Admin(_) => "administration",

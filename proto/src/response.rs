@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo,
-    Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus, Retention,
-    Stamp, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
+    Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus,
+    RecentClient, Retention, Safeguards, Stamp, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -62,6 +62,10 @@ pub enum Response {
     Usage(Vec<Usage>),
     /// To `Recount`: the amount of the records, and then the amount that the node had stored with them.
     Recount(Box<[Amount; 2]>),
+    /// To `SetPinned`, `SetRestoring`, `RaiseRevision` and `ShowSafeguards`.
+    Safeguards(Safeguards),
+    /// To `ListComparing`.
+    Clients(Vec<RecentClient>),
 }
 
 /// The answer to an operation on a namespace.

@@ -92,6 +92,12 @@ pub fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED)
 }
 
+/// Returns whether a plain value can have this key.
+#[must_use]
+pub fn is_plain(key: &[u8]) -> bool {
+    !key.is_empty() && !is_reserved(key)
+}
+
 /// Returns the user's key to which a record belongs.
 #[must_use]
 pub fn owner(key: &[u8]) -> Cow<'_, [u8]> {

@@ -75,7 +75,7 @@ pub enum TypedAction {
     },
     /// Adds to the number of a counter or a field: `Read`, with the new number.
     Add(Element, i64),
-    /// Adds a member, whose value must be empty, or sets a field: `Put`.
+    /// Adds a member, whose value must be empty, or sets a field: `Put`. From protocol version 4 on, it also sets a counter.
     Put(Element, Bytes),
     /// Removes an element: `Deleted`.
     Remove(Element),
@@ -93,6 +93,9 @@ pub enum TypedAction {
         /// Whether an existing lifetime is replaced.
         renew: bool,
     },
+    /// Like `Put`, but the key may have another type, too. Two sides of a partition can leave a key so, and a restore
+    /// must bring both values back. From protocol version 4 on.
+    Restore(Element, Bytes),
 }
 
 /// A condition on an element.
@@ -214,6 +217,7 @@ impl TypedAction {
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
             | TypedAction::Put(element, _)
+            | TypedAction::Restore(element, _)
             | TypedAction::Remove(element) => &element.key,
             TypedAction::Clear { key } | TypedAction::Expire { key, .. } => key,
         }
@@ -231,6 +235,14 @@ impl TypedAction {
         matches!(self, TypedAction::Remove(_) | TypedAction::Clear { .. })
     }
 
+    /// Returns the lowest protocol version that has this action.
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            TypedAction::Put(Element { kind: Kind::Counter, .. }, _) | TypedAction::Restore(..) => 4,
+            _ => 3,
+        }
+    }
+
     /// Checks the action against the limits, and returns its size in bytes without the key.
     pub(crate) fn validate(&self, value_max: usize) -> Result<usize, Error> {
         let (element, value) = match self {
@@ -240,13 +252,13 @@ impl TypedAction {
                 return check_typed_key(key).map(|()| 0);
             }
             TypedAction::Add(Element { kind: Kind::Set, .. }, _) => return invalid("a set has no numbers".into()),
-            TypedAction::Put(Element { kind: Kind::Counter, .. }, _) => {
-                return invalid("a counter can only be added to".into());
-            }
-            TypedAction::Put(Element { kind: Kind::Set, .. }, value) if !value.is_empty() => {
-                return invalid("the members of a set have no values".into());
-            }
-            TypedAction::Put(element, value) => (element, value.len()),
+            TypedAction::Put(element, value) | TypedAction::Restore(element, value) => match element.kind {
+                Kind::Counter if number(value).is_none() => {
+                    return invalid("a counter must be a whole number".into());
+                }
+                Kind::Set if !value.is_empty() => return invalid("the members of a set have no values".into()),
+                _ => (element, value.len()),
+            },
             TypedAction::Get(element)
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
@@ -347,7 +359,8 @@ mod tests {
         let wrong = [
             TypedAction::Add(element(Kind::Counter, "f"), 1),
             TypedAction::Add(element(Kind::Set, "m"), 1),
-            TypedAction::Put(element(Kind::Counter, ""), "1".into()),
+            TypedAction::Put(element(Kind::Counter, ""), "tea".into()),
+            TypedAction::Restore(element(Kind::Set, "m"), "v".into()),
             TypedAction::Put(element(Kind::Set, "m"), "v".into()),
             TypedAction::Put(element(Kind::Map, "f"), "longer value".into()),
             TypedAction::Remove(Element { name: long.clone(), ..element(Kind::Set, "") }),

@@ -43,7 +43,7 @@ mod failpoint;
 mod planted;
 mod service;
 
-pub use catalog::{Entry, View};
+pub use catalog::{Entry, NamespaceState, Secret, View};
 pub use duet_gate::Planted as GatePlanted;
 pub use planted::Planted;
 pub use service::{Config, Founder, Metrics, PeerLink, Router};

@@ -44,6 +44,8 @@ pub enum Planted {
     ChangesWithoutEntry,
     /// Checks a quota without regard to the writes under way.
     SpaceNotReserved,
+    /// Applies all log entries by the rules of feature level 3, so that late writes undo deletes.
+    RulesOfEarlierLevel,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

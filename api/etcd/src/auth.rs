@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use duet_front::{Caller, Denied};
+use duet_front::{Caller, Denied, PASSWORD_BYTES};
 use duet_proto::{
     Admin, Consistency, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Response, Right,
-    RightsChange, RightsFault, RightsTable,
+    RightsChange, RightsFault, RightsTable, Who,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -49,8 +49,12 @@ pub(crate) async fn authenticate(
 ) -> Result<pb::AuthenticateResponse, Status> {
     let gate = api.gate();
     gate.catch_up().await;
-    let token = api.users().authenticate(&request.name, &request.password, caller, &*gate.policy()).await;
+    let token =
+        api.users().authenticate(&request.name, &request.password, caller, &*gate.policy(), gate.now_ms()).await;
     let token = token.map_err(|denied| refuse(api, caller, "log in", Some(&request.name), denied))?;
+    if let Ok(guest) = api.users().access().select(Some(&token), caller, &*gate.policy(), gate.now_ms()) {
+        caller.note_login(gate, Who::Guest(guest));
+    }
     Ok(pb::AuthenticateResponse { header: header(api.selected(caller).as_ref()).await, token })
 }
 
@@ -239,6 +243,11 @@ impl Auth<'_> {
             return hash
                 .map(PasswordHash)
                 .ok_or_else(|| Status::invalid_argument("the hashed password is not in base64"));
+        }
+        if password.len() > PASSWORD_BYTES {
+            return Err(Status::invalid_argument(format!(
+                "the password is too long: bcrypt uses only {PASSWORD_BYTES} bytes"
+            )));
         }
         self.api
             .users()

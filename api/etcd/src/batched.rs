@@ -10,7 +10,7 @@ use std::{
     task::{Context, Poll, Wake, Waker, ready},
 };
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::yield_now,
@@ -29,8 +29,6 @@ pub struct Batched<T> {
     stream: T,
     buffer: BytesMut,
     delay: Option<Arc<FlushDelay>>,
-    /// What was read from the stream before.
-    received: Bytes,
 }
 
 /// The time until the other tasks have run.
@@ -50,13 +48,7 @@ impl Wake for FlushDelay {
 impl<T> Batched<T> {
     /// Returns a stream that writes to another one.
     pub fn new(stream: T) -> Batched<T> {
-        Batched { stream, buffer: BytesMut::new(), delay: None, received: Bytes::new() }
-    }
-
-    /// Returns the stream with data that was already read from it, and that comes first.
-    #[must_use]
-    pub fn after(self, received: Bytes) -> Batched<T> {
-        Batched { received, ..self }
+        Batched { stream, buffer: BytesMut::new(), delay: None }
     }
 }
 
@@ -79,11 +71,6 @@ impl<T: AsyncRead + Unpin> AsyncRead for Batched<T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.received.is_empty() {
-            let first = self.received.len().min(buffer.remaining());
-            buffer.put_slice(&self.received.split_to(first));
-            return Poll::Ready(Ok(()));
-        }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -142,16 +129,6 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
-
-    #[tokio::test]
-    async fn data_that_was_read_before_comes_first() {
-        let (near, mut far) = duplex(10);
-        far.write_all(b"second").await.unwrap();
-        drop(far);
-        let (mut batched, mut received) = (Batched::new(near).after(Bytes::from_static(b"first, ")), String::new());
-        batched.read_to_string(&mut received).await.unwrap();
-        assert_eq!(received, "first, second");
-    }
 
     #[tokio::test]
     async fn everything_arrives_in_order() {

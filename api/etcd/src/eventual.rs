@@ -3,7 +3,7 @@
 //! **Revisions.** There is no common order of changes, so a revision is a time with the node that has told it:
 //!
 //! ```text
-//!   milliseconds since 2024 · 4096 + node · 2       greater than any revision of a strong namespace, and below 2^53
+//!   milliseconds since 2024 · 4096 + node · 2       greater than the revisions of earlier epochs, and below 2^53
 //! ```
 //!
 //! The last bit tells a watch from a revision on from one after it: the next number belongs to no other node.
@@ -24,6 +24,8 @@
 //! Each home counts the numbers up, and follows its clock in milliseconds, so that it does not use the last ones again
 //! after a restart.
 
+use duet_front::Route;
+use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -31,8 +33,9 @@ use std::{
 };
 
 use duet_proto::{
-    Action, ActionResult, Consistency, Error, KeyRange, LeaseChange, LeaseId, Lifetime, Mode, NodeId, Op, Outcome,
-    Watch, WatchCursor, WatchStart, limits,
+    Action, ActionResult, Consistency, Constraint, DataRequest, Error, KeyRange, LeaseChange, LeaseId, Lifetime,
+    Mode, NodeId, Op, Operation, Outcome, Response, Token, Watch, WatchCursor, WatchStart, limits,
+    revision::{self as revisions, FIRST},
 };
 use parking_lot::{Mutex, MutexGuard};
 use tonic::{Code, Status};
@@ -45,12 +48,8 @@ use crate::{
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
-/// 2024-01-01, in milliseconds since 1970.
-const BEGIN_MS: u64 = 1_704_067_200_000;
-/// The bits of a revision that name a node.
-const NODE_BITS: u32 = 12;
-/// No strong namespace reaches this revision.
-const FIRST: u64 = 1 << 40;
+/// The bits of a revision, and of a lease's id, that name a node.
+const NODE_BITS: u32 = revisions::LOW_BITS;
 /// The bits of a lease's id for its time in seconds.
 const TIME_BITS: u32 = 24;
 /// Half a year, in seconds. An id with this time or a longer one stands for the longest lifetime of a value.
@@ -58,12 +57,17 @@ const LONGEST_S: u64 = (1 << TIME_BITS) - 1;
 /// A client that continues from a revision on, and not after it, wants the changes that it was told with this revision.
 /// They may be so much older, in milliseconds.
 const DELAY_MS: u64 = 1000;
+/// The time for which the delete of a range waits for another member, and then for its writes.
+const GATHER: Duration = Duration::from_millis(500);
 /// How many revisions of other nodes are remembered.
 const SOUGHT: usize = 10_000;
 
 /// Returns the revision of a time.
 pub(crate) fn revision(ms: u64, node: NodeId) -> u64 {
-    (ms.saturating_sub(BEGIN_MS) << NODE_BITS | node_bits(node)).max(FIRST)
+    match revisions::of_time(ms) {
+        FIRST => FIRST,
+        first => first | node_bits(node),
+    }
 }
 
 /// Returns the end of each revision that a node tells, which is even.
@@ -71,7 +75,7 @@ fn node_bits(node: NodeId) -> u64 {
     u64::from(node.0) << 1 & ((1 << NODE_BITS) - 1)
 }
 
-/// Returns whether a revision belongs to an eventual namespace.
+/// Returns whether a revision is a time: one of an eventual epoch, or of a strong epoch after it.
 pub(crate) fn is_time(revision: u64) -> bool {
     revision >= FIRST
 }
@@ -79,7 +83,7 @@ pub(crate) fn is_time(revision: u64) -> bool {
 /// Returns the time of a revision, in milliseconds since 1970, if this node has told the revision.
 fn time_of(revision: u64, node: NodeId) -> Option<u64> {
     let told_here = revision > FIRST && revision & ((1 << NODE_BITS) - 1) == node_bits(node);
-    told_here.then(|| BEGIN_MS + (revision >> NODE_BITS))
+    told_here.then(|| revisions::time_of(revision))
 }
 
 /// The numbers in the ids of leases.
@@ -116,6 +120,8 @@ fn lease_facts(lease: LeaseId) -> (u64, NodeId) {
 pub(crate) struct Eventual {
     /// 0 if the mode is not known yet, 1 for strong, 2 for eventual.
     mode: AtomicU64,
+    /// The last result of [`EtcdNamespace::first_time`].
+    pub(crate) first_ms: AtomicU64,
     positions: Mutex<Positions>,
     /// Revisions of other nodes, each from the first watch that began there.
     sought: Mutex<BTreeSet<u64>>,
@@ -231,12 +237,38 @@ impl EtcdNamespace {
     /// Remembers the present position of an eventual namespace, unless the last one is young. Without it, some watches
     /// have to begin with the present state.
     pub(crate) async fn remember(&self) {
+        let now_ms = || self.now_ms().max(self.first_time());
         if self.eventual().is_known()
-            && self.eventual().positions().is_due(self.now_ms())
+            && self.is_position_due(now_ms())
             && let Ok(position) = self.position().await
         {
-            self.eventual().positions().add(self.now_ms(), position);
+            self.eventual().positions().add(now_ms(), position);
         }
+    }
+
+    fn is_position_due(&self, now_ms: u64) -> bool {
+        self.eventual().positions().is_due(now_ms)
+    }
+
+    /// Makes a member receive the writes of all members that answer, and returns it.
+    ///
+    /// The delete of a range removes only the keys that its member has. A client with several addresses has no session, and
+    /// may just have written one through another member.
+    pub(crate) async fn gather(&self) -> Option<NodeId> {
+        let ask = async |member, tokens| {
+            let request =
+                DataRequest { tokens, ..DataRequest::new(self.name().clone(), Op::Batch { actions: Vec::new() }) };
+            match self.monitor(Route::Node(member), Operation::Data(request, Constraint::None), GATHER).await {
+                Ok(Response::Data(answer)) => Some((member, answer.meta.token?)),
+                _ => None,
+            }
+        };
+        let tokens = join_all(self.members().into_iter().map(|member| ask(member, Vec::new()))).await;
+        let tokens: BTreeMap<NodeId, Token> = tokens.into_iter().flatten().collect();
+        let (&member, own) = tokens.get_key_value(&self.node()).or_else(|| tokens.first_key_value())?;
+        let missing = tokens.values().filter(|token| token.epoch == own.epoch && *token != own);
+        join_all(missing.map(|token| ask(member, vec![token.clone()]))).await;
+        Some(member)
     }
 
     /// Returns a position before all changes that a client lacks which wants those from the revision `first` on. `None` if
@@ -311,10 +343,16 @@ impl EtcdNamespace {
         Err(error::timed_out())
     }
 
+    /// Returns whether the id of a lease names a node of the cluster. The id of a lease from etcd has no home and no time, so
+    /// only its values show that the lease exists.
+    pub(crate) fn has_home(&self, lease: LeaseId) -> bool {
+        self.has_node(lease_facts(lease).1)
+    }
+
     /// Runs an operation of a lease in an eventual namespace at the home of the lease.
     pub(crate) async fn at_home(&self, lease: LeaseId, op: Op) -> Result<duet_proto::Answer, Status> {
         let (_, home) = lease_facts(lease);
-        if home != self.node() && home != NodeId(0) {
+        if home != self.node() && self.has_home(lease) {
             match self.ask_member(Some(home), Consistency::Local, op.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(cause @ (Error::LeaseNotFound { .. } | Error::Denied(_) | Error::QuotaExceeded { .. })) => {
@@ -346,12 +384,12 @@ mod tests {
         let end_of_2090 = 3_818_447_999_000;
         let last = revision(end_of_2090, NodeId(u32::MAX));
         assert!(last < 1 << 53 && is_time(last) && is_time(revision(0, NodeId(1))));
-        assert!(revision(BEGIN_MS * 2, NodeId(5)) < revision(BEGIN_MS * 2 + 1, NodeId(1)));
+        assert!(revision(revisions::time_of(0) * 2, NodeId(5)) < revision(revisions::time_of(0) * 2 + 1, NodeId(1)));
     }
 
     #[test]
     fn only_one_node_knows_the_position_of_a_revision() {
-        let told = revision(BEGIN_MS * 2, NodeId(1));
+        let told = revision(revisions::time_of(0) * 2, NodeId(1));
         for first in [told, told + 1] {
             let knows = |node: &u32| [first - 1, first].iter().any(|told| time_of(*told, NodeId(*node)).is_some());
             assert_eq!((1..64).filter(knows).collect::<Vec<_>>(), [1], "a watch from {first} on");
@@ -371,7 +409,7 @@ mod tests {
     fn no_lease_gets_an_id_twice() {
         let (node, mut ids) = (NodeId(3), BTreeSet::new());
         // Two starts of a node, each with more leases than milliseconds.
-        for begin_ms in [BEGIN_MS, BEGIN_MS + 40_000] {
+        for begin_ms in [revisions::time_of(0), revisions::time_of(0) + 40_000] {
             let numbers = LeaseNumbers::default();
             ids.extend((0..35_000).map(|n| numbers.next(begin_ms + n / 10, 30, node)));
         }

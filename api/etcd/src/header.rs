@@ -1,8 +1,8 @@
 //! The header of every answer.
 
-use duet_proto::{NamespaceName, NodeId};
+use duet_proto::{NamespaceName, NodeId, fnv64a};
 
-use crate::{snapshot::fnv64a, wire::etcdserverpb::ResponseHeader};
+use crate::wire::etcdserverpb::ResponseHeader;
 
 /// The parts of a header that are the same for all answers of a namespace on this node.
 #[derive(Clone, Copy, Debug)]

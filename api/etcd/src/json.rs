@@ -34,6 +34,7 @@ const MESSAGE_BYTES: usize = 4 << 20;
 pub(crate) fn routes(api: Api) -> Router {
     Router::new()
         .route("/v3/{*call}", post(call))
+        .route("/v3beta/{*call}", post(call))
         .route("/version", get(version))
         .route("/metrics", get(metrics_text))
         .route("/health", get(health::health))

@@ -271,7 +271,7 @@ impl EtcdNamespace {
         };
         let mut prev_kv = None;
         if previous && !done.results.is_empty() {
-            prev_kv = self.present_values(done.results.remove(0), done.at.before())?.pop();
+            prev_kv = self.values_beside_writes(done.results.remove(0), done.at.before())?.pop();
         }
         Ok(PutResponse { header: self.header(done.at), prev_kv })
     }
@@ -282,23 +282,31 @@ impl EtcdNamespace {
         }
         let mut rest = key_range(&request.key, &request.range_end);
         self.free();
+        let member =
+            if rest.only_key().is_none() && self.is_eventual() { Box::pin(self.gather()).await } else { None };
         let (mut deleted, mut prev_kvs) = (0, Vec::new());
         loop {
+            // A client must not take the error of a later part for a refusal of the whole request.
+            let failed = |status: Status| match deleted {
+                0 => status,
+                _ => Status::unknown(format!("{deleted} keys were deleted, and then: {}", status.message())),
+            };
             let (mut part, mut actions) = (rest.clone(), Vec::with_capacity(2));
             let mut limit = limits::DELETED_KEYS as u32;
             if request.prev_kv {
-                part = self.fitting(&rest).await?;
+                part = self.fitting(&rest).await.map_err(failed)?;
                 actions.push(Action::Read { range: part.clone(), limit: 0, keys_only: false });
                 limit = 0;
             }
             actions.push(Action::Delete { range: part.clone(), limit });
-            let mut done = self.batch(Consistency::Linearizable, actions).await?;
+            let done = self.try_batch_on(member, Consistency::Linearizable, actions).await;
+            let mut done = done.map_err(|error| failed(error::status(&error)))?;
             let Some(ActionResult::Deleted { keys, more }) = done.results.pop() else {
                 return Err(Status::internal("a deletion has no result"));
             };
             deleted += i64::from(keys);
             if let Some(read) = done.results.pop() {
-                prev_kvs.extend(self.present_values(read, done.at.before())?);
+                prev_kvs.extend(self.values_beside_writes(read, done.at.before())?);
             }
             if !more && part == rest {
                 return Ok(DeleteRangeResponse { header: self.header(done.at), deleted, prev_kvs });

@@ -84,8 +84,8 @@ impl EtcdNamespace {
             Outcome::Lease { ttl_ms, revision } => {
                 let at = self.read_point(revision, &answer.meta, began);
                 let ttl_ms = match at.mode {
-                    Mode::Strong => ttl_ms,
-                    Mode::Eventual => self.eventual().full_time(id, ttl_ms),
+                    Mode::Eventual if self.has_home(id) => self.eventual().full_time(id, ttl_ms),
+                    Mode::Strong | Mode::Eventual => ttl_ms,
                 };
                 Ok((ttl_ms, at))
             }

@@ -29,6 +29,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod auth;
+mod authority;
 mod backup;
 mod batched;
 mod calls;

@@ -14,7 +14,7 @@ use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, Constraint, DataRequest, Entry, Epoch,
     Error, KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Operation, Outcome,
-    Place, Query, Response, Revisions, Stamp, WatchCursor,
+    Place, Query, Response, Revisions, Stamp, WatchCursor, revision,
 };
 use tokio::time::sleep;
 use tonic::Status;
@@ -208,6 +208,25 @@ impl EtcdNamespace {
         self.state.host.id()
     }
 
+    pub(crate) fn has_node(&self, node: NodeId) -> bool {
+        self.state.host.has_node(node)
+    }
+
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        self.state.host.members(self.name())
+    }
+
+    /// Returns whether the namespace is eventual in this node's catalog.
+    pub(crate) fn is_eventual(&self) -> bool {
+        self.state.host.namespace(self.name()).is_some_and(|known| known.mode == Mode::Eventual)
+    }
+
+    /// Returns the first time whose revisions are above those of earlier epochs. A strong epoch begins a little ahead of
+    /// the clock, so this time may not have come yet.
+    pub(crate) fn first_time(&self) -> u64 {
+        revision::time_of(self.state.host.last_revision(self.name())) + 1
+    }
+
     pub(crate) fn counts(&self) -> &Counts {
         &self.state.counts
     }
@@ -248,13 +267,27 @@ impl EtcdNamespace {
     }
 
     /// Runs a batch, for callers that must know the error.
-    pub(crate) async fn try_batch(&self, consistency: Consistency, actions: Vec<Action>) -> Result<Done, Error> {
+    pub(crate) fn try_batch(
+        &self,
+        consistency: Consistency,
+        actions: Vec<Action>,
+    ) -> impl Future<Output = Result<Done, Error>> {
+        self.try_batch_on(None, consistency, actions)
+    }
+
+    /// Runs a batch on any member, or `only` on one.
+    pub(crate) async fn try_batch_on(
+        &self,
+        only: Option<NodeId>,
+        consistency: Consistency,
+        actions: Vec<Action>,
+    ) -> Result<Done, Error> {
         if self.eventual().is_known() {
             // A watch may continue from the revision of this answer.
             Box::pin(self.remember()).await;
         }
         let began = self.began();
-        let answer = self.ask(consistency, Op::Batch { actions }).await?;
+        let answer = self.ask_member(only, consistency, Op::Batch { actions }).await?;
         match answer.outcome {
             Outcome::Batch(BatchResult { revision, compacted, results, .. }) => {
                 let at = ReadPoint { compacted, ..self.read_point(revision, &answer.meta, began) };
@@ -301,7 +334,17 @@ impl EtcdNamespace {
 
     /// Asks a node about its state. Every etcd client may know the members of its namespace and their state.
     pub(crate) async fn query(&self, route: Route, query: Query, timeout: Duration) -> Result<Response, Error> {
-        self.state.host.call(Origin::Monitor, Call { operation: Operation::Query(query), route, timeout }).await
+        self.monitor(route, Operation::Query(query), timeout).await
+    }
+
+    /// Runs an operation that needs no right, because it reveals no data.
+    pub(crate) async fn monitor(
+        &self,
+        route: Route,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<Response, Error> {
+        self.state.host.call(Origin::Monitor, Call { operation, route, timeout }).await
     }
 
     /// Runs an operation of administration for the client.
@@ -355,7 +398,15 @@ impl EtcdNamespace {
 
     fn read_point_in(&self, mode: Mode, revision: u64, epoch: Epoch, time_ms: u64) -> ReadPoint {
         self.state.eventual.note(mode);
-        let revision = if mode == Mode::Eventual { eventual::revision(time_ms, self.node()) } else { revision };
+        let revision = match mode {
+            Mode::Strong => revision,
+            Mode::Eventual => {
+                let first_ms = self.first_time();
+                self.eventual().first_ms.store(first_ms, Relaxed);
+                self.eventual().positions().issue(first_ms);
+                eventual::revision(time_ms.max(first_ms), self.node())
+            }
+        };
         ReadPoint { revision, epoch, mode, compacted: 0, term: self.state.term.latest(epoch) }
     }
 
@@ -368,6 +419,12 @@ impl EtcdNamespace {
         let begins = at.mode == Mode::Strong && at.compacted == 0 && self.keeps_history();
         let (created, changed) = (at.revision, at.revision);
         self.translate(read, at.mode, begins.then_some(Revisions { created, changed, writes: 1 }))
+    }
+
+    /// Translates the entries that a batch with writes has read. Its answer must not fail, because the writes are done. So
+    /// entries without revisions get that of the answer, also in a namespace without a history.
+    pub(crate) fn values_beside_writes(&self, read: ActionResult, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
+        self.translate(read, at.mode, Some(Revisions { created: at.revision, changed: at.revision, writes: 1 }))
     }
 
     /// Translates the entries of a read as of a revision, or of an eventual namespace.
@@ -403,7 +460,8 @@ impl EtcdNamespace {
             (Some(revisions), Mode::Strong) => (revisions.created, revisions.changed, revisions.writes),
             (None, Mode::Strong) => return Err(self.without_history()),
             (_, Mode::Eventual) => {
-                let revision = eventual::revision(stamp.hlc.millis(), stamp.node);
+                let revision =
+                    eventual::revision(stamp.hlc.millis().max(self.eventual().first_ms.load(Relaxed)), stamp.node);
                 (revision, revision, 1)
             }
         };

@@ -18,6 +18,7 @@ use tokio::{
 use tonic::{codec::CompressionEncoding, service::Routes};
 
 use crate::{
+    authority::Lenient,
     batched::Batched,
     calls::{Starter, WithCalls},
     connection::Connection,
@@ -44,7 +45,7 @@ const STREAMS: u32 = 10_000;
 /// bytes. A stream of renewals cannot reach that with the first number, however many a client sends at once.
 const WINDOWS: [u32; 2] = [256 << 10, 32 << 20];
 /// The metadata of a request. Tokens of users and traces can be long.
-const HEADER_BYTES: u32 = 64 << 10;
+pub(crate) const HEADER_BYTES: u32 = 64 << 10;
 /// Calls that a client has cancelled before the node has seen them. Many end at once with a context or a process.
 const CANCELLED: usize = 10_000;
 /// Streams with errors of the client during the life of a connection. They need memory until the client is told.
@@ -53,7 +54,7 @@ const FAULTY: usize = 100_000;
 /// without requests may stay so long.
 const HEADER: Duration = Duration::from_secs(300);
 /// The beginning of a connection with HTTP/2.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The protocols that a client can choose from with TLS: gRPC needs HTTP/2, and the JSON gateway has both.
 pub const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
@@ -134,7 +135,8 @@ impl Protocol for EtcdProtocol {
             .max_pending_accept_reset_streams(CANCELLED)
             .max_local_error_reset_streams(FAULTY)
             .keep_alive_interval(Duration::from_secs(60));
-        let connection = pin!(builder.serve_connection(TokioIo::new(Batched::new(stream).after(received)), service));
+        let connection =
+            pin!(builder.serve_connection(TokioIo::new(Batched::new(Lenient::new(stream, received))), service));
         let mut connection = WithCalls::new(connection, starter);
         let mut revoked = pin!(revoked);
         let mut stopping = false;
@@ -210,6 +212,18 @@ mod tests {
 
         fn namespace(&self, _: &NamespaceName) -> Option<LocalNamespace> {
             None
+        }
+
+        fn has_node(&self, _: NodeId) -> bool {
+            true
+        }
+
+        fn members(&self, _: &NamespaceName) -> Vec<NodeId> {
+            Vec::new()
+        }
+
+        fn last_revision(&self, _: &NamespaceName) -> u64 {
+            0
         }
 
         fn term(&self, _: &NamespaceName) -> LocalTerm {

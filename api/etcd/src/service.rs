@@ -81,7 +81,7 @@ impl Api {
 
     /// Returns the namespace of a request, for the client that makes it.
     pub(crate) async fn space(&self, token: Option<&str>, caller: &Caller) -> Result<EtcdNamespace, Status> {
-        let select = || self.0.users.access().select(token, caller, &*self.gate().policy());
+        let select = || self.0.users.access().select(token, caller, &*self.gate().policy(), self.gate().now_ms());
         let guest = match select() {
             Ok(guest) => guest,
             Err(_) => {
@@ -341,6 +341,9 @@ pub(crate) fn unknown(path: &str) -> Status {
     let service = path.trim_start_matches("/etcdserverpb.").trim_start_matches("/v3/").to_ascii_lowercase();
     let instead = match service.split('/').next().unwrap_or_default() {
         "cluster" => ": members are changed with `duet node add`, `duet ns members` and `duet node remove`",
+        _ if service.contains("leader") => {
+            ": each namespace elects its leader by itself, and a node that stops hands it over"
+        }
         _ => "",
     };
     error::unsupported(format!("duetd does not support {path}{instead}"))

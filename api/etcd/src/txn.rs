@@ -74,7 +74,9 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
         }
     };
     let past = past.into_iter().map(Result::unwrap_or_default).collect();
-    AnswerBuilder { space, at: done.at, results: done.results.into_iter(), past }.txn(&request)
+    let has_written =
+        done.results.iter().any(|result| matches!(result, ActionResult::Put | ActionResult::Deleted { .. }));
+    AnswerBuilder { space, at: done.at, has_written, results: done.results.into_iter(), past }.txn(&request)
 }
 
 /// The reads as of an earlier revision, in the order of the request.
@@ -310,6 +312,7 @@ fn condition(compare: &Compare) -> Result<Condition, Status> {
 struct AnswerBuilder<'a> {
     space: &'a EtcdNamespace,
     at: ReadPoint,
+    has_written: bool,
     results: std::vec::IntoIter<ActionResult>,
     past: VecDeque<RangeResponse>,
 }
@@ -321,7 +324,7 @@ impl AnswerBuilder<'_> {
 
     fn entries(&mut self, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
         let read = self.next()?;
-        self.space.present_values(read, at)
+        if self.has_written { self.space.values_beside_writes(read, at) } else { self.space.present_values(read, at) }
     }
 
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Status> {

@@ -50,6 +50,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_HOLD_MS: u32 = 10_000;
 /// The pause between two looks for the first revision of a watch.
 const PROGRESS_LOOK: Duration = Duration::from_millis(200);
+/// The number of revisions by which a watch may begin in the future of a strong epoch whose revisions are times.
+const FUTURE: u64 = 1 << 20;
 /// The longest pause before another attempt to reach the cluster.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -324,8 +326,8 @@ impl Watches {
         match now.mode {
             _ if first == 0 => Some((position, 0)),
             Mode::Eventual => self.space.position_before(first).map(|cursor| (cursor, 0)),
-            // The revision is from a time when the namespace was eventual.
-            Mode::Strong if is_time(first) => None,
+            // The revision is from a member for which the namespace was still eventual.
+            Mode::Strong if is_time(first) && first > now.revision + FUTURE => None,
             Mode::Strong if first > now.revision => Some((position, 0)),
             // The members know whether they have all changes since then. They may have some that a client has compacted.
             Mode::Strong => {

@@ -40,10 +40,17 @@ impl Caller {
         };
         let namespace = self.namespace.clone().unwrap_or_else(NamespaceName::system);
         let requester = Requester { who: Who::Guest(Guest { namespace, user: None }), address: Some(self.address) };
-        gate.note_refusal(&requester, code, || AuditEvent {
+        gate.note(&requester, self.namespace.as_ref(), code, || AuditEvent {
             detail: claimed.map(|user| format!("as {}", quoted(user.as_bytes()))),
             ..gate.event(&requester, self.namespace.as_ref(), action)
         });
+    }
+
+    /// Notes in the audit log that the client has proved a password.
+    pub fn note_login(&self, gate: &Gate, who: Who) {
+        let namespace = if let Who::Guest(guest) = &who { Some(guest.namespace.clone()) } else { None };
+        let requester = Requester { who, address: Some(self.address) };
+        gate.note(&requester, namespace.as_ref(), "ok", || gate.event(&requester, namespace.as_ref(), "log in"));
     }
 
     /// Returns the way through the gate for a request of this connection.

@@ -27,6 +27,15 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// Returns the namespace with a name, if the node knows one.
     fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace>;
 
+    /// Returns whether a node belongs to the cluster.
+    fn has_node(&self, node: NodeId) -> bool;
+
+    /// Returns the members of a namespace.
+    fn members(&self, name: &NamespaceName) -> Vec<NodeId>;
+
+    /// Returns the revision that those of an eventual namespace must exceed: the last one of its strong epochs.
+    fn last_revision(&self, name: &NamespaceName) -> u64;
+
     /// Returns the term of a namespace: a number that rises with each leader.
     fn term(&self, name: &NamespaceName) -> LocalTerm;
 

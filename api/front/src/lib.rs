@@ -23,4 +23,4 @@ pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
 pub use host::{Call, Host, Origin, Route};
 pub use listener::{Front, FrontError, Listener, Protocol, Settings, Stream};
-pub use users::{Access, AccessError, Denied, Users, person};
+pub use users::{Access, AccessError, Denied, PASSWORD_BYTES, Users, person};

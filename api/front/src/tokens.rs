@@ -1,10 +1,8 @@
-//! Tokens. A user proves a password and gets a token, which every node accepts: it is signed with the hash of the password,
-//! which all nodes have. Another password ends all tokens of a user.
+//! Tokens. A user proves a password and gets a token, which every node accepts. Its key is the secret of the cluster
+//! together with the hash of the password. So the reader of a backup cannot sign tokens, and another password ends all
+//! tokens of a user. Their end is a time of the cluster.
 
-use std::{
-    borrow::Cow,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::borrow::Cow;
 
 use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -60,9 +58,13 @@ impl Holder<'_> {
     }
 
     /// Returns a new token.
-    pub(crate) fn token(&self, hash: &str) -> String {
-        let until = now_s() + TOKEN_S;
-        format!("{}.{until}.{}", self.encoded(), URL_SAFE_NO_PAD.encode(hmac::sign(&key(hash), &self.signed(until))))
+    pub(crate) fn token(&self, secret: &[u8], hash: &str, now_ms: u64) -> String {
+        let until = now_ms / 1000 + TOKEN_S;
+        format!(
+            "{}.{until}.{}",
+            self.encoded(),
+            URL_SAFE_NO_PAD.encode(hmac::sign(&key(secret, hash), &self.signed(until)))
+        )
     }
 }
 
@@ -86,15 +88,12 @@ impl Token<'_> {
     }
 
     /// Returns whether the token was issued for a password, and has not ended.
-    pub(crate) fn is_valid(&self, hash: &str) -> bool {
-        hmac::verify(&key(hash), &self.holder.signed(self.until), &self.signature).is_ok() && self.until > now_s()
+    pub(crate) fn is_valid(&self, secret: &[u8], hash: &str, now_ms: u64) -> bool {
+        hmac::verify(&key(secret, hash), &self.holder.signed(self.until), &self.signature).is_ok()
+            && self.until > now_ms / 1000
     }
 }
 
-fn key(hash: &str) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, hash.as_bytes())
-}
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+fn key(secret: &[u8], hash: &str) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, &[secret, hash.as_bytes()].concat())
 }

@@ -27,6 +27,8 @@ const CHECKS: usize = 2;
 const LINES: usize = 64;
 /// The cost of new hashes, as in etcd.
 const COST: u32 = 10;
+/// The longest password, in bytes. bcrypt would ignore the rest of a longer one.
+pub const PASSWORD_BYTES: usize = 71;
 
 /// The rules that select a namespace.
 #[derive(Clone, Debug, Default)]
@@ -126,12 +128,18 @@ impl Access {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn select(&self, token: Option<&str>, caller: &Caller, policy: &dyn Policy) -> Result<Guest, Denied> {
+    pub fn select(
+        &self,
+        token: Option<&str>,
+        caller: &Caller,
+        policy: &dyn Policy,
+        now_ms: u64,
+    ) -> Result<Guest, Denied> {
         let connection = caller.namespace.as_ref();
         let has_users = |namespace: &NamespaceName| self.users.values().any(|of| of == namespace);
         if let Some(text) = token.filter(|token| !token.is_empty()) {
             let token = Token::read(text);
-            if let Some(guest) = token.as_ref().and_then(|token| self.holder(token, connection, policy)) {
+            if let Some(guest) = token.as_ref().and_then(|token| self.holder(token, connection, policy, now_ms)) {
                 return Ok(guest);
             }
             // Without users, a token is not for this server. A proxy may add one, for example.
@@ -159,7 +167,13 @@ impl Access {
     }
 
     /// Returns the user of a valid token.
-    fn holder(&self, token: &Token<'_>, connection: Option<&NamespaceName>, policy: &dyn Policy) -> Option<Guest> {
+    fn holder(
+        &self,
+        token: &Token<'_>,
+        connection: Option<&NamespaceName>,
+        policy: &dyn Policy,
+        now_ms: u64,
+    ) -> Option<Guest> {
         let (namespace, user, hash, proof) = match &token.holder {
             Holder::File(user) => (self.users.get(&**user)?, &**user, self.passwords.get(&**user)?, Proof::File),
             Holder::Table(namespace, _) if connection.is_some_and(|connection| connection != namespace) => {
@@ -170,16 +184,18 @@ impl Access {
                 (namespace, &**user, &hash.0, Proof::Password(hash.fingerprint()))
             }
         };
-        token.is_valid(hash).then(|| Guest { namespace: namespace.clone(), user: Some((user.into(), proof)) })
+        token
+            .is_valid(&policy.token_secret(namespace), hash, now_ms)
+            .then(|| Guest { namespace: namespace.clone(), user: Some((user.into(), proof)) })
     }
 }
 
 /// Returns the user of a service for the whole cluster: that of the token, or else that of the client's certificate.
 #[must_use]
-pub fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy) -> Option<Who> {
+pub fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy, now_ms: u64) -> Option<Who> {
     let of_cluster = |name: &str| Who::Client { name: name.into(), role: Role::Client };
     let Some(token) = token else { return caller.certified.as_deref().map(of_cluster) };
-    match Access::default().holder(&Token::read(token)?, None, policy)? {
+    match Access::default().holder(&Token::read(token)?, None, policy, now_ms)? {
         Guest { namespace, user: Some((name, _)) } if namespace.is_system() => Some(of_cluster(&name)),
         guest => Some(Who::Guest(guest)),
     }
@@ -250,17 +266,18 @@ impl Users {
         password: &str,
         caller: &Caller,
         policy: &dyn Policy,
+        now_ms: u64,
     ) -> Result<String, Denied> {
         let (access, connection) = (self.access(), caller.namespace.as_ref());
         let table = qualified(name, connection, policy).filter(|(namespace, _)| policy.is_closed(namespace));
         let mut candidates = Vec::new();
         if let Some((namespace, hash)) = access.users.get(name).zip(access.passwords.get(name)) {
-            candidates.push((Holder::File(name.into()), Some(namespace), hash.as_str()));
+            candidates.push((Holder::File(name.into()), namespace, hash.as_str()));
         }
         if let Some((namespace, user)) = &table {
             let hash = self::password(policy, namespace, user);
             candidates.extend(
-                hash.map(|hash| (Holder::Table(namespace.clone(), (*user).into()), Some(namespace), hash.0.as_str())),
+                hash.map(|hash| (Holder::Table(namespace.clone(), (*user).into()), namespace, hash.0.as_str())),
             );
         }
         if table.is_none()
@@ -269,45 +286,59 @@ impl Users {
         {
             return Err(Denied::NoUsers);
         }
-        self.check(candidates, password, table.as_ref().map(|(namespace, _)| namespace)).await
+        self.check(candidates, password, table.as_ref().map(|(namespace, _)| namespace), policy, now_ms).await
     }
 
     /// Returns a token for [`person`]. The name is that of a user of the cluster, or `NAMESPACE/USER` in a closed namespace.
     ///
     /// # Errors
     /// [`Denied::WrongPassword`].
-    pub async fn log_in(&self, name: &str, password: &str, policy: &dyn Policy) -> Result<String, Denied> {
+    pub async fn log_in(
+        &self,
+        name: &str,
+        password: &str,
+        policy: &dyn Policy,
+        now_ms: u64,
+    ) -> Result<String, Denied> {
         let (namespace, user) = qualified(name, None, policy).unwrap_or((NamespaceName::system(), name));
         let holder = Holder::Table(namespace.clone(), user.into());
-        let candidate =
-            self::password(policy, &namespace, user).map(|hash| (holder, Some(&namespace), hash.0.as_str()));
-        self.check(Vec::from_iter(candidate), password, Some(&namespace)).await
+        let candidate = self::password(policy, &namespace, user).map(|hash| (holder, &namespace, hash.0.as_str()));
+        self.check(Vec::from_iter(candidate), password, Some(&namespace), policy, now_ms).await
     }
 
     /// Returns the token of the first holder whose hash is that of the password.
     async fn check(
         &self,
-        candidates: Vec<(Holder<'_>, Option<&NamespaceName>, &str)>,
+        candidates: Vec<(Holder<'_>, &NamespaceName, &str)>,
         password: &str,
         namespace: Option<&NamespaceName>,
+        policy: &dyn Policy,
+        now_ms: u64,
     ) -> Result<String, Denied> {
-        if candidates.is_empty() {
-            // An unknown user takes as long as a wrong password.
-            let password = password.to_owned();
-            self.in_turn(namespace, move || bcrypt::verify(password, NOBODY)).await;
-        }
+        let spent = candidates.iter().filter_map(|(.., hash)| cost(hash)).max();
         for (holder, namespace, hash) in candidates {
             let both = (password.to_owned(), hash.to_owned());
-            if self.in_turn(namespace, move || bcrypt::verify(both.0, &both.1)).await == Some(true) {
-                return Ok(holder.token(hash));
+            if self.in_turn(Some(namespace), move || bcrypt::verify(both.0, &both.1)).await == Some(true) {
+                return Ok(holder.token(&policy.token_secret(namespace), hash, now_ms));
             }
         }
+        // Every refusal takes as long as the most costly hash, so that its time does not tell which users exist.
+        let access = self.access();
+        let tables =
+            [policy.cluster(), namespace.and_then(|name| policy.rights_table_of(name))].into_iter().flatten();
+        let hashes =
+            tables.flat_map(|table| table.users.values()).filter_map(|user| Some(&user.password.as_ref()?.0));
+        let highest = hashes.chain(access.passwords.values()).filter_map(|hash| cost(hash)).max().unwrap_or(COST);
+        let pad =
+            move || padding(spent, highest).try_for_each(|cost| bcrypt::hash_with_salt("", cost, [0; 16]).map(drop));
+        self.in_turn(namespace, pad).await;
         Err(Denied::WrongPassword)
     }
 
-    /// Returns the hash of a new password for a user of a namespace. Returns `None` if the system has no randomness.
+    /// Returns the hash of a new password for a user of a namespace. Returns `None` if the password has more than
+    /// [`PASSWORD_BYTES`], or if the system has no randomness.
     pub async fn hash(&self, namespace: &NamespaceName, password: String) -> Option<PasswordHash> {
-        self.in_turn(Some(namespace), move || bcrypt::hash(password, COST)).await.map(PasswordHash)
+        self.in_turn(Some(namespace), move || bcrypt::non_truncating_hash(password, COST)).await.map(PasswordHash)
     }
 
     /// Hashes a password, after the earlier ones of the same namespace.
@@ -327,8 +358,15 @@ impl Users {
     }
 }
 
-/// The hash of a password that nobody knows.
-const NOBODY: &str = "$2b$10$abcdefghijklmnopqrstuuKX6wjh4dU2JjvTzUGQbWbqW3XAyKO3G";
+fn cost(hash: &str) -> Option<u32> {
+    hash.split('$').nth(2)?.parse().ok()
+}
+
+/// Returns the costs of the hashes that take, together with one of the cost `spent`, as long as one of the cost `highest`.
+/// Each step of the cost doubles the time.
+fn padding(spent: Option<u32>, highest: u32) -> std::ops::Range<u32> {
+    spent.map_or(highest..highest + 1, |spent| spent..highest)
+}
 
 #[cfg(test)]
 mod tests {
@@ -348,7 +386,7 @@ mod tests {
 
     /// The namespaces `kube`, `orders`, `plain` and `team`. The last one has this rights table.
     #[derive(Default)]
-    struct Catalog(RightsTable);
+    struct Catalog(RightsTable, u8);
 
     impl Policy for Catalog {
         fn revision(&self) -> u64 {
@@ -370,6 +408,10 @@ mod tests {
             Vec::new()
         }
 
+        fn token_secret(&self, _: &NamespaceName) -> Vec<u8> {
+            vec![self.1; 32]
+        }
+
         fn namespace_policy(&self, _: NamespaceId) -> NamespacePolicy {
             NamespacePolicy::default()
         }
@@ -377,11 +419,14 @@ mod tests {
 
     fn closed(user: &str, password: &str) -> Catalog {
         let password = Some(PasswordHash(bcrypt::hash(password, 4).unwrap()));
-        Catalog(RightsTable {
-            closed: true,
-            users: [(user.into(), User { password, ..User::default() })].into(),
-            ..RightsTable::default()
-        })
+        Catalog(
+            RightsTable {
+                closed: true,
+                users: [(user.into(), User { password, ..User::default() })].into(),
+                ..RightsTable::default()
+            },
+            0,
+        )
     }
 
     fn at(namespace: &str) -> Caller {
@@ -390,7 +435,7 @@ mod tests {
 
     /// Returns the namespace and the user of a request.
     fn select(access: &Access, token: Option<&str>, caller: &Caller, catalog: &Catalog) -> Result<String, Denied> {
-        let guest = access.select(token, caller, catalog)?;
+        let guest = access.select(token, caller, catalog, 0)?;
         Ok(format!("{} {}", guest.namespace, guest.user.map(|(user, _)| user).unwrap_or_default()))
     }
 
@@ -398,10 +443,10 @@ mod tests {
     async fn a_user_gets_a_token_for_the_password() {
         let (access, users, open) = (access(), Users::new(access()), Catalog::default());
         users.renew(access.clone());
-        let token = users.authenticate("shop", "secret", &at(""), &open).await.unwrap();
+        let token = users.authenticate("shop", "secret", &at(""), &open, 0).await.unwrap();
         assert_eq!(select(&access, Some(&token), &at(""), &open).unwrap(), "orders shop");
         for (user, password) in [("shop", "wrong"), ("nobody", "secret")] {
-            assert_eq!(users.authenticate(user, password, &at(""), &open).await, Err(Denied::WrongPassword));
+            assert_eq!(users.authenticate(user, password, &at(""), &open, 0).await, Err(Denied::WrongPassword));
         }
         let longer = token.replace("shop.", "shop.1");
         for wrong in ["x", "..", "shop.9.x", "~...", &longer, &token[..token.len() - 1]] {
@@ -422,7 +467,7 @@ mod tests {
             };
             let (users, catalog) = (Users::new(access.clone()), closed(user, "other"));
             for (password, namespace) in [("secret", "orders"), ("other", "team")] {
-                let token = users.authenticate(user, password, &at("team"), &catalog).await.unwrap();
+                let token = users.authenticate(user, password, &at("team"), &catalog, 0).await.unwrap();
                 assert!(token.bytes().all(|byte| byte.is_ascii_graphic()), "{token}");
                 assert_eq!(select(&access, Some(&token), &at("team"), &catalog), Ok(format!("{namespace} {user}")));
             }
@@ -433,14 +478,32 @@ mod tests {
     async fn a_token_of_the_table_is_for_one_namespace() {
         let (none, catalog) = (Access::default(), closed("root", "secret"));
         let users = Users::new(none.clone());
-        assert_eq!(users.authenticate("root", "secret", &at("plain"), &catalog).await, Err(Denied::NoUsers));
-        assert_eq!(users.authenticate("root", "wrong", &at("team"), &catalog).await, Err(Denied::WrongPassword));
-        let token = users.authenticate("team/root", "secret", &at(""), &catalog).await.unwrap();
+        assert_eq!(users.authenticate("root", "secret", &at("plain"), &catalog, 0).await, Err(Denied::NoUsers));
+        assert_eq!(users.authenticate("root", "wrong", &at("team"), &catalog, 0).await, Err(Denied::WrongPassword));
+        let token = users.authenticate("team/root", "secret", &at(""), &catalog, 0).await.unwrap();
         let found = ["team", "", "plain"].map(|name| select(&none, Some(&token), &at(name), &catalog).unwrap());
         assert_eq!(found, ["team root", "team root", "plain "]);
         assert_eq!(select(&access(), Some(&token), &at("orders"), &catalog), Err(Denied::InvalidToken));
         assert_eq!(select(&none, Some(&token), &at("team"), &closed("root", "secret")), Err(Denied::InvalidToken));
         assert_eq!(select(&none, None, &at("team"), &catalog), Err(Denied::NoUser));
+    }
+
+    #[tokio::test]
+    async fn a_token_needs_the_secret_and_ends_by_the_time_of_the_cluster() {
+        let (none, mut catalog) = (Access::default(), closed("root", "secret"));
+        let token =
+            Users::new(none.clone()).authenticate("root", "secret", &at("team"), &catalog, 5000).await.unwrap();
+        let is_valid = |catalog: &Catalog, now_ms| none.select(Some(&token), &at("team"), catalog, now_ms).is_ok();
+        assert_eq!([is_valid(&catalog, 3_604_000), is_valid(&catalog, 3_605_000)], [true, false]);
+        catalog.1 = 1;
+        assert!(!is_valid(&catalog, 5000), "another cluster has the same hash");
+    }
+
+    #[test]
+    fn every_refusal_takes_the_same_work() {
+        for spent in [None, Some(4), Some(10), Some(12)] {
+            assert_eq!(spent.into_iter().chain(padding(spent, 12)).map(|cost| 1 << cost).sum::<u32>(), 1 << 12);
+        }
     }
 
     #[test]

@@ -46,6 +46,16 @@ pub(crate) enum Ns {
     /// Shows the progress until the switch is complete. Ctrl-C stops the display, not the switch;
     /// run the same command again to watch it further.
     Switch(Switch),
+    /// Forbid switches of a namespace's mode, until it is unpinned
+    Pin {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
+    /// Allow switches of a pinned namespace again
+    Unpin {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
     /// Compare the data of all members of a namespace; the exit code is 5 if it differs
     Verify(Verify),
     /// Give up the writes that only a lost member has, so that the namespace stops waiting for it
@@ -132,7 +142,7 @@ pub(crate) struct Switch {
     /// have are merged when they return
     #[arg(long, value_delimiter = ',', value_name = "N")]
     pub(crate) without: Vec<NodeId>,
-    /// Change nothing; show obstacles and the expected duration
+    /// Change nothing; show obstacles, costs and the expected duration
     #[arg(long, conflicts_with_all = ["abort", "wait", "no_wait"])]
     pub(crate) plan: bool,
     /// Abort the switch that is in progress
@@ -145,6 +155,9 @@ pub(crate) struct Switch {
     /// Start the switch and exit at once
     #[arg(long, action = ArgAction::SetTrue)]
     pub(crate) no_wait: bool,
+    /// Do not ask, even if the switch costs a history, locks or comparisons
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -112,7 +112,9 @@ pub(crate) enum User {
         #[arg(long)]
         password: bool,
     },
-    /// Delete a user and its own grants
+    /// Show the rights that a user has by all its roles, in all namespaces
+    Show(Named),
+    /// Delete a user and its own grants; without --in, in all namespaces
     Delete(Named),
     /// Read a new password from standard input; this ends the user's tokens and their watches
     Password {

@@ -1,13 +1,20 @@
 //! `duet backup`: writes each namespace into a file, and a list with the settings of all
 //! namespaces.
 
-use std::{fs, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+};
 
 use duet_client::Client;
-use duet_proto::{ClusterName, Error, Mode, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention, Role};
+use duet_proto::{
+    ClusterName, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention, Role,
+};
 use serde::{Deserialize, Serialize};
 
-use super::export::export_file;
+use super::{continuity::is_unsupported, export::export_file};
 use crate::{
     args::{Backup, Export, ExportFormat, Range},
     failure::{Failure, about},
@@ -41,6 +48,14 @@ pub(super) struct Kept {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) terms: Option<NamespacePolicy>,
     pub(super) records: u64,
+    /// The values that were left out because they have a lease.
+    #[serde(default)]
+    pub(super) leased: u64,
+    /// Whether it was closed, by itself or with the cluster. Backups of earlier releases tell that only in their rights.
+    #[serde(default)]
+    pub(super) closed: bool,
+    #[serde(default)]
+    pub(super) pinned: bool,
 }
 
 /// Runs the command.
@@ -48,7 +63,7 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     let topology = client.topology().await?;
     // With --local, a single member may have to do. Its view of the catalog can be old.
     let all = if verb.local { topology.namespaces.clone() } else { client.admin().namespaces().await? };
-    fs::create_dir_all(&verb.dir).map_err(about(&verb.dir))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&verb.dir).map_err(about(&verb.dir))?;
     if fs::read_dir(&verb.dir).map_err(about(&verb.dir))?.next().is_some() {
         return Err(Failure::failed(format!(
             "the directory {} is not empty; choose another one for the backup",
@@ -56,33 +71,52 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
         )));
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new() };
-    keep_rights(client, &verb.dir.join(RIGHTS)).await?;
+    let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
     let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
     for info in all.iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting) {
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
-        list.namespaces.push(Kept { terms, ..keep(client, verb, info).await? });
+        // Without a majority, the records matter more.
+        let safeguards = if verb.local { None } else { Some(client.admin().safeguards(info.name.as_str()).await) };
+        let safeguards =
+            safeguards.filter(|found| !found.as_ref().is_err_and(is_unsupported)).transpose()?.unwrap_or_default();
+        if safeguards.restoring {
+            say(format!("{} is left out, because it is being restored and may lack records", info.name));
+            continue;
+        }
+        let (closed, pinned) = (is_closed(&tables, &info.name), safeguards.pinned);
+        list.namespaces.push(Kept { terms, closed, pinned, ..keep(client, verb, info).await? });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
     printer.answer(&list, || list.render())
 }
 
-/// Writes the table of rights. Only an administrator of the cluster sees all of it.
-async fn keep_rights(client: &Client, path: &Path) -> Result<(), Failure> {
-    match client.whoami().await {
-        Ok(me) if me.certificate == Role::Admin => {}
-        Err(error) if !matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => return Err(error.into()),
-        _ => return Ok(()),
+/// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
+async fn keep_rights(client: &Client, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
+    let me = match client.whoami().await {
+        Err(error) if is_unsupported(&error) => return Ok(Vec::new()),
+        me => me?,
+    };
+    let mut tables = client.admin().rights(None).await?;
+    tables.retain(|part| part.realm.revision > 0);
+    if me.certificate != Role::Admin {
+        say("without the role admin, the backup lacks the users and roles, and the namespaces that you may not see");
+    } else if !tables.is_empty() {
+        let text = serde_json::to_vec(&tables).map_err(|error| Failure::failed(error.to_string()))?;
+        let mut file = create_private(path)?;
+        file.write_all(&text).and_then(|()| file.sync_all()).map_err(about(path))?;
     }
-    let mut realms = client.admin().rights(None).await?;
-    realms.retain(|part| part.realm.revision > 0);
-    if realms.is_empty() {
-        return Ok(());
-    }
-    let text = serde_json::to_vec(&realms).map_err(|error| Failure::failed(error.to_string()))?;
-    // The file has the hashes of passwords.
-    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))?;
-    file.write_all(&text).and_then(|()| file.sync_all()).map_err(about(path))
+    Ok(tables)
+}
+
+/// Returns whether a namespace is closed, by its own rights table or by that of the cluster.
+pub(super) fn is_closed(tables: &[NamedRightsTable], name: &NamespaceName) -> bool {
+    tables.iter().any(|part| part.realm.closed && part.namespace.as_ref().is_none_or(|of| of == name))
+}
+
+/// Creates a file that only its owner can read. The folder may have existed before, and be open to all.
+fn create_private(path: &Path) -> Result<fs::File, Failure> {
+    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))
 }
 
 async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Kept, Failure> {
@@ -94,18 +128,30 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         resume: false,
         local: verb.local,
     };
+    create_private(&export.file)?;
     let done = export_file(client, &export).await.map_err(|failure| failure.context(&info.name))?;
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let history = history(client, verb, &info.name).await.map_err(|failure| failure.context(&info.name))?;
     let (name, mode, copies) = (info.name.clone(), info.mode, info.copies);
-    Ok(Kept { name, mode, members, copies, history, terms: None, records: done.records })
+    Ok(Kept {
+        name,
+        mode,
+        members,
+        copies,
+        history,
+        terms: None,
+        records: done.records,
+        leased: done.leased,
+        closed: false,
+        pinned: false,
+    })
 }
 
 /// Returns how long a namespace keeps earlier values, if the cluster can tell.
 async fn history(client: &Client, verb: &Backup, name: &NamespaceName) -> Result<Option<Retention>, Failure> {
     match client.admin().history(name.as_str()).await {
         // A cluster of this level keeps no history.
-        Err(error) if matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => Ok(None),
+        Err(error) if is_unsupported(&error) => Ok(None),
         // Without a majority, the records matter more.
         Err(error) if verb.local => {
             say(format!("{name}: the backup lacks the setting of the history, because {error}"));

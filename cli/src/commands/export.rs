@@ -85,6 +85,12 @@ fn csv_row(key: &[u8], value: &[u8]) -> Vec<u8> {
     row
 }
 
+/// Returns whether a spreadsheet takes a cell for a formula.
+fn is_formula(cell: &[u8]) -> bool {
+    let is_number = str::from_utf8(cell).is_ok_and(|text| text.parse::<f64>().is_ok());
+    matches!(cell.trim_ascii_start().first(), Some(b'=' | b'+' | b'-' | b'@')) && !is_number
+}
+
 fn is_gzip(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("gz"))
 }
@@ -94,6 +100,8 @@ fn is_gzip(path: &Path) -> bool {
 pub(crate) struct Exported {
     /// Records written.
     pub(crate) records: u64,
+    /// Values with a lease, which are left out.
+    pub(crate) leased: u64,
     bytes: u64,
     seconds: f64,
 }
@@ -135,7 +143,7 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
     }
     let mut records = Records::new(namespace, range, after, !verb.local).await;
     let started = Instant::now();
-    let mut done = Exported::default();
+    let (mut done, mut formulas) = (Exported::default(), 0);
     let bar = bar(None);
     let mut next = records.next().await?;
     // Opening the file empties it, so first the cluster must have answered: a mistyped namespace
@@ -154,6 +162,10 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
         if let Some(notice) = records.notice() {
             bar.suspend(|| say(notice));
         }
+        formulas += u64::from(
+            format == ExportFormat::Csv
+                && [record.name.key(), &record.value].into_iter().any(|cell| is_formula(cell)),
+        );
         let record = format.record(record).map_err(|mut failure| {
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
@@ -175,6 +187,20 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
         file.sync_all().map_err(about(&verb.file))?;
     }
     bar.finish_and_clear();
+    done.leased = records.leased;
+    if done.leased > 0 {
+        say(format!(
+            "{}: {} with a lease left out, because only its holder can keep it",
+            verb.namespace,
+            counted(done.leased, "value")
+        ));
+    }
+    if formulas > 0 {
+        say(format!(
+            "warning: a spreadsheet would run {} as a formula, because it begins with =, +, - or @; import the columns as text there",
+            counted(formulas, "row")
+        ));
+    }
     done.seconds = started.elapsed().as_secs_f64();
     Ok(done)
 }
@@ -262,6 +288,14 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_formula_is_told_from_a_number() {
+        assert_eq!(
+            ["=1+1", " @SUM(A1)", "-1+A1", "-5", "+1.5", "a=b"].map(|cell| is_formula(cell.as_bytes())),
+            [true, true, true, false, false, false]
+        );
+    }
+
     proptest! {
         #[test]
         fn a_cut_export_continues_after_its_last_whole_record(
@@ -272,7 +306,7 @@ mod tests {
             let elements = |key: &Vec<u8>| [Element::counter(key.clone()), Element::field(key.clone(), ""), Element::member(key.clone(), "m")];
             let elements = keys.iter().filter(|_| format == ExportFormat::Jsonl).flat_map(elements).map(Name::Element);
             let keys: Vec<Name> = keys.iter().map(|key| Name::Key(key.clone().into())).chain(elements).collect();
-            let record = |name: &Name| format.record(Record { name: name.clone(), value: "1".into(), expires_ms: None }).unwrap();
+            let record = |name: &Name| format.record(Record { name: name.clone(), value: "1".into(), expires_ms: None, lease: None }).unwrap();
             let text: Vec<u8> = keys.iter().flat_map(record).collect();
             let cut = cut.index(text.len() + 1);
             let mut file = tempfile::tempfile().unwrap();

@@ -5,6 +5,7 @@ mod backup;
 mod bench;
 mod cas;
 mod completion;
+mod continuity;
 mod del;
 mod demo;
 pub(crate) mod export;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
-use duet_proto::{Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention};
+use duet_proto::{Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention, Safeguards};
 use duet_report::{
     collect::report,
     past::{self, Late},
@@ -51,6 +51,8 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
             };
             printer.answer(&json!({ "namespace": name, "history": history }), || text)
         }
+        Ns::Pin { name } => pin(client, &name, true, printer).await,
+        Ns::Unpin { name } => pin(client, &name, false, printer).await,
         Ns::Quota(verb) => terms::quota(client, &verb, printer).await,
         Ns::Record(verb) => terms::record(client, &verb, printer).await,
         Ns::List => {
@@ -74,6 +76,11 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
         }
     };
     done.map(|()| Exit::Done)
+}
+
+async fn pin(client: &Client, name: &NamespaceName, pinned: bool, printer: Printer) -> Result<(), Failure> {
+    client.admin().set_pinned(name.as_str(), pinned).await?;
+    printer.answer(&json!({ "namespace": name, "pinned": pinned }), String::new)
 }
 
 /// The failure of a deletion, with the nodes that it waits for.
@@ -112,6 +119,8 @@ fn brief(info: &NamespaceInfo, printer: Printer) -> Result<(), Failure> {
 struct Shown<'a> {
     #[serde(flatten)]
     info: &'a NamespaceInfo,
+    pinned: bool,
+    restoring: bool,
     agreed: bool,
     converged: Option<bool>,
     replicas: &'a [MemberRow],
@@ -134,8 +143,11 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
     let report = report(client).await?;
     // The answering node may not know a new namespace yet.
     let row = report.namespaces.iter().find(|row| row.id == info.id.0);
+    let Safeguards { pinned, restoring, .. } = client.admin().safeguards(name.as_str()).await.unwrap_or_default();
     let shown = Shown {
         info,
+        pinned,
+        restoring,
         agreed: row.is_none_or(|row| row.agreed),
         converged: row.and_then(|row| row.converged),
         replicas: row.map_or(&[], |row| &row.members),
@@ -154,6 +166,12 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
         };
         text += &held_up(info, &report)
             .map_or(String::new(), |why| format!("\nthe namespace is {}: {why}\n", word(info.phase)));
+        if pinned {
+            text += &format!("\nthe namespace is pinned to its mode; duet ns unpin {name} allows switches\n");
+        }
+        if restoring {
+            text += "\nthe namespace is being restored, and serves only the role admin; if duet restore was interrupted, run it again\n";
+        }
         text += &past::render(&switches);
         late.as_ref().map_or(text.clone(), |late| text + &late.render(&switches))
     })?;

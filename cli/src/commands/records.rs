@@ -16,7 +16,7 @@ use duet_client::{
     ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Mode, Namespace, ScanLimit,
     limits,
 };
-use duet_proto::{Action, Answer, Op, Outcome};
+use duet_proto::{Action, Answer, LeaseId, Op, Outcome};
 
 use crate::{
     entries::{Row, crossing, next_item},
@@ -31,6 +31,8 @@ pub(crate) struct Record {
     pub(crate) value: Bytes,
     /// The end of the value, in milliseconds since 1970.
     pub(crate) expires_ms: Option<u64>,
+    /// The lease of a value from etcd, and its time in milliseconds.
+    pub(crate) lease: Option<(LeaseId, u64)>,
 }
 
 /// The place of a record in a namespace, in the order of an export.
@@ -50,7 +52,7 @@ impl Name {
 impl Record {
     /// Returns a plain value without an end.
     pub(crate) fn plain(key: Bytes, value: Bytes) -> Record {
-        Record { name: Name::Key(key), value, expires_ms: None }
+        Record { name: Name::Key(key), value, expires_ms: None, lease: None }
     }
 
     /// Returns the record in JSON lines.
@@ -81,6 +83,8 @@ pub(super) struct Records {
     ends: bool,
     /// What the user must know of the records that follow.
     notice: Option<String>,
+    /// The number of values that were left out because they have a lease.
+    pub(super) leased: u64,
 }
 
 impl Records {
@@ -104,6 +108,7 @@ impl Records {
             before: None,
             ends: true,
             notice: None,
+            leased: 0,
         }
     }
 
@@ -129,7 +134,12 @@ impl Records {
                 Ok(item) => {
                     let Some(Item { element, value, deadline_ms, .. }) = item else { return Ok(None) };
                     self.element = Some(element.clone());
-                    return Ok(Some(Record { name: Name::Element(element), value, expires_ms: deadline_ms }));
+                    return Ok(Some(Record {
+                        name: Name::Element(element),
+                        value,
+                        expires_ms: deadline_ms,
+                        lease: None,
+                    }));
                 }
                 Err(error) if self.leaves_past(&error) => self.items = None,
                 Err(error) => return Err(error.into()),
@@ -205,6 +215,7 @@ impl Records {
         }
         self.before = last.map(|last| (meta.epoch, last));
         self.rest = more.and_then(|last| range.after(&last));
+        self.leased += page.iter().filter(|record| record.is_none()).count() as u64;
         self.page = page.into_iter().flatten().collect();
         Ok(())
     }

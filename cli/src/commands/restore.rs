@@ -1,13 +1,13 @@
 //! `duet restore`: creates the namespaces of a backup and imports their records.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, io, path::Path};
 
 use duet_client::{Client, ClientError, NewNamespace};
-use duet_proto::{Error, NamedRightsTable, NamespaceName, NamespacePolicy, Retention, RightsChange};
-use tokio::time::{Instant, sleep};
+use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Retention, Role};
 
 use super::{
-    backup::{Kept, LIST, List, RIGHTS, file_of},
+    backup::{Kept, LIST, List, RIGHTS, file_of, is_closed},
+    continuity::{Access, START_TIME, has_safeguards, is_unsupported, once_supported, raise_revision},
     import::{Trust, import_file},
 };
 use crate::{
@@ -18,10 +18,14 @@ use crate::{
     prompt::confirm,
 };
 
-/// The time that a new cluster may need until all its nodes have started.
-const START_TIME: Duration = Duration::from_secs(30);
-/// The pause before a setting is tried again that the cluster does not support yet.
-const PAUSE: Duration = Duration::from_millis(200);
+/// A restore that is under way.
+struct Restorer<'a> {
+    client: &'a Client,
+    verb: &'a Restore,
+    tables: Vec<NamedRightsTable>,
+    /// Whether this client can hold other clients back, and raise revisions.
+    has_safeguards: bool,
+}
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Restore, printer: Printer) -> Result<(), Failure> {
@@ -33,12 +37,21 @@ pub(super) async fn run(client: &Client, verb: &Restore, printer: Printer) -> Re
         )));
     }
     list.namespaces.retain(|kept| verb.namespaces.is_empty() || verb.namespaces.contains(&kept.name));
-    let realms = read_rights(&verb.dir)?;
+    let tables = read_rights(&verb.dir)?;
+    let has_safeguards = has_safeguards(client).await? && client.whoami().await?.certificate == Role::Admin;
+    if !has_safeguards {
+        say(
+            "warning: without feature level 4 and the role admin, clients see a part of the records, and revisions may fall",
+        );
+    }
+    let restorer = Restorer { client, verb, tables, has_safeguards };
     if verb.namespaces.is_empty() {
-        set_rights(client, &realms, None).await?;
+        restorer.access(None, false).restore(client, false).await?;
+    } else if restorer.access(None, false).table.is_some_and(|table| !table.users.is_empty()) {
+        say("the users and grants of the whole cluster are left out; only a restore without names brings them back");
     }
     for kept in &list.namespaces {
-        put_back(client, verb, kept, &realms).await.map_err(|failure| failure.context(&kept.name))?;
+        restorer.namespace(kept).await.map_err(|failure| failure.context(&kept.name))?;
     }
     printer.answer(&list, || list.render())
 }
@@ -65,22 +78,6 @@ fn read_rights(dir: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     }
 }
 
-/// Restores the rights table of a namespace or of the cluster, before any data is there. A rights table that was ever changed stays: the
-/// backup could bring back rights that were revoked since.
-async fn set_rights(
-    client: &Client,
-    realms: &[NamedRightsTable],
-    name: Option<&NamespaceName>,
-) -> Result<(), Failure> {
-    let Some(kept) = realms.iter().find(|part| part.namespace.as_ref() == name) else { return Ok(()) };
-    let (admin, text) = (client.admin(), name.map(NamespaceName::as_str));
-    if admin.rights(text).await?.iter().any(|part| part.namespace == kept.namespace && part.realm.revision > 0) {
-        say(format!("{} keeps its present users and roles", text.unwrap_or("the cluster")));
-        return Ok(());
-    }
-    Ok(once_supported(async || admin.change_rights(text, RightsChange::Replace(kept.realm.clone())).await).await?)
-}
-
 /// Restores the terms of a namespace that has none.
 async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy) -> Result<(), ClientError> {
     let (admin, name) = (client.admin(), name.as_str());
@@ -91,46 +88,92 @@ async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy
     Ok(())
 }
 
-async fn put_back(client: &Client, verb: &Restore, kept: &Kept, realms: &[NamedRightsTable]) -> Result<(), Failure> {
-    let is_new = match create(client, kept).await {
-        Err(error) if matches!(error.cluster(), Some(Error::NamespaceExists { .. })) => {
-            let is_empty = first_key(client, &kept.name).await?.is_none();
-            if !verb.yes && !is_empty {
-                let records = counted(kept.records, "record");
-                let what = format!(
-                    "{} already contains data. Restoring writes {records} into it and replaces the values of \
-                     equal keys.",
-                    kept.name
-                );
-                confirm(&kept.name, &what)?;
+impl Restorer<'_> {
+    fn access<'a>(&'a self, name: Option<&'a NamespaceName>, closed: bool) -> Access<'a> {
+        let table = self.tables.iter().find(|part| part.namespace.as_ref() == name).map(|part| &part.realm);
+        Access { name, table, closed }
+    }
+
+    async fn namespace(&self, kept: &Kept) -> Result<(), Failure> {
+        let (client, admin, name) = (self.client, self.client.admin(), &kept.name);
+        let is_created = self.create(kept).await?;
+        let is_empty = is_created || first_key(client, name).await?.is_none();
+        let was_interrupted = self.has_safeguards && !is_created && admin.safeguards(name.as_str()).await?.restoring;
+        if !self.verb.yes && !is_empty && !was_interrupted {
+            let records = counted(kept.records, "record");
+            let what = format!(
+                "{name} already contains data. Restoring writes {records} into it and replaces the values of equal keys."
+            );
+            confirm(name, &what)?;
+        }
+        let topology = if is_created { None } else { Some(client.topology().await?) };
+        let present = topology.iter().flat_map(|topology| &topology.namespaces).find(|info| info.name == *name);
+        let mode = present.map_or(kept.mode, |present| present.mode);
+        if mode != kept.mode {
+            say(format!(
+                "warning: {name} stays {mode}, although it was saved as {0}; to change that: duet ns switch {name} --to {0}",
+                kept.mode
+            ));
+        }
+        if self.has_safeguards && is_empty {
+            admin.set_restoring(name.as_str(), true).await?;
+        }
+        let closed = kept.closed || is_closed(&self.tables, name);
+        self.access(Some(name), closed).restore(client, is_created).await?;
+        // An earlier attempt may have ended before it could set the history.
+        if let Some(history) = kept.history.filter(|_| is_empty)
+            && (is_created || admin.history(name.as_str()).await.is_ok_and(|history| history.is_none()))
+        {
+            set_history(client, name, history).await?;
+        }
+        if self.has_safeguards && is_empty {
+            raise_revision(client, name, 0).await?;
+        }
+        self.records(kept).await?;
+        // After the records, because a namespace may have been over its quota.
+        if let Some(terms) = kept.terms {
+            set_terms(client, name, terms).await?;
+        }
+        if self.has_safeguards && (is_empty || was_interrupted) {
+            if kept.pinned && mode == kept.mode {
+                admin.set_pinned(name.as_str(), true).await?;
             }
-            // An earlier attempt may have ended before it could set the history.
-            is_empty && client.admin().history(kept.name.as_str()).await.is_ok_and(|history| history.is_none())
+            admin.set_restoring(name.as_str(), false).await?;
         }
-        created => {
-            created?;
-            true
+        say(format!("{name}: {}", counted(kept.records, "record")));
+        Ok(())
+    }
+
+    /// Creates a namespace that serves no client yet. Returns `false` if it exists.
+    async fn create(&self, kept: &Kept) -> Result<bool, ClientError> {
+        let (admin, name) = (self.client.admin(), kept.name.as_str());
+        if self.has_safeguards {
+            match admin.namespace(name).await {
+                Err(ClientError::Cluster(Error::NamespaceNotFound { .. })) => admin.set_restoring(name, true).await?,
+                found => return found.map(|_| false),
+            };
         }
-    };
-    if let Some(history) = kept.history.filter(|_| is_new) {
-        set_history(client, &kept.name, history).await?;
+        match create(self.client, kept).await {
+            Err(ClientError::Cluster(Error::NamespaceExists { .. })) => Ok(false),
+            Err(error) if self.has_safeguards && error.class() == Class::Caller => {
+                // Otherwise a namespace that is created by hand would serve nobody.
+                admin.set_restoring(name, false).await?;
+                Err(error)
+            }
+            created => created.map(|()| true),
+        }
     }
-    set_rights(client, realms, Some(&kept.name)).await?;
-    let file = file_of(&verb.dir, &kept.name);
-    let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, verb.concurrency);
-    let done = import_file(client, &import, Trust::Own).await?;
-    if done.records != kept.records {
-        let (found, file) = (counted(done.records, "record"), import.file.display());
-        let expected = count(kept.records);
-        let message = format!("{file} contains {found}, but {expected} were written; the file is incomplete");
-        return Err(Failure::failed(message));
+
+    async fn records(&self, kept: &Kept) -> Result<(), Failure> {
+        let file = file_of(&self.verb.dir, &kept.name);
+        let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, self.verb.concurrency);
+        let done = import_file(self.client, &import, Trust::Own).await?;
+        if done.records == kept.records {
+            return Ok(());
+        }
+        let (found, file, expected) = (counted(done.records, "record"), import.file.display(), count(kept.records));
+        Err(Failure::failed(format!("{file} contains {found}, but {expected} were written; the file is incomplete")))
     }
-    // After the records, because a namespace may have been over its quota.
-    if let Some(terms) = kept.terms {
-        set_terms(client, &kept.name, terms).await?;
-    }
-    say(format!("{}: {}", kept.name, counted(done.records, "record")));
-    Ok(())
 }
 
 /// Creates a namespace with as many members as it had, or on all nodes of a smaller cluster.
@@ -160,19 +203,4 @@ async fn set_history(client: &Client, name: &NamespaceName, history: Retention) 
         set => drop(set?),
     }
     Ok(())
-}
-
-/// Makes a change that a new cluster does not support in its first seconds.
-async fn once_supported<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
-    let deadline = Instant::now() + START_TIME;
-    loop {
-        match change().await {
-            Err(error) if is_unsupported(&error) && Instant::now() < deadline => sleep(PAUSE).await,
-            changed => return changed,
-        }
-    }
-}
-
-fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error.cluster(), Some(Error::NeedsUpgrade { .. }))
 }

@@ -1,5 +1,6 @@
 //! `duet grant`, `revoke`, `whoami`, `user` and `role`: the table of rights.
 
+mod effective;
 mod listing;
 
 use std::collections::BTreeSet;
@@ -57,6 +58,9 @@ pub(super) async fn revoke(client: &Client, verb: Revoke, printer: Printer) -> R
         grant.rights = Right::ALL.into();
     }
     client.admin().revoke(from.clone(), grant.clone()).await?;
+    if let Grantee::User(user) = &from {
+        effective::after_revoke(client, user, &grant).await;
+    }
     printer.answer(&json!({ "role": from.role(), "revoked": listing::GrantRow::of(&grant) }), String::new)
 }
 
@@ -92,7 +96,10 @@ async fn close(
     let (mut losing, mut silent) = (Vec::new(), 0);
     if closed {
         // Without the right or the feature, every node would fail in the same way.
-        admin.rights(text).await?;
+        let keeping = Vec::from_iter(effective::keeping(&admin.rights(text).await?));
+        if !keeping.is_empty() {
+            say(format!("These users keep access: {}", keeping.join(", ")));
+        }
         for (node, answer) in admin.ungranted(text).await? {
             match answer {
                 Ok(clients) => losing.extend(clients),
@@ -145,12 +152,17 @@ fn loser(Ungranted { user, address, needed }: &Ungranted) -> Vec<String> {
 pub(super) async fn user(client: &Client, verb: User, printer: Printer) -> Result<(), Failure> {
     let (user, change) = match &verb {
         User::Add { user, password } => (user, RightsChange::AddUser(user.name.clone(), hash(*password)?)),
+        User::Show(user) => return effective::show(client, user, printer).await,
         User::Delete(user) => (user, RightsChange::DeleteUser(user.name.clone())),
         User::Password { user, none } => (user, RightsChange::SetPassword(user.name.clone(), hash(!none)?)),
         User::Give { user, role } => (user, RightsChange::GiveRole { user: user.name.clone(), role: role.clone() }),
         User::Take { user, role } => (user, RightsChange::TakeRole { user: user.name.clone(), role: role.clone() }),
     };
-    apply(client, "user", user, change, printer).await
+    apply(client, "user", user, change, printer).await?;
+    if let User::Delete(user) = &verb {
+        effective::after_delete(client, user).await;
+    }
+    Ok(())
 }
 
 /// Runs `duet role`.

@@ -95,7 +95,15 @@ pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[No
     // The round trip to the catalog determines how long a transaction on it takes.
     let asked = Instant::now();
     let info = client.admin().switch(name.as_str()).await?;
-    Ok(Plan::new(&info, &answers, to, without, asked.elapsed().max(Duration::from_millis(1))))
+    let mut plan = Plan::new(&info, &answers, to, without, asked.elapsed().max(Duration::from_millis(1)));
+    if info.namespace.mode != to && client.admin().safeguards(name.as_str()).await.is_ok_and(|it| it.pinned) {
+        plan.blocks
+            .push(format!("the namespace is pinned to its mode; to allow switches, run: duet ns unpin {name}"));
+    }
+    if (info.namespace.mode, to) == (Mode::Strong, Mode::Eventual) {
+        plan.notes.extend(crate::costs::costs(client, name).await);
+    }
+    Ok(plan)
 }
 
 /// The reason why one node did not answer. The client's own message would say that no node can be

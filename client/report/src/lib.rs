@@ -12,6 +12,7 @@
 #![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
 
 pub mod collect;
+pub mod costs;
 pub mod past;
 pub mod plan;
 #[cfg(any(test, feature = "samples"))]

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, BatchResult, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome, Record,
-    Resource, Stamp, StampWindow, TypedAction, limits,
+    Resource, Stamp, StampWindow, TypedAction, limits, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -138,7 +138,9 @@ fn delete(
         Err(error) => return Ok(Err(error)),
     };
     let keys = (found.len() + typed.keys) as u32;
-    for (key, _) in found {
+    // Another member may have acknowledged a put of a single key that has not arrived here.
+    let unseen = range.only_key().filter(|key| found.is_empty() && row::is_plain(key)).cloned();
+    for key in found.into_iter().map(|(key, _)| key).chain(unseen) {
         match writer.stamp_and_merge(key, None, window)? {
             Ok(written) => *stamp = written,
             Err(error) => return Ok(Err(error)),

@@ -294,5 +294,5 @@ pub(super) fn decode(entry: &Entry, newest: Level) -> Result<Committed, Fault> {
         EntryType::EntryNormal => Command::decode(&entry.data, newest).map_err(|e| Fault(e.to_string()))?,
         _ => Vec::new(),
     };
-    Ok(Committed { index: entry.index, term: entry.term, commands })
+    Ok(Committed { index: entry.index, term: entry.term, level: Command::level_of(&entry.data), commands })
 }

@@ -507,7 +507,7 @@ impl Group {
         if !self.is_leader() && self.writes.expects_answer(cx.now) {
             return false;
         }
-        let (counters, entries) = self.writes.next_proposal();
+        let (counters, entries) = self.writes.next_proposal(cx.config.level());
         let message = Message { from: u64::from(self.node.0), entries, ..raft_message(MessageType::MsgPropose) };
         if self.raw.step(message).is_err() {
             // No log contains the proposal: the leadership is being transferred, or too much is

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{Action, Answer, Error, Op};
+use duet_proto::{Action, Answer, Error, Level, Op};
 use raft::eraftpb::Entry;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -130,7 +130,7 @@ impl Writes {
 
     /// Returns the next entries to propose, up to [`PROPOSAL_BYTES`]. Their writes stay held until
     /// [`Writes::proposed`] is called.
-    pub(crate) fn next_proposal(&self) -> (Vec<u64>, Vec<Entry>) {
+    pub(crate) fn next_proposal(&self, level: Level) -> (Vec<u64>, Vec<Entry>) {
         let (mut counters, mut size) = (Vec::new(), 0);
         // The size and the writes of each entry.
         let mut entries = Vec::<(usize, Vec<&WaitingWrite>)>::new();
@@ -155,7 +155,9 @@ impl Writes {
         }
         let entry = |(bytes, writes): (usize, Vec<&WaitingWrite>)| {
             let mut data = Vec::with_capacity(bytes);
-            writes.iter().for_each(|write| join(&mut data, &write.data, write.version));
+            writes
+                .iter()
+                .for_each(|write| join(&mut data, &write.data, write.version.max(Command::least_version(level))));
             Entry { data, ..Entry::default() }
         };
         (counters, entries.into_iter().map(entry).collect())
@@ -365,10 +367,10 @@ mod tests {
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 99 };
         writes.hold(99, WaitingWrite::of_engine(&seal(request), now, now, oneshot::channel().0));
         let said = |entry: Entry| {
-            let commands = Command::decode(&entry.data, duet_proto::Level::FIRST).unwrap().into_iter();
+            let commands = Command::decode(&entry.data, Level::FIRST).unwrap().into_iter();
             commands.map(|c| if let Command::Write(write) = c { write.request.counter } else { 99 }).collect()
         };
-        writes.next_proposal().1.into_iter().map(said).collect()
+        writes.next_proposal(Level::FIRST).1.into_iter().map(said).collect()
     }
 
     #[test]

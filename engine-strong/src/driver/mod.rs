@@ -107,7 +107,7 @@ impl StrongEngine {
                 shutdown: None,
             });
         }
-        let feeds = config.feeds.clone();
+        let (feeds, level) = (config.feeds.clone(), config.level.clone());
         let handle = Handle {
             node: config.node,
             drivers: inboxes.into_iter().collect(),
@@ -115,6 +115,7 @@ impl StrongEngine {
             board,
             store,
             feeds,
+            level,
             ended: Arc::default(),
         };
         Ok((handle, run_all(drivers)))

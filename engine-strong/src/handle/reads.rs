@@ -7,7 +7,7 @@ use duet_proto::{
     Cursor, Epoch, EpochId, Error, ItemPage, ItemScan, KeyRange, NamespaceId, Outcome, Record, ScanLimit, Try,
 };
 use duet_store::{Family, ReadError, StoreError, View, layout, scan_page};
-use duet_typed::Stored;
+use duet_typed::{Fault, Stored};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -78,13 +78,21 @@ impl Handle {
         })
     }
 
-    /// Returns a page of elements as of a revision. Does not wait for the driver.
+    /// Returns a page of elements as of a revision, or the refusal of the scan. Does not wait for the driver.
     ///
     /// # Errors
     /// If the store cannot be read, or a record is damaged.
-    pub fn items_at(&self, id: EpochId, scan: &ItemScan, revision: u64) -> Result<Past<ItemPage>, StoreError> {
+    pub fn items_at(
+        &self,
+        id: EpochId,
+        scan: &ItemScan,
+        revision: u64,
+    ) -> Result<Past<Result<ItemPage, Error>>, StoreError> {
         self.past(id.namespace, id.epoch, revision, revision, |view, _| {
-            Ok(duet_typed::page(&AsOf { view, namespace: id.namespace, revision }, scan)?)
+            match duet_typed::page(&AsOf { view, namespace: id.namespace, revision }, scan) {
+                Err(Fault::Refused(error)) => Ok(Err(error)),
+                page => Ok(Ok(page?)),
+            }
         })
     }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{BatchResult, Epoch, Error, History, Hlc, LeaseId, NodeId, Op, Outcome, Record, Stamp, Try, row};
+use duet_proto::{
+    BatchResult, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Try, row,
+};
 use duet_store::{Batch, Family, StoreError, Table, Update, View};
 use duet_typed::{Context, Editor, Stored};
 
@@ -46,6 +48,7 @@ impl Machine {
             timeline: &mut self.timeline,
             leases: &mut self.leases,
             expirations: &mut self.expirations,
+            level: Level::FIRST,
             updates: Vec::new(),
             replaced: Vec::new(),
             commits: &mut self.commits,
@@ -132,6 +135,8 @@ pub(super) struct ApplyRun<'a> {
     pub(super) timeline: &'a mut Option<Timeline>,
     pub(super) leases: &'a mut Leases,
     expirations: &'a mut u64,
+    /// The feature level of the current entry.
+    pub(super) level: Level,
     /// The changes of the current command.
     pub(super) updates: Vec<Update>,
     /// The records that it has replaced, if the namespace has a history.
@@ -148,6 +153,7 @@ impl ApplyRun<'_> {
         }
         self.state.applied.index = entry.index;
         self.state.term = entry.term;
+        self.level = entry.level;
         if self.state.sealed.is_none() {
             // Answers expire with every entry, because expiry depends only on positions. After the
             // seal nothing expires: the next epoch gets the same table on every replica, however
@@ -169,6 +175,7 @@ impl ApplyRun<'_> {
                     self.compact(revision)?;
                     (request, Ok(Outcome::Written(self.state.last)))
                 }
+                Command::RaiseRevision { request, revision } => (request, self.raise_revision(revision)),
                 Command::Expire { request, proposed } => (request, self.expire(proposed, request.node)?),
                 Command::EndLease { request, lease, renewed } => {
                     (request, self.end_lease_unless_renewed(lease, renewed, request.node)?)
@@ -210,6 +217,16 @@ impl ApplyRun<'_> {
             self.changes.ends_history = true;
         }
         timeline.history = history;
+        Ok(Outcome::Written(self.state.last))
+    }
+
+    /// Skips the revisions up to this one. A repetition changes nothing.
+    fn raise_revision(&mut self, revision: u64) -> Result<Outcome, Error> {
+        self.sealed()?;
+        if let Some(timeline) = self.timeline.as_mut().filter(|timeline| timeline.revision < revision) {
+            // Clients may know the skipped revisions from another store, so no watch may continue from them.
+            (timeline.revision, timeline.begin, timeline.compacted) = (revision, revision, revision);
+        }
         Ok(Outcome::Written(self.state.last))
     }
 
@@ -258,6 +275,11 @@ impl ApplyRun<'_> {
             }));
         }
         for (key, record) in records {
+            if self.level >= Level::FINAL_DELETES
+                && duet_typed::is_superseded(&Stored::of(self.view, self.table), &key, &record)?
+            {
+                continue;
+            }
             let old = self.load(&key)?;
             if old.as_ref().is_none_or(|old| old.rank(&key) < record.rank(&key)) {
                 let record = match record.body.attributes().expiry {
@@ -325,7 +347,7 @@ impl ApplyRun<'_> {
                 break;
             }
             let rows = Stored::of(self.view, self.table);
-            let mut editor = Editor::new(&rows, Context::strong(stamp, false));
+            let mut editor = Editor::new(&rows, Context::strong(stamp, false, self.level));
             editor.sweep_exactly(&row, &mut budget)?;
             for (key, new) in editor.into_changes() {
                 self.change(key, new, stamp)?;

@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Element, Error, Expect, Expiry,
-    KeyRange, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
+    KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
     TypedAction,
     audit::{self, Chain},
-    limits, parts,
+    limits, parts, row,
 };
 use duet_store::{Overlay, Table, View, plain_records};
 use duet_typed::{Context, Deleted, Editor, Fault, Stored};
@@ -47,6 +47,8 @@ pub(super) struct BatchRun<'a> {
     stamp: Stamp,
     /// Whether some member may have late writes.
     owed: bool,
+    /// The feature level whose rules apply.
+    level: Level,
     /// Whether there may be typed values.
     typed: bool,
     /// The changes of the batch.
@@ -68,6 +70,7 @@ impl<'a> BatchRun<'a> {
             timeline: *run.timeline,
             stamp,
             owed: run.state.keep_tombstones,
+            level: run.level,
             typed: run.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
@@ -86,6 +89,7 @@ impl<'a> BatchRun<'a> {
             timeline: machine.timeline,
             stamp: machine.state.last,
             owed: machine.state.keep_tombstones,
+            level: Level::NEWEST,
             typed: machine.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
@@ -215,7 +219,7 @@ impl<'a> BatchRun<'a> {
     /// Runs a write of typed values, and adds its changes.
     fn edit<T>(&mut self, write: impl FnOnce(&mut Editor<'_>) -> Result<T, Fault>) -> Result<T, Abort> {
         let rows = self.rows();
-        let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed));
+        let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed, self.level));
         let result = write(&mut editor)?;
         let changes = editor.into_changes();
         self.over.extend(changes);
@@ -233,7 +237,7 @@ impl<'a> BatchRun<'a> {
     }
 
     fn check_plain(&self, key: &Bytes) -> Result<(), Fault> {
-        if self.typed { duet_typed::check_plain(&self.rows(), key, self.stamp.hlc) } else { Ok(()) }
+        if self.typed { duet_typed::check_plain(&self.rows(), key, self.stamp.hlc, self.level) } else { Ok(()) }
     }
 
     fn delete_typed(&mut self, range: &KeyRange, most: usize) -> Result<Deleted, Abort> {
@@ -391,7 +395,10 @@ impl<'a> BatchRun<'a> {
             return Err(too_many(most).into());
         }
         let keys = (found.len() + typed.keys) as u32;
-        for (key, _) in found {
+        // The tombstone of a single key must also win against a late write.
+        let unseen =
+            range.only_key().filter(|key| self.owed && self.level >= Level::FINAL_DELETES && row::is_plain(key));
+        for key in found.into_iter().map(|(key, _)| key).chain(unseen.cloned()) {
             self.over.insert(key, None);
         }
         self.results.push(ActionResult::Deleted { keys, more });

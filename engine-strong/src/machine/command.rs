@@ -14,7 +14,10 @@
 //! | 2 | 1 | `Write`, `Seal`, `Late`, `DropTombstones` |
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
-//! | 5 | 4 | also writes with an abort |
+//! | 5 | 4 | also `RaiseRevision`, and writes that abort, set a counter or restore an element |
+//!
+//! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
+//! entry from which on a corrected rule holds.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -122,6 +125,13 @@ pub enum Command {
         /// The revision.
         revision: u64,
     },
+    /// Raises the revision, unless it is higher. Earlier revisions count as compacted.
+    RaiseRevision {
+        /// The proposal.
+        request: RequestId,
+        /// The new revision.
+        revision: u64,
+    },
 }
 
 /// A client's write.
@@ -158,7 +168,8 @@ impl Command {
             | Command::Configure { request, .. }
             | Command::Expire { request, .. }
             | Command::EndLease { request, .. }
-            | Command::Compact { request, .. } => *request,
+            | Command::Compact { request, .. }
+            | Command::RaiseRevision { request, .. } => *request,
         }
     }
 
@@ -172,6 +183,7 @@ impl Command {
             | Command::Expire { .. }
             | Command::EndLease { .. }
             | Command::Compact { .. } => FIRST + 1,
+            Command::RaiseRevision { .. } => FIRST + 3,
         }
     }
 
@@ -210,6 +222,16 @@ impl Command {
             rest = later;
         }
         Ok(commands)
+    }
+
+    /// Returns the feature level by whose rules an entry is applied.
+    pub(crate) fn level_of(entry: &[u8]) -> Level {
+        Level(entry.first().map_or(0, |version| u32::from(version.saturating_sub(FIRST))) + 1)
+    }
+
+    /// Returns the lowest version of the entries that are proposed at a feature level.
+    pub(crate) fn least_version(level: Level) -> u8 {
+        if level >= Level::FINAL_DELETES { FIRST + 3 } else { FIRST }
     }
 
     /// Returns whether an entry contains writes of clients. The engine's own commands have entries

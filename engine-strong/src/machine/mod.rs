@@ -33,7 +33,7 @@ pub(crate) mod tests;
 mod timeline;
 
 use duet_proto::{
-    Epoch, Error, LeaseId, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, RecordError, Stamp, Summary,
+    Epoch, Error, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, RecordError, Stamp, Summary,
 };
 use duet_store::{Batch, Family, StoreError, Table, View};
 use duet_typed::Fault;
@@ -161,6 +161,8 @@ pub struct Committed {
     pub index: u64,
     /// Its term.
     pub term: u64,
+    /// The feature level by whose rules it is applied.
+    pub level: Level,
     /// Its commands. The first entry of a leader and changes of members have none.
     pub commands: Vec<Command>,
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use duet_proto::{Action, BatchResult, EpochId, Error, LeaseId, LeaseInfo, Mode, Op, Outcome, Record};
 use duet_store::{ReadError, Table, View, layout, scan_page};
-use duet_typed::Stored;
+use duet_typed::{Fault, Stored};
 
 use super::{
     Machine, MachineError,
@@ -31,9 +31,10 @@ impl Machine {
                 scan_page(view, id, (range, *limit, cursor.as_ref()), |_| ())
                     .map_err(|(key, error)| unreadable(key, error))
             }
-            Op::Items(scan) => {
-                duet_typed::page(&Stored::of(view, &self.table), scan).map(Outcome::Items).map_err(MachineError::from)
-            }
+            Op::Items(scan) => match duet_typed::page(&Stored::of(view, &self.table), scan) {
+                Err(Fault::Refused(error)) => return Err(error),
+                page => page.map(Outcome::Items).map_err(MachineError::from),
+            },
             Op::Batch { actions } if !op.is_write() => return self.read_batch(view, actions),
             Op::Leases { id } => self.list_leases(view, *id),
             _ => return Err(Error::InvalidRequest { why: "a write was sent as a read".into() }),

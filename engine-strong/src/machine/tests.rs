@@ -257,7 +257,12 @@ fn build(steps: &[Step]) -> (Vec<Committed>, Vec<Result<Outcome, Error>>, Model)
         let joined = matches!(step, Step::Write { joined: true, .. } | Step::Again { joined: true, .. });
         if !joined || entries.is_empty() {
             let index = entries.len() as u64 + 1;
-            entries.push(Committed { index, term: 1 + index / 10, commands: vec![] });
+            entries.push(Committed {
+                index,
+                term: 1 + index / 10,
+                level: duet_proto::Level::NEWEST,
+                commands: vec![],
+            });
             model.begin(index);
         }
         let entry = entries.last_mut().unwrap();
@@ -402,14 +407,14 @@ proptest! {
 fn written(index: u64, op: Op) -> Committed {
     let request = RequestId { node: NodeId(1), boot: Boot(1), counter: index };
     let command = Command::Write(Write { request, proposed: Hlc(1), attempt: None, op });
-    Committed { index, term: 1, commands: vec![command] }
+    Committed { index, term: 1, level: duet_proto::Level::NEWEST, commands: vec![command] }
 }
 
 #[test]
 fn a_gap_is_refused() {
     let store = MemoryStore::new();
     let mut machine = create(&store);
-    let entry = Committed { index: 2, term: 1, commands: vec![] };
+    let entry = Committed { index: 2, term: 1, level: duet_proto::Level::NEWEST, commands: vec![] };
     let error = machine.apply(&*store, [entry]);
     assert_eq!(error, Err(MachineError::Gap { expected: 1, found: 2 }));
 }

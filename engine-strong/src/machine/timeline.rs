@@ -1,7 +1,7 @@
 //! Revisions: each command that changes something raises a counter by one, and its changes have the
 //! new revision.
 
-use duet_proto::{Attributes, History, Record, Revisions};
+use duet_proto::{Attributes, History, Record, Revisions, revision};
 use duet_store::Update;
 use serde::{Deserialize, Serialize};
 
@@ -47,10 +47,15 @@ impl Timeline {
     /// Returns a record with its revisions, if the namespace has a history.
     pub(crate) fn complete(&self, record: Record) -> Record {
         let attributes = record.body.attributes();
-        if self.history.is_none() || attributes.revisions.is_some() || record.live().is_none() {
-            return record;
-        }
-        let revisions = Some(Revisions { created: self.begin, changed: self.begin, writes: 1 });
+        let revisions = match attributes.revisions {
+            _ if self.history.is_none() || record.live().is_none() => return record,
+            None => Some(Revisions { created: self.begin, changed: self.begin, writes: 1 }),
+            // Clients have seen the key with a time as its revision. Only feature level 4 has such a beginning.
+            Some(old) if old.changed < self.begin && self.begin >= revision::FIRST => {
+                Some(Revisions { changed: self.begin, ..old })
+            }
+            Some(_) => return record,
+        };
         Record { stamp: record.stamp, body: record.body.with(Attributes { revisions, ..attributes }) }
     }
 

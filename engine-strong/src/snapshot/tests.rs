@@ -54,7 +54,12 @@ fn add_history(store: &MemoryStore, values: u8) {
     };
     let commands = std::iter::once(Command::Configure { request, history }).chain((0..=values).map(put));
     let entries = commands.zip(machine.applied() + 1..);
-    let entries = entries.map(|(command, index)| Committed { index, term: 99, commands: vec![command] });
+    let entries = entries.map(|(command, index)| Committed {
+        index,
+        term: 99,
+        level: duet_proto::Level::NEWEST,
+        commands: vec![command],
+    });
     apply(&mut machine, store, &entries.collect::<Vec<_>>());
     store.sync().unwrap();
 }

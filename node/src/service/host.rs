@@ -54,6 +54,19 @@ impl Host for NodeHost {
         Some(LocalNamespace { id: record.id, mode: record.mode, history: view.history(record.id).is_some() })
     }
 
+    fn has_node(&self, id: NodeId) -> bool {
+        self.node.upgrade().is_ok_and(|node| node.router().view().is_active(id))
+    }
+
+    fn members(&self, name: &NamespaceName) -> Vec<NodeId> {
+        let members = |node: Node| Some(node.router().view().namespace(name)?.record.members.clone());
+        self.node.upgrade().ok().and_then(members).unwrap_or_default()
+    }
+
+    fn last_revision(&self, name: &NamespaceName) -> u64 {
+        self.node.upgrade().map_or(0, |node| node.router().view().last_revision(name))
+    }
+
     fn term(&self, name: &NamespaceName) -> LocalTerm {
         self.node.upgrade().map_or(LocalTerm::Untold, |node| node.term(name))
     }

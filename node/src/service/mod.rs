@@ -15,9 +15,10 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Answer, Constraint, DataRequest, Error, LeaseId, Op, Operation, Outcome, Query, Response, Role, Topology,
-    WatchStart, limits, readable::span,
+    Admin, Answer, Constraint, DataRequest, Error, LeaseId, Mode, NamespaceName, Op, Operation, Outcome, Query,
+    Response, Role, Topology, WatchStart, limits, readable::span,
 };
+use duet_router::NamespaceState;
 use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout_at};
 
@@ -27,6 +28,9 @@ use crate::{Node, metrics::CountedRequest};
 /// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault
 /// behind the router leaves no client waiting.
 const GRACE: Duration = Duration::from_millis(500);
+
+/// The time in which a namespace must show its quorum before a switch. It suffices for an election.
+const QUORUM_WAIT: Duration = Duration::from_secs(3);
 
 /// The service of a node for its clients.
 #[derive(Clone, Copy, Debug)]
@@ -138,6 +142,9 @@ impl<'a> Service<'a> {
         match operation {
             Operation::Admin(admin, id) => {
                 client.permit(admin, deadline.at).await?;
+                if let Admin::SwitchMode { name, to: Mode::Eventual, .. } = admin {
+                    self.check_quorum(name, deadline).await?;
+                }
                 let done = router.admin_identified(client.requester(), admin.clone(), *id, deadline.at);
                 return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(operation, deadline))?;
             }
@@ -150,6 +157,29 @@ impl<'a> Service<'a> {
             _ => {}
         }
         self.run(operation, route, deadline).await
+    }
+
+    /// Refuses to begin a switch to eventual without a quorum. Such a switch cannot be taken back, and would surprise the
+    /// clients when the members return, perhaps days later.
+    async fn check_quorum(self, name: &NamespaceName, deadline: Deadline) -> Result<(), Error> {
+        self.node.router().gate().catch_up().await;
+        let view = self.node.router().view();
+        let record = view.namespace(name).map(|entry| &entry.record);
+        if !record.is_some_and(|record| record.mode == Mode::Strong && record.state == NamespaceState::Stable) {
+            return Ok(());
+        }
+        let read = DataRequest::new(name.clone(), Op::Get { key: Bytes::from_static(&[0]) });
+        let timeout = QUORUM_WAIT.min(deadline.timeout / 2);
+        let (read, route) = (Operation::Data(read, Constraint::None), Route::Member(None));
+        match self.run(&read, route, self.deadline(timeout, route)).await {
+            Ok(_) => Ok(()),
+            Err(error @ (Error::NoQuorum { .. } | Error::NamespaceNotFound { .. })) => Err(error),
+            Err(error) => {
+                let why =
+                    format!("a switch to eventual needs a quorum of its members, and none has answered: {error}");
+                Err(Error::Changing { namespace: name.clone(), why })
+            }
+        }
     }
 
     async fn call_for_monitor(

@@ -68,6 +68,9 @@ pub(crate) struct NamespaceAccess {
     pub(crate) is_queued: bool,
     granted: Privileges,
     is_open: bool,
+    is_restoring: bool,
+    /// When a comparison of this client was last noted.
+    compared: Mutex<Option<Instant>>,
     /// In an open namespace: rights that requests have needed although they were not granted, for reading and for writing.
     used: Arc<Mutex<[Option<Missing>; 2]>>,
 }
@@ -114,6 +117,9 @@ impl ClientContext {
         if access.tenant.is_none() || access.decide(op, |_, _| has_leases = true).is_err() || has_leases {
             // This is rare. The box keeps the future of all other requests small.
             access = Box::pin(self.authorize_slow(name, op, lease_keys, deadline)).await?;
+        }
+        if op.is_conditional() {
+            access.note_comparison();
         }
         let (mut permit, place) = Permit::begin(access, op, charge)?;
         if let Some(place) = place {
@@ -287,6 +293,8 @@ impl ClientContext {
             is_queued: gate.config.fair && policy.has_rights(),
             granted: Privileges::granted(&*policy, &requester.who, name),
             is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,
+            is_restoring: policy.is_restoring(name),
+            compared: Mutex::default(),
             used: known.map(|access| access.used.clone()).unwrap_or_default(),
         });
         // A client can invent any number of names.
@@ -337,6 +345,10 @@ impl NamespaceAccess {
         if self.name.is_system() {
             return Err(unauthorized());
         }
+        if self.is_restoring && (self.is_open || !self.granted.is_empty()) {
+            let why = format!("{} is being restored; if duet restore was interrupted, run it again", self.name);
+            return Err(Error::Unavailable { node: self.client.gate.node, why });
+        }
         if !self.is_open {
             return self.granted.missing(op, leased).map_or(Ok(()), |missing| Err(self.denied(missing)));
         }
@@ -361,6 +373,22 @@ impl NamespaceAccess {
             Who::Guest(_) if self.is_open => Ok(()),
             _ if self.is_open && self.granted.is_empty() => Err(unauthorized()),
             _ => Err(self.denied(range.map_or(Missing::Any, |range| Missing::Keys(Right::Admin, range.clone())))),
+        }
+    }
+
+    /// Notes that the client uses comparisons. Only one request in a second takes the lock of the namespace.
+    fn note_comparison(&self) {
+        let (now, mut compared) = (Instant::now(), self.compared.lock());
+        if let Some(tenant) =
+            self.tenant.as_ref().filter(|_| compared.is_none_or(|at| now >= at + Duration::from_secs(1)))
+        {
+            *compared = Some(now);
+            let Client { gate, requester } = &*self.client;
+            tenant.comparisons.lock().note(
+                gate.account(requester),
+                requester.address.map(|address| address.ip()),
+                now,
+            );
         }
     }
 

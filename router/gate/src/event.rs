@@ -1,7 +1,11 @@
 //! What an entry of the audit log says about a request.
 
 use bytes::Bytes;
-use duet_proto::{Action, Admin, Change, Grant, Grantee, KeyRange, LeaseChange, Op, RightsChange, audit::AuditEvent};
+use duet_proto::{
+    Action, Admin, Change, Grant, Grantee, KeyRange, LeaseChange, Op, Retention, RightsChange,
+    audit::AuditEvent,
+    readable::{counted, span},
+};
 
 use crate::needs::{self, Keys};
 
@@ -103,9 +107,18 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::RemoveNode { node } => ("remove node", node.to_string()),
         Admin::SetLevel { hold } => (if *hold { "hold level" } else { "raise level" }, String::new()),
         Admin::SetHistory { history, .. } => {
-            ("set history", history.map_or("off".into(), |keep| format!("{keep:?}")))
+            let kept = history.map(|keep| match keep {
+                Retention::Millis(ms) => span(ms),
+                Retention::Revisions(count) => counted(count, "revision"),
+            });
+            ("set history", kept.unwrap_or_else(|| "off".into()))
         }
         Admin::Compact { revision, .. } => ("compact", format!("up to revision {revision}")),
+        Admin::SetPinned { pinned, .. } => (if *pinned { "pin" } else { "unpin" }, String::new()),
+        Admin::SetRestoring { restoring, .. } => {
+            (if *restoring { "begin restore" } else { "end restore" }, String::new())
+        }
+        Admin::RaiseRevision { .. } => ("raise revision", String::new()),
         Admin::ChangeRights { change, .. } => describe_change(change),
         Admin::SetQuota { quota, .. } => {
             let [bytes, keys, requests, watches] =
@@ -123,6 +136,8 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
         | Admin::ShowTerms { .. }
+        | Admin::ShowSafeguards { .. }
+        | Admin::ListComparing { .. }
         | Admin::Recount { .. } => ("show", String::new()),
     };
     // A request that is refused may have arguments of any size.

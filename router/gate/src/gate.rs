@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Error, Missing, NamespaceId, NamespaceName, NodeId, Requester, Ungranted, Who, audit::AuditEvent};
+use duet_proto::{
+    Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, Requester, Ungranted, Who,
+    audit::AuditEvent,
+};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
@@ -20,6 +23,7 @@ use tokio::{
 
 use crate::{
     ClientContext, Demand, Files, Planted, Policy,
+    comparisons::Comparisons,
     event::bounds,
     fair_queue::{Demands, FairQueue},
     rate::Rate,
@@ -83,6 +87,7 @@ pub(crate) struct Tenant {
     pub(crate) requests: Mutex<Rate>,
     pub(crate) changes: Mutex<Rate>,
     pub(crate) watches: AtomicU64,
+    pub(crate) comparisons: Mutex<Comparisons>,
 }
 
 impl fmt::Debug for Gate {
@@ -179,8 +184,8 @@ impl Gate {
         if let Some(tenant) = tenants.get(name).filter(|tenant| tenant.id == id) {
             return tenant.clone();
         }
-        let (requests, changes, watches) = Default::default();
-        let tenant = Arc::new(Tenant { id, fair_queue: FairQueue::new(id), requests, changes, watches });
+        let (requests, changes, watches, comparisons) = Default::default();
+        let tenant = Arc::new(Tenant { id, fair_queue: FairQueue::new(id), requests, changes, watches, comparisons });
         tenants.insert(name.clone(), tenant.clone());
         tenant
     }
@@ -189,6 +194,18 @@ impl Gate {
     #[must_use]
     pub fn watches(&self, name: &NamespaceName) -> u64 {
         self.tenants.lock().get(name).map_or(0, |tenant| tenant.watches.load(Relaxed))
+    }
+
+    /// Returns the clients that have lately used comparisons in a namespace.
+    #[must_use]
+    pub fn comparing(&self, name: &NamespaceName) -> Vec<RecentClient> {
+        self.tenants.lock().get(name).map_or(Vec::new(), |tenant| tenant.comparisons.lock().recent(Instant::now()))
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        (self.now_ms)()
     }
 
     /// Returns whether the requests of a namespace cannot be recorded now.
@@ -231,15 +248,27 @@ impl Gate {
         AuditEvent {
             time_ms: (self.now_ms)(),
             node: self.node,
-            user: match requester.who {
-                Who::Node(node) => Some(format!("node {node}")),
-                _ => requester.user().map(ToOwned::to_owned),
-            },
+            user: self.account(requester),
             address: requester.address.map(|address| address.to_string()),
             namespace: namespace.cloned(),
             action: action.into(),
             outcome: "ok".into(),
             ..AuditEvent::default()
+        }
+    }
+
+    /// Returns the name of a requester in logs. The administrator of a namespace can create an account with any name, so
+    /// such an account is `NAMESPACE/USER`.
+    pub(crate) fn account(&self, requester: &Requester) -> Option<String> {
+        match &requester.who {
+            Who::Node(node) => Some(format!("node {node}")),
+            Who::Guest(Guest { namespace, user: Some((name, Proof::Password(proved))) }) => {
+                let policy = self.policy();
+                let shared = policy.cluster().and_then(|table| table.users.get(name)?.password.as_ref());
+                let is_shared = shared.is_some_and(|hash| hash.fingerprint() == *proved);
+                Some(if is_shared { name.clone() } else { format!("{namespace}/{name}") })
+            }
+            _ => requester.user().map(ToOwned::to_owned),
         }
     }
 
@@ -251,7 +280,7 @@ impl Gate {
         action: &str,
         error: Error,
     ) -> Error {
-        self.note_refusal(requester, error.code(), || {
+        self.note(requester, namespace, error.code(), || {
             let mut event =
                 AuditEvent { detail: Some(error.to_string()), ..self.event(requester, namespace, action) };
             if let Error::Denied(denial) = &error
@@ -265,8 +294,14 @@ impl Gate {
         error
     }
 
-    /// Notes a refusal for the audit log. A flood of one user or host is only counted.
-    pub fn note_refusal(&self, requester: &Requester, code: &str, event: impl FnOnce() -> AuditEvent) {
+    /// Notes a refusal or a login for the audit log. A flood of one user or host in one namespace is only counted.
+    pub fn note(
+        &self,
+        requester: &Requester,
+        namespace: Option<&NamespaceName>,
+        code: &str,
+        event: impl FnOnce() -> AuditEvent,
+    ) {
         let host = requester.address.map(|address| address.ip().to_string());
         let source = match (&requester.who, requester.user()) {
             (Who::Client { name, .. }, _) => name.clone(),
@@ -275,7 +310,9 @@ impl Gate {
             _ => format!(" {}", host.unwrap_or_default()),
         };
         let event = || AuditEvent { outcome: code.into(), ..event() };
-        if self.refusals.lock().add(source, code, event, Instant::now()) {
+        // A client can invent any number of names.
+        let namespace = namespace.filter(|name| self.policy().id(name).is_some());
+        if self.refusals.lock().add(source, code, namespace, event, Instant::now()) {
             self.refused.notify_one();
         }
     }

@@ -113,6 +113,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::SetHistory { .. }
         | Admin::SetQuota { .. }
         | Admin::SetRecording { .. }
+        | Admin::SetRestoring { .. }
         | Admin::AddNode { .. }
         | Admin::RemoveNode { .. }
         | Admin::SetLevel { .. }
@@ -123,6 +124,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         Admin::ShowNamespace { name }
         | Admin::ShowSwitch { name }
         | Admin::ShowHistory { name }
+        | Admin::ShowSafeguards { name }
         | Admin::ShowTerms { name } => AdminNeed::Any(name),
         Admin::ChangeRights { name: Some(name), change } => match &**change {
             RightsChange::Grant { grant, .. } | RightsChange::Revoke { grant, .. } => {
@@ -137,6 +139,9 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::ListLate { name, .. }
         | Admin::Compact { name, .. }
         | Admin::Recount { name }
+        | Admin::SetPinned { name, .. }
+        | Admin::RaiseRevision { name, .. }
+        | Admin::ListComparing { name }
         | Admin::ListUngranted { name: Some(name) } => AdminNeed::Keys(name, &ALL),
     }
 }

@@ -133,7 +133,11 @@ fn event(access: &NamespaceAccess, op: &Op) -> Result<Option<Box<AuditEvent>>, E
 fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Charge) -> Result<(), QuotaLimit> {
     let (quota, watch) = (access.terms.quota, op.watch());
     let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
-    if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues)
+    // A team that is at its quota must not keep the cluster's administrator from a backup.
+    let is_exempt = access.client.requester.rules_cluster()
+        && matches!(op, Op::Batch { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Items(_))
+        && !op.is_write();
+    if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues && !is_exempt)
         && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
         && !always_works(op)
     {

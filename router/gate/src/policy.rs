@@ -34,6 +34,17 @@ pub trait Policy: Send + Sync + 'static {
         self.rights_table(self.id(name).filter(|id| *id != NamespaceId::SYSTEM)?)
     }
 
+    /// Returns whether a namespace is being restored.
+    fn is_restoring(&self, _: &NamespaceName) -> bool {
+        false
+    }
+
+    /// Returns the secret part of the key that signs tokens for a namespace. It changes when the tokens must end. Below
+    /// feature level 4, it is empty.
+    fn token_secret(&self, _: &NamespaceName) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Returns whether clients have only granted rights in a namespace.
     fn is_closed(&self, name: &NamespaceName) -> bool {
         self.cluster().into_iter().chain(self.rights_table_of(name)).any(|realm| realm.closed)

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::audit::AuditEvent;
+use duet_proto::{NamespaceName, audit::AuditEvent};
 use tokio::time::Instant;
 
 use crate::rate::{Pace, Rate};
@@ -15,12 +15,14 @@ const SHORTEST: Duration = Duration::from_secs(2);
 const LONGEST: Duration = Duration::from_secs(600);
 /// The number of sources. Further ones share one.
 const SOURCES: usize = 256;
+/// The namespaces in which the refusals of one user or host are counted apart. Further ones share a count without a name.
+const NAMESPACES: usize = 16;
 
 /// The refusals that are not in the catalog yet.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// By the user or the host, and the code of the error.
-    sources: BTreeMap<(String, String), Source>,
+    /// By the user or the host, the code of the error, and the namespace.
+    sources: BTreeMap<(String, String, Option<NamespaceName>), Source>,
     due: Vec<AuditEvent>,
 }
 
@@ -38,13 +40,19 @@ impl Refusals {
         &mut self,
         source: String,
         code: &str,
+        namespace: Option<&NamespaceName>,
         event: impl FnOnce() -> AuditEvent,
         now: Instant,
     ) -> bool {
-        let mut key = (source, code.to_owned());
-        if self.sources.len() >= SOURCES && !self.sources.contains_key(&key) {
-            key.0.clear();
+        let mut key = (source, code.to_owned(), namespace.cloned());
+        let is_of_source = |other: &&(String, String, _)| (&other.0, &other.1) == (&key.0, &key.1);
+        if !self.sources.contains_key(&key) && self.sources.keys().filter(is_of_source).count() >= NAMESPACES {
+            key.2 = None;
         }
+        if self.sources.len() >= SOURCES && !self.sources.contains_key(&key) {
+            (key.0, key.2) = (String::new(), None);
+        }
+        let namespace = key.2.clone();
         let source =
             self.sources.entry(key).or_insert(Source { rate: Rate::default(), flood: None, interval: SHORTEST });
         match &mut source.flood {
@@ -56,7 +64,7 @@ impl Refusals {
             None if self.due.len() < SOURCES * PACE.burst as usize && source.rate.take(PACE, now) => {
                 self.due.push(event())
             }
-            None => source.flood = Some((AuditEvent { count: Some(1), ..event() }, now + source.interval)),
+            None => source.flood = Some((AuditEvent { count: Some(1), namespace, ..event() }, now + source.interval)),
         }
         true
     }
@@ -85,9 +93,9 @@ mod tests {
         let of = |user: &str| AuditEvent { user: Some(user.into()), ..AuditEvent::default() };
         for second in 0..86_400 {
             let now = start + Duration::from_secs(second);
-            (0..10).for_each(|_| _ = refusals.add("loud".into(), "denied", || of("loud"), now));
+            (0..10).for_each(|_| _ = refusals.add("loud".into(), "denied", None, || of("loud"), now));
             if second == 50_000 {
-                refusals.add("quiet".into(), "denied", || of("quiet"), now);
+                refusals.add("quiet".into(), "denied", None, || of("quiet"), now);
             }
             written.extend(refusals.take(now).0);
         }
@@ -99,7 +107,8 @@ mod tests {
     #[test]
     fn many_sources_take_limited_room() {
         let (mut refusals, now) = (Refusals::default(), Instant::now());
-        (0..100_000).for_each(|host: u32| _ = refusals.add(host.to_string(), "denied", AuditEvent::default, now));
+        (0..100_000)
+            .for_each(|host: u32| _ = refusals.add(host.to_string(), "denied", None, AuditEvent::default, now));
         let (written, next) = refusals.take(now + SHORTEST);
         assert_eq!((written.len(), next), (SOURCES + 21, None));
         assert_eq!(written.iter().map(|event| event.count.unwrap_or(1)).sum::<u64>(), 100_000);

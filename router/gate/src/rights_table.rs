@@ -48,6 +48,13 @@ pub fn changed(
         RightsChange::Replace(other) => realm = RightsTable { revision: realm.revision, ..other },
     }
     check(&realm, name)?;
+    // Earlier releases have accepted such names, so tables and backups may keep them.
+    let users = realm.users.keys().filter(|user| !before.users.contains_key(*user));
+    let mut added = users.chain(realm.roles.keys().filter(|role| !before.roles.contains_key(*role)));
+    if !matches!(change, RightsChange::Replace(_)) && added.any(|name| name.contains(is_invisible)) {
+        let why = "the name of a user or a role must not have invisible characters, or ones that change the direction of text";
+        return Err(Error::InvalidRequest { why: why.into() });
+    }
     realm.revision += u64::from(realm != *before);
     Ok(realm)
 }
@@ -139,6 +146,11 @@ fn check(realm: &RightsTable, name: Option<&NamespaceName>) -> Result<(), Error>
         ));
     }
     Ok(())
+}
+
+/// Returns whether a character lets a name look like another one. Joiners are part of some scripts, and stay allowed.
+fn is_invisible(character: char) -> bool {
+    matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
 fn is_bcrypt(hash: &PasswordHash) -> bool {

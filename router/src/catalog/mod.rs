@@ -16,7 +16,7 @@ pub(crate) use self::view::{namespace_info, phase};
 pub use self::{
     records::{
         Base, BuildRecord, ClusterLevel, Counters, Electorate, EntryError, Held, Key, LastRevision, NamespaceRecord,
-        NamespaceState, NodeRecord, NodeState, StepRecord, Switch, decode, encode,
+        NamespaceState, NodeRecord, NodeState, Secret, StepRecord, Switch, decode, encode,
     },
     view::{Entry, View},
 };

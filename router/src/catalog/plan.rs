@@ -7,14 +7,16 @@
 
 pub(crate) mod level;
 mod members;
+mod safeguards;
 mod switch;
 mod teams;
 
+use super::Secret;
 use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Boot, Change, Compare, DiskId, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
-    NamespacePolicy, NodeId, Op, Resource, Retention, Stamp, check_address, limits,
+    NamespacePolicy, NodeId, Op, Resource, Retention, Stamp, check_address, limits, revision,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +30,8 @@ pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_d
 /// Replicas of a new namespace by default, if there are enough nodes.
 const DEFAULT_REPLICAS: usize = 3;
 /// Namespaces that one transaction changes, at most.
-const NAMESPACES_AT_ONCE: usize = 140;
-const _: () = assert!(7 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
+const NAMESPACES_AT_ONCE: usize = 120;
+const _: () = assert!(8 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
 
 /// The revisions between the last one that is known of a deleted namespace, and the first one of the next namespace with
 /// its name. The members that remove their replicas first may lack the latest changes.
@@ -58,6 +60,8 @@ pub(crate) enum Goal {
     History(NamespaceId),
     /// The policy of the namespace.
     Policy(NamespaceId),
+    /// The safeguards of the namespace.
+    Safeguards(NamespaceName),
     /// A confirmation, once the namespace is deleted.
     Gone(NamespaceName, NamespaceId),
     /// A confirmation.
@@ -103,6 +107,11 @@ impl Plan {
         self.put(Key::Revision(namespace), &LastRevision { revision })
     }
 
+    /// Creates the secret of the cluster.
+    fn create_secret(self, secret: &Secret) -> Plan {
+        self.replace(Key::Secret, None, secret)
+    }
+
     fn delete(mut self, key: Key) -> Plan {
         self.then.push(Mutation::delete(key.encode()));
         self
@@ -119,7 +128,13 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::DeleteNamespace { name } => delete(view, name),
         Admin::SetMembers { name, members } => set_members(view, name, members),
         Admin::SetCopies { name, copies } => members::set_copies(view, name, *copies),
-        Admin::SwitchMode { name, to, without } => switch::request(view, name, *to, without),
+        Admin::SwitchMode { name, to, without } => {
+            safeguards::unless_pinned(switch::request(view, name, *to, without)?, view, name)
+        }
+        Admin::SetPinned { name, pinned } => safeguards::pin(view, name, *pinned),
+        Admin::SetRestoring { name, restoring } => safeguards::set_restoring(view, name, *restoring),
+        Admin::RaiseRevision { name, above } => safeguards::raise_revision(view, name, *above, wall_ms),
+        Admin::ShowSafeguards { name } => find(view, name).map(|_| Plan::new(Goal::Safeguards(name.clone()))),
         Admin::AbortSwitch { name } => switch::abort(view, name, wall_ms),
         Admin::Forget { name, node } => switch::forget(view, name, *node, wall_ms),
         Admin::SetLevel { hold } => level::set(view, *hold),
@@ -140,6 +155,7 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         | Admin::ListLate { .. }
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
+        | Admin::ListComparing { .. }
         | Admin::Recount { .. } => Ok(Plan::new(Goal::Done)),
         Admin::ShowNamespace { name } | Admin::ShowSwitch { name } => {
             find(view, name)?;
@@ -497,7 +513,7 @@ pub(crate) fn last_revision(
 ) -> Option<Plan> {
     let id = entry.record.id;
     let known = view.revisions.get(&id);
-    let needed = remembers(view, id)
+    let needed = remembers(view, name, &entry.record)
         && matches!(entry.record.state, NamespaceState::Deleting { .. })
         && known.is_none_or(|known| known.record.revision < revision);
     let plan = Plan::new(Goal::Done).compare(Key::Namespace(name.clone()), Some(entry.stamp));
@@ -506,8 +522,11 @@ pub(crate) fn last_revision(
 
 /// Returns whether the revisions of a namespace must not be used again after its deletion. Only clients of a namespace with a
 /// history know a place by its revision alone.
-fn remembers(view: &View, id: NamespaceId) -> bool {
-    view.cluster_level().level >= Level::CLOCKS && view.history(id).is_some()
+fn remembers(view: &View, name: &NamespaceName, record: &NamespaceRecord) -> bool {
+    let level = view.cluster_level().level;
+    // Clients of etcd also use eventual namespaces, which need no history.
+    let has_times = record.mode == Mode::Eventual || view.last_revision(name) >= revision::FIRST;
+    level >= Level::CLOCKS && view.history(record.id).is_some() || level >= Level::SAFEGUARDS && has_times
 }
 
 /// Returns whether the deletion of a namespace waits for the replica of this node.
@@ -529,7 +548,8 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
             .delete(Key::History(record.id))
             .delete(Key::Rights(record.id))
             .delete(Key::Policy(record.id));
-        return if remembers(view, record.id) { remember_revisions(plan, view, name, record.id) } else { plan };
+        let plan = if view.safeguards.contains_key(name) { plan.delete(Key::Safeguards(name.clone())) } else { plan };
+        return if remembers(view, name, record) { remember_revisions(plan, view, name, entry) } else { plan };
     }
     let state = NamespaceState::Deleting { gone };
     plan.replace(key, Some(entry), &NamespaceRecord { state, ..copy(entry) })
@@ -537,9 +557,14 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
 
 /// Lets the next namespace with this name begin after all revisions of the deleted one. Otherwise a client that continues
 /// after a revision would not notice that it means another history.
-fn remember_revisions(plan: Plan, view: &View, name: &NamespaceName, id: NamespaceId) -> Plan {
-    let last = view.revisions.get(&id).map_or(0, |entry| entry.record.revision);
-    let revision = last.max(view.reached(name)) + REVISION_GAP;
+fn remember_revisions(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> Plan {
+    let last = view.last_revision(name).max(view.reached(name));
+    let revision = match entry.record.mode {
+        Mode::Eventual if view.cluster_level().level >= Level::SAFEGUARDS => {
+            revision::above(last, entry.stamp.hlc.millis())
+        }
+        _ => last + REVISION_GAP,
+    };
     plan.put(Key::Reached(name.clone()), &LastRevision { revision })
 }
 

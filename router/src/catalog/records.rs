@@ -11,6 +11,8 @@
 //! | `h/` and the namespace's id, twenty digits | [`History`](duet_proto::History) |
 //! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::RightsTable); that of the cluster has the catalog's id |
 //! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::NamespacePolicy) |
+//! | `g/` and the name of a namespace | [`Safeguards`](duet_proto::Safeguards) |
+//! | `k/secret` | [`Secret`] |
 //! | `u/level` | [`ClusterLevel`] |
 //! | `u/` and the node's id, ten digits | [`BuildRecord`] |
 //!
@@ -95,6 +97,17 @@ impl Default for ClusterLevel {
 pub struct LastRevision {
     /// The revision.
     pub revision: u64,
+}
+
+/// The secret of the cluster, with which nodes sign tokens. No backup contains it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secret(pub [u8; 32]);
+
+/// Keeps the secret out of logs.
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret(…)")
+    }
 }
 
 /// The build that a node runs.
@@ -423,6 +436,10 @@ pub enum Key {
     Rights(NamespaceId),
     /// `q/…`.
     Policy(NamespaceId),
+    /// `g/…`.
+    Safeguards(NamespaceName),
+    /// `k/secret`.
+    Secret,
 }
 
 impl Key {
@@ -438,6 +455,8 @@ impl Key {
             Key::Reached(name) => format!("d/{name}").into(),
             Key::Rights(namespace) => format!("a/{:020}", namespace.0).into(),
             Key::Policy(namespace) => format!("q/{:020}", namespace.0).into(),
+            Key::Safeguards(name) => format!("g/{name}").into(),
+            Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
         }
@@ -456,6 +475,8 @@ impl Key {
             ("d/", name) => Key::Reached(name.parse().ok()?),
             ("a/", id) => Key::Rights(id.parse().ok()?),
             ("q/", id) => Key::Policy(id.parse().ok()?),
+            ("g/", name) => Key::Safeguards(name.parse().ok()?),
+            ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),
             _ => return None,

@@ -1,11 +1,13 @@
 //! The catalog as a node knows it: all entries as of one position in the log of the system group.
 
+use super::Secret;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    History, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable, Stamp,
+    History, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable,
+    Safeguards, Stamp,
 };
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
@@ -55,7 +57,11 @@ pub struct View {
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
     pub terms: OrdMap<NamespaceId, Entry<NamespacePolicy>>,
-    /// The number of changes of rights tables, policies and the ids of names that this view has seen.
+    /// The safeguards of namespaces. Those of the catalog's namespace concern the rights table of the cluster.
+    pub safeguards: OrdMap<NamespaceName, Entry<Safeguards>>,
+    /// The secret of the cluster, from feature level 4 on.
+    pub secret: Option<Entry<Secret>>,
+    /// The number of changes of rights tables, policies, safeguards and the ids of names that this view has seen.
     pub policy_revision: u64,
     /// Entries that this build cannot read. While there are any, the node deletes no replica.
     pub unreadable: OrdMap<Bytes, EntryError>,
@@ -68,7 +74,10 @@ impl View {
         let id = |view: &View| if let Key::Namespace(name) = &decoded { view.id(name) } else { None };
         let before = id(self);
         self.replace(key, decoded.clone(), value);
-        self.policy_revision += u64::from(matches!(decoded, Key::Rights(_) | Key::Policy(_)) || id(self) != before);
+        self.policy_revision += u64::from(
+            matches!(decoded, Key::Rights(_) | Key::Policy(_) | Key::Safeguards(_) | Key::Secret)
+                || id(self) != before,
+        );
     }
 
     fn replace(&mut self, key: &Bytes, decoded: Key, value: Option<(Stamp, &[u8])>) {
@@ -104,6 +113,10 @@ impl View {
             Key::Policy(namespace) => read(stamp, bytes).map(|entry| {
                 self.terms.insert(namespace, entry);
             }),
+            Key::Safeguards(name) => read(stamp, bytes).map(|entry| {
+                self.safeguards.insert(name, entry);
+            }),
+            Key::Secret => read(stamp, bytes).map(|entry| self.secret = Some(entry)),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
             Key::Build(node) => read(stamp, bytes).map(|entry| {
                 self.builds.insert(node, entry);
@@ -141,6 +154,10 @@ impl View {
             Key::Policy(namespace) => {
                 self.terms.remove(namespace);
             }
+            Key::Safeguards(name) => {
+                self.safeguards.remove(name);
+            }
+            Key::Secret => self.secret = None,
             Key::Level => self.level = None,
             Key::Build(node) => {
                 self.builds.remove(node);
@@ -179,6 +196,19 @@ impl View {
     #[must_use]
     pub fn reached(&self, name: &NamespaceName) -> u64 {
         self.reached.get(name).map_or(0, |entry| entry.record.revision)
+    }
+
+    /// Returns the safeguards of a namespace.
+    #[must_use]
+    pub fn safeguards_of(&self, name: &NamespaceName) -> Safeguards {
+        self.safeguards.get(name).map(|entry| *entry.record).unwrap_or_default()
+    }
+
+    /// Returns the revision that the next epoch of a namespace must exceed.
+    #[must_use]
+    pub fn last_revision(&self, name: &NamespaceName) -> u64 {
+        let ended = self.id(name).and_then(|id| self.revisions.get(&id)).map_or(0, |entry| entry.record.revision);
+        ended.max(self.safeguards_of(name).first_revision)
     }
 
     /// Returns the feature level of the cluster, and the level that it is being raised to.
@@ -250,6 +280,17 @@ impl Policy for View {
     fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
         let own = self.realms.iter().filter(|(id, _)| **id != NamespaceId::SYSTEM);
         own.filter_map(|(id, entry)| Some((self.by_id.get(id)?, &*entry.record))).collect()
+    }
+
+    fn is_restoring(&self, name: &NamespaceName) -> bool {
+        self.safeguards_of(name).restoring
+    }
+
+    fn token_secret(&self, name: &NamespaceName) -> Vec<u8> {
+        let Some(secret) = &self.secret else { return Vec::new() };
+        let generations = [name, &NamespaceName::system()].map(|name| self.safeguards_of(name).token_generation);
+        let id = self.id(name).map_or(0, |id| id.0);
+        [&secret.record.0[..], &id.to_be_bytes(), generations.map(u64::to_be_bytes).as_flattened()].concat()
     }
 
     fn has_rights(&self) -> bool {

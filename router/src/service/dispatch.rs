@@ -8,12 +8,13 @@
 //! been executed. There is one exception: the exactly-once table of a strong epoch knows the result
 //! of a numbered write ([`Try`]).
 
+use super::sessions;
 use std::{sync::Arc, time::Duration};
 
 use duet_engine_strong::Recall;
 use duet_proto::{
-    Answer, Consistency, Constraint, DataRequest, Epoch, EpochId, Error, Meta, Mode, NamespaceId, NamespaceName, Op,
-    StampWindow, Token, Try, TypedAction, planted_bug,
+    Answer, Consistency, Constraint, DataRequest, Epoch, EpochId, Error, Level, Meta, Mode, NamespaceId,
+    NamespaceName, Op, StampWindow, Token, Try, planted_bug,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -129,7 +130,7 @@ impl RouterState {
             return Box::pin(self.past_items(&record, scan, revision, deadline)).await;
         }
         // A removal removes what this member has seen. That must include the additions that its session knows.
-        if token.is_some() && record.mode == Mode::Eventual && request.op.typed_actions().any(TypedAction::removes) {
+        if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
         }
         let quota = view.terms.get(&record.id).map(|terms| terms.record.quota);
@@ -146,6 +147,10 @@ impl RouterState {
             // epoch begins.
             Ok(_) if !request.op.is_write() && self.has_next_epoch(&view, &record) => {
                 Err(changing(name, "this node has already ended the epoch"))
+            }
+            Ok(mut answer) if view.cluster_level().level >= Level::FINAL_DELETES => {
+                sessions::note_types(&request.op, &mut answer);
+                Ok(answer)
             }
             answer => answer,
         }
@@ -321,6 +326,7 @@ fn current_token(record: &NamespaceRecord, tokens: &[Token]) -> Result<Option<To
         return Err(Error::InvalidRequest { why: "a session token must list each node once, sorted by id".into() });
     }
     let mut current = tokens.iter().find(|token| token.epoch >= record.epoch).cloned();
+    current.iter_mut().for_each(sessions::remove_mark);
     if let Some(token) = current.as_mut().filter(|token| token.epoch == record.epoch && !record.left.is_empty()) {
         // All members have the writes of a former member, except for those that were given up. A
         // session must not wait for those.
@@ -344,7 +350,7 @@ fn check_covered(record: &NamespaceRecord, token: &Token) -> Result<(), Error> {
     let Some(end) = record.end_of(token.epoch) else {
         return not_covered(format!("epoch {} ended too long ago to compare with it", token.epoch));
     };
-    match token.seen.iter().find(|(node, hlc)| end.get(*node) < *hlc) {
+    match token.seen.iter().find(|(node, hlc)| *node != sessions::TYPES && end.get(*node) < *hlc) {
         None => Ok(()),
         Some((node, hlc)) => {
             let have = end.get(*node);

@@ -57,7 +57,7 @@ pub(super) async fn run(inner: &RouterState) -> Error {
                 Registration::Due(plan) => Some(plan),
                 _ => None,
             },
-            None if leads() == Some(me) => plan::level::advance(&view),
+            None if leads() == Some(me) => plan::level::advance(&view, &inner.config.secret),
             None => None,
         };
         let pause = match step {

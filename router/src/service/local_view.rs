@@ -80,7 +80,7 @@ impl LocalView {
             }
         }
         let names = touched.iter().filter_map(|key| match Key::decode(key) {
-            Some(Key::Namespace(name)) => Some(name),
+            Some(Key::Namespace(name) | Key::Safeguards(name)) => Some(name),
             _ => None,
         });
         let entries = names.flat_map(|name| [before.namespace(&name).cloned(), view.namespace(&name).cloned()]);

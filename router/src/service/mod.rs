@@ -28,6 +28,7 @@ mod past;
 mod reconcile;
 mod reservations;
 mod router;
+mod sessions;
 mod state;
 mod switch_status;
 mod system_group;

@@ -33,7 +33,7 @@ impl RouterState {
             if let ActionResult::Read { total: counted, .. } = &mut read {
                 *counted = total;
             }
-            Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] })
+            Ok(Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] }))
         })
         .await
     }
@@ -47,7 +47,7 @@ impl RouterState {
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let read = || self.strong.items_at(EpochId { namespace: record.id, epoch: record.epoch }, scan, revision);
-        self.as_of(record, revision, deadline, read, Outcome::Items).await
+        self.as_of(record, revision, deadline, read, |page| page.map(Outcome::Items)).await
     }
 
     /// Reads the past, as soon as this member has the revision.
@@ -57,7 +57,7 @@ impl RouterState {
         revision: u64,
         deadline: Instant,
         read: impl Fn() -> Result<Past<T>, StoreError>,
-        outcome: impl FnOnce(T) -> Outcome,
+        outcome: impl FnOnce(T) -> Result<Outcome, Error>,
     ) -> Result<Answer, Error> {
         if record.mode == Mode::Eventual {
             return Err(no_history(record.mode));
@@ -68,7 +68,7 @@ impl RouterState {
                 Past::Found(found) => {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
                     return Ok(Answer {
-                        outcome: outcome(found),
+                        outcome: outcome(found)?,
                         meta: Meta { epoch, position: 0, leader, token: None },
                     });
                 }

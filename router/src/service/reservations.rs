@@ -219,10 +219,14 @@ fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
 
 fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
     match action {
-        TypedAction::Put(element, _) | TypedAction::Add(element, _) => {
+        TypedAction::Put(element, _) | TypedAction::Restore(element, _) | TypedAction::Add(element, _) => {
             let name = ROW_BYTES + (element.key.len() + element.name.len()) as i64;
             let old = old(Action::Typed(TypedAction::Get(element.clone())));
-            let new = if let TypedAction::Put(_, value) = action { value.len() } else { old.unwrap_or_default() };
+            let new = if let TypedAction::Put(_, value) | TypedAction::Restore(_, value) = action {
+                value.len()
+            } else {
+                old.unwrap_or_default()
+            };
             Growth::of(name, old, Some(new))
         }
         // A lifetime is a row, even if the value has no element yet.

@@ -1,5 +1,6 @@
 //! The public interface of the router: requests by namespace name, administration, and status.
 
+use crate::catalog::Secret;
 use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc};
 
 use duet_engine_eventual::Handle as Eventual;
@@ -49,6 +50,8 @@ pub struct Config {
     pub build: Build,
     /// The identity of this process.
     pub process: Process,
+    /// Random bytes. They become the secret of the cluster if this node is the one to create it.
+    pub secret: Secret,
     /// The settings of the gate for clients.
     pub gate: duet_gate::Config,
     /// The bug that the simulation has planted.
@@ -129,7 +132,7 @@ impl Router {
             self.inner.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
         }
         if request.op.version() > 3 {
-            Box::pin(self.inner.needs(Level::ABORTS, "batches that abort", deadline)).await?;
+            Box::pin(self.inner.needs(Level::ABORTS, "aborts, and counters that are set", deadline)).await?;
         }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
@@ -193,6 +196,7 @@ impl Router {
                 self.inner.gate.catch_up().await;
                 return Ok(Response::Ungranted(self.inner.gate.ungranted(name.as_ref())));
             }
+            Admin::ListComparing { name } => return Ok(Response::Clients(self.inner.gate.comparing(name))),
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }

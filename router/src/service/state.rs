@@ -133,6 +133,9 @@ impl RouterState {
         // Also without a change: the task that has made it may not have told the gate yet.
         let view = self.view();
         self.gate.follow(view.clone());
+        let mut rules = view.cluster_level().level;
+        planted_bug!(self, RulesOfEarlierLevel, rules = Level::TYPES);
+        self.strong.set_level(rules);
         if let Some(mut namespaces) = changed {
             // Some features of replicas depend on the level.
             let level = view.cluster_level().level.0;
@@ -273,6 +276,7 @@ impl RouterState {
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
             Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
             Goal::Policy(id) => Ok(Response::Policy(Box::new(view.namespace_policy(id)))),
+            Goal::Safeguards(name) => Ok(Response::Safeguards(view.safeguards_of(&name))),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);
                 found.map(Response::Node).ok_or(Error::NodeNotFound { node })

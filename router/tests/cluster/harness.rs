@@ -148,6 +148,7 @@ impl Cluster {
             value_max: limits::VALUE_DEFAULT,
             build: Build::new("test"),
             process: Process { boot: start.boot, word: self.bought },
+            secret: Default::default(),
             gate: Default::default(),
             #[cfg(feature = "planted")]
             planted: self.planted,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Mode, NodeId, Record, Stamp, TypedAction,
-    limits, number,
+    ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Level, Mode, NodeId, Record, Stamp,
+    TypedAction, limits, number,
     readable::quoted,
     row::{self, Count, Life, Part, Slot, Writer},
 };
@@ -11,7 +11,7 @@ use duet_proto::{
 use crate::{
     Fault, Planted, Rows,
     parts::{Group, Groups, LivePart, Parts, life_of, life_record},
-    read::{self, kind_among},
+    read::{self, has_other_element, is_plain, kind_among},
 };
 
 /// If no other writes can arrive, a value with more rows than this is hidden at once, and swept later.
@@ -29,6 +29,8 @@ pub struct Context {
     pub mode: Mode,
     /// Whether some member may have late writes of an earlier epoch.
     pub owed: bool,
+    /// The feature level whose rules apply. The replicas of a strong epoch may run different releases, and must agree.
+    pub level: Level,
     /// A bug. It has an effect only with the feature `planted`.
     pub planted: Option<Planted>,
 }
@@ -36,14 +38,19 @@ pub struct Context {
 impl Context {
     /// Returns the circumstances of a command in a strong epoch.
     #[must_use]
-    pub fn strong(stamp: Stamp, owed: bool) -> Context {
-        Context { stamp, mode: Mode::Strong, owed, planted: None }
+    pub fn strong(stamp: Stamp, owed: bool, level: Level) -> Context {
+        Context { stamp, mode: Mode::Strong, owed, level, planted: None }
     }
 
     /// Returns whether the write sees all writes that will ever be ordered before it. It then replaces the rows of its
     /// element by a single one.
     pub(crate) fn is_exact(&self) -> bool {
         self.mode == Mode::Strong && !self.owed
+    }
+
+    /// Returns whether a removal must leave a record that [supersedes](crate::is_superseded) late rows.
+    fn marks_removals(&self) -> bool {
+        self.owed && self.level >= Level::FINAL_DELETES
     }
 
     pub(crate) fn writer(&self) -> Writer {
@@ -92,13 +99,16 @@ impl<'a> Editor<'a> {
     /// [`Fault`].
     pub fn run(&mut self, action: &TypedAction) -> Result<ActionResult, Fault> {
         match action {
-            TypedAction::Get(_) | TypedAction::List { .. } => read::read(self.rows, action),
+            TypedAction::Get(_) | TypedAction::List { .. } => read::read_at(self.rows, action, self.cx.level),
             TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
             TypedAction::Put(element, value) => self.put(element, value.clone()).map(|()| ActionResult::Put),
+            TypedAction::Restore(element, value) => {
+                self.life(&element.key)?;
+                self.replace(&Parts::read(self.rows, element)?, value.clone());
+                Ok(ActionResult::Put)
+            }
             TypedAction::Remove(element) => {
-                let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
-                self.remove(&parts, |_| true);
-                Ok(ActionResult::Deleted { keys: u32::from(parts.fold(life.cut).is_some()), more: false })
+                Ok(ActionResult::Deleted { keys: self.remove_element(element)?.into(), more: false })
             }
             TypedAction::Clear { key } => {
                 let Deleted { keys, rest } = self.delete(&KeyRange::key(key.clone()), 1, Bytes::new())?;
@@ -142,7 +152,7 @@ impl<'a> Editor<'a> {
                 // The lifetime goes last, because it hides the rows that have ended.
                 life.inspect(|life| self.remove_row(row::life_key(&key), life));
             } else if self.cx.is_exact() {
-                existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut)?.is_some();
+                existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut, self.cx.level)?.is_some();
                 self.changes.truncate(earlier);
                 let rows = self.hide(&key);
                 groups = Groups::new(self.rows, &KeyRange { start: rows.end.unwrap_or_default(), end: end.clone() })?;
@@ -151,8 +161,36 @@ impl<'a> Editor<'a> {
                 break;
             }
             keys += usize::from(existed);
+            if range.only_key().is_none() {
+                self.mark_deleted(&key)?;
+            }
         }
+        // The value may exist only in late rows.
+        range.only_key().map_or(Ok(()), |key| self.mark_deleted(key))?;
         Ok(Deleted { keys, rest: next.map(|group| group.position()) })
+    }
+
+    fn mark_deleted(&mut self, key: &Bytes) -> Result<(), Fault> {
+        if self.cx.marks_removals() && row::is_plain(key) && !is_plain(self.rows, key)? {
+            self.write(key.clone(), Body::Tombstone);
+        }
+        Ok(())
+    }
+
+    /// Removes an element, and returns whether it existed. The lifetime ends with the last element.
+    fn remove_element(&mut self, element: &Element) -> Result<bool, Fault> {
+        let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
+        let (existed, own) = (parts.fold(life.cut).is_some(), self.own_value());
+        self.remove(&parts, |_| true);
+        if self.cx.marks_removals() && parts.find(own.writer, own.slot).is_none() {
+            self.write(row::part_key(element, own), Body::Tombstone);
+        }
+        let has_end = existed && life.deadline_ms.is_some() && self.cx.level >= Level::FINAL_DELETES;
+        if has_end && !has_other_element(self.rows, element, life.cut)? {
+            let record = life_record(self.rows, &element.key)?;
+            self.set_life(&element.key, record.as_ref(), &Life { deadline_ms: None, ..life });
+        }
+        Ok(existed)
     }
 
     /// Ends a value now, and returns the range of its rows.
@@ -208,7 +246,7 @@ impl<'a> Editor<'a> {
     fn expire(&mut self, key: &Bytes, after_ms: Option<u64>, renew: bool) -> Result<(), Fault> {
         let record = life_record(self.rows, key)?;
         let life = life_of(record.as_ref()).at(self.cx.stamp.hlc);
-        if self.is_plain(key)? && kind_among(self.rows, key, &Kind::ALL, life.cut)?.is_none() {
+        if is_plain(self.rows, key)? && kind_among(self.rows, key, &Kind::ALL, life.cut, self.cx.level)?.is_none() {
             return Err(Error::wrong_type(key, None).into());
         }
         if !renew && life.deadline_ms.is_some() {
@@ -223,6 +261,9 @@ impl<'a> Editor<'a> {
     pub(crate) fn set_life(&mut self, key: &[u8], old: Option<&Record>, life: &Life) {
         if *life != Life::default() {
             self.write(row::life_key(key), life.body());
+        } else if !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES {
+            // It must also win against an earlier lifetime that this replica has not seen.
+            self.write(row::life_key(key), Body::Tombstone);
         } else if let Some(old) = old {
             self.remove_row(row::life_key(key), old);
         }
@@ -241,26 +282,8 @@ impl<'a> Editor<'a> {
         Ok(life)
     }
 
-    fn is_plain(&self, key: &Bytes) -> Result<bool, Fault> {
-        Ok(self.rows.get(key)?.is_some_and(|record| record.live().is_some()))
-    }
-
-    /// Refuses a second type for a key. If two sides of a partition have chosen differently, both values can be changed.
-    fn check_kind(&self, Element { key, kind, .. }: &Element, cut: Hlc) -> Result<(), Fault> {
-        let mut other = self.is_plain(key)?.then_some(None);
-        for kinds in Kind::ALL.split(|other| other == kind) {
-            if let Some((first, last)) = kinds.first().zip(kinds.last())
-                && !self.rows.is_gap(&row::rows_of_kinds(key, *first, *last))?
-            {
-                other = other.or(kind_among(self.rows, key, kinds, cut)?.map(Some));
-            }
-        }
-        match other {
-            Some(found) if kind_among(self.rows, key, &[*kind], cut)?.is_none() => {
-                Err(Error::wrong_type(key, found).into())
-            }
-            _ => Ok(()),
-        }
+    fn check_kind(&self, element: &Element, cut: Hlc) -> Result<(), Fault> {
+        read::check_kind(self.rows, &element.key, element.kind, cut, self.cx.level)
     }
 
     pub(crate) fn own_value(&self) -> Part {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    Body, ItemScan, KeyRange, Stamp,
+    Body, ItemPage, ItemScan, KeyRange, Stamp,
     row::{self, Life, Part, Slot, Writer},
 };
 use duet_store::Update;
@@ -47,9 +47,15 @@ pub fn events(mut updates: Vec<Update>, rows: &dyn Rows, exact: bool) -> Result<
             Some(_) => {}
             // Late writes can outlive the end of a value, or take it back.
             None => {
-                let left = page(rows, &ItemScan::new(KeyRange::key(row::owner(&key).into_owned())))?;
-                let left = left.items.into_iter();
-                changes.extend(left.map(|item| (row::element_prefix(&item.element), (item.stamp, Some(item.value)))));
+                let mut scan = Some(ItemScan::new(KeyRange::key(row::owner(&key).into_owned())));
+                while let Some(rest) = scan {
+                    let ItemPage { items, next } = page(rows, &rest)?;
+                    let left = items.into_iter();
+                    changes.extend(
+                        left.map(|item| (row::element_prefix(&item.element), (item.stamp, Some(item.value)))),
+                    );
+                    scan = next.map(|from| ItemScan { from, ..rest });
+                }
             }
         }
         updates.push(Update { key, stamp, old: None, new: value.map(Body::Value), expired: false });

@@ -3,8 +3,8 @@
 //! - Each addition to a number is another power of four. So a number shows which additions it counts, and how often.
 //! - Each removal reads its element in the same batch. So its answer shows what it has seen.
 //!
-//! In the end, every acknowledged addition must count exactly once unless a removal has seen it, and nothing that a
-//! removal has seen may be there.
+//! In the end, every acknowledged addition must count exactly once unless a removal has seen it or belongs to a later
+//! epoch. Nothing may be there that a removal has seen, or that is older than the strong epoch of a removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,8 @@ struct Request {
     value: usize,
     deed: Deed,
     state: State,
+    /// Whether a strong epoch has answered it.
+    is_strong: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +160,7 @@ impl Ledger {
         let actions = value.actions(&deed);
         value.additions += usize::from(matches!(deed, Deed::Add(..)));
         value.prolonged |= deed == Deed::Prolong;
-        self.requests.push(Request { value: index, deed, state: State::Unknown });
+        self.requests.push(Request { value: index, deed, state: State::Unknown, is_strong: false });
         (self.requests.len() - 1, Op::Batch { actions })
     }
 
@@ -168,6 +170,7 @@ impl Ledger {
     /// If a number in the answer counts an addition twice, or one that was never made.
     pub fn answered(&mut self, request: usize, answer: Result<BatchResult, Class>) -> Result<(), String> {
         let index = self.requests[request].value;
+        self.requests[request].is_strong = answer.as_ref().is_ok_and(|result| result.revision > 0);
         self.requests[request].state = match answer {
             Err(Class::Unknown) => State::Unknown,
             Err(_) => State::Refused,
@@ -268,9 +271,15 @@ impl Ledger {
                 continue;
             }
             let Some(made) = made else { continue };
+            let is_later =
+                |removal: &&&Request| removal.is_strong && removal.done().is_some_and(|at| at.epoch > made.epoch);
+            if there && removals.iter().any(is_later) {
+                return Err(format!("addition {number} has outlived a removal of a later, strong epoch"));
+            }
             // A member or a text may have been removed below a later addition that hid it.
             let spared = |removal: &&&Request| {
-                removal.done().is_some()
+                // A removal of a later epoch supersedes late writes, which it cannot see.
+                removal.done().is_some_and(|removed| removed.epoch <= made.epoch)
                     && (is_number || removal.saw(name).is_none_or(|saw| moment(saw.stamp) < moment(made)))
             };
             let late =

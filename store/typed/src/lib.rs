@@ -24,6 +24,7 @@
 //! | `parts.rs` | the rows of one element, and their fold |
 //! | `read.rs` | reads |
 //! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
+//! | `late.rs` | finds the late rows that a later epoch has superseded |
 //! | `sweep.rs` | removes the rows that no reader needs |
 //! | `events.rs` | turns changes of rows into events for watchers |
 //! | `ledger.rs` | for tests: a workload, and the checks of its results |
@@ -35,6 +36,7 @@
 
 mod edit;
 mod events;
+mod late;
 #[cfg(feature = "ledger")]
 pub mod ledger;
 mod parts;
@@ -45,6 +47,7 @@ mod sweep;
 
 pub use edit::{Changes, Context, Deleted, Editor};
 pub use events::{events, notice};
+pub use late::is_superseded;
 pub use planted::Planted;
 pub use read::{check_plain, get, page, read};
 pub use rows::{Fault, Observed, RowIter, Rows, Stored};

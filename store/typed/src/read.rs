@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Resource,
-    ScanLimit, TypedAction, limits,
+    ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Level,
+    Resource, ScanLimit, TypedAction, limits,
     row::{self, Life},
 };
 
@@ -12,8 +12,7 @@ use crate::{
     parts::{Group, Groups, Parts, life, life_of},
 };
 
-/// The search for the type of a key gives up after this many elements that have ended. The key may then get a second
-/// type, as in a partition.
+/// Below [`Level::FINAL_DELETES`], the search for the type of a key gives up after this many elements that have ended.
 const ENDED_ELEMENTS: usize = 256;
 
 /// Returns an element, if it exists.
@@ -33,6 +32,23 @@ pub fn get(rows: &dyn Rows, element: &Element) -> Result<Option<Item>, Fault> {
 /// # Errors
 /// [`Fault`], also for a write.
 pub fn read(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
+    read_at(rows, action, Level::NEWEST)
+}
+
+/// Runs an action that changes nothing, by the rules of a feature level.
+pub(crate) fn read_at(rows: &dyn Rows, action: &TypedAction, level: Level) -> Result<ActionResult, Fault> {
+    let found = find(rows, action)?;
+    if let TypedAction::Get(Element { key, kind, .. }) | TypedAction::List { from: Element { key, kind, .. }, .. } =
+        action
+        && level >= Level::FINAL_DELETES
+        && matches!(&found, ActionResult::Read { entries, .. } if entries.is_empty())
+    {
+        check_kind(rows, key, *kind, life(rows, key)?.cut, level)?;
+    }
+    Ok(found)
+}
+
+fn find(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
     match action {
         TypedAction::Get(element) => Ok(result(get(rows, element)?, false)),
         TypedAction::List { from, limit } => {
@@ -56,35 +72,85 @@ pub fn read(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault
 /// Returns a page of elements. It ends early after [`limits::SCAN_PASSED`] elements that were removed or have ended.
 ///
 /// # Errors
-/// If the rows cannot be read.
+/// If the rows cannot be read, or the key has only another type than the scan asks for.
 pub fn page(rows: &dyn Rows, scan: &ItemScan) -> Result<ItemPage, Fault> {
     let range = match scan.kind.zip(scan.range.only_key()) {
         Some((kind, key)) => row::rows_of_kinds(key, kind, kind),
         None => row::rows_of(&scan.range),
     };
     let range = KeyRange { start: range.start.max(scan.from.clone()), end: range.end };
-    items(rows, range, scan.limit, limits::SCAN_PASSED)
+    let page = items(rows, range, scan.limit, limits::SCAN_PASSED)?;
+    if let Some((kind, key)) =
+        scan.kind.zip(scan.range.only_key()).filter(|_| page == ItemPage::default() && scan.from.is_empty())
+    {
+        check_kind(rows, key, kind, life(rows, key)?.cut, Level::NEWEST)?;
+    }
+    Ok(page)
 }
 
 /// Checks that a key may get a plain value at a time.
 ///
 /// # Errors
 /// [`Error::WrongType`] if it has a typed one.
-pub fn check_plain(rows: &dyn Rows, key: &Bytes, time: Hlc) -> Result<(), Fault> {
-    if rows.get(key)?.is_some_and(|record| record.live().is_some()) {
+pub fn check_plain(rows: &dyn Rows, key: &Bytes, time: Hlc, level: Level) -> Result<(), Fault> {
+    if is_plain(rows, key)? {
         return Ok(());
     }
-    match kind_among(rows, key, &Kind::ALL, life(rows, key)?.at(time).cut)? {
+    match kind_among(rows, key, &Kind::ALL, life(rows, key)?.at(time).cut, level)? {
         None => Ok(()),
         found => Err(Error::wrong_type(key, found).into()),
     }
 }
 
+pub(crate) fn is_plain(rows: &dyn Rows, key: &Bytes) -> Result<bool, Fault> {
+    Ok(rows.get(key)?.is_some_and(|record| record.live().is_some()))
+}
+
+/// Refuses a second type for a key. If two sides of a partition have chosen differently, both values can be used.
+pub(crate) fn check_kind(rows: &dyn Rows, key: &Bytes, kind: Kind, cut: Hlc, level: Level) -> Result<(), Fault> {
+    let mut other = is_plain(rows, key)?.then_some(None);
+    for kinds in Kind::ALL.split(|other| *other == kind) {
+        if let Some((first, last)) = kinds.first().zip(kinds.last())
+            && !rows.is_gap(&row::rows_of_kinds(key, *first, *last))?
+        {
+            other = other.or(kind_among(rows, key, kinds, cut, level)?.map(Some));
+        }
+    }
+    match other {
+        Some(found) if kind_among(rows, key, &[kind], cut, level)?.is_none() => {
+            Err(Error::wrong_type(key, found).into())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the first of some adjacent types that a key has.
-pub(crate) fn kind_among(rows: &dyn Rows, key: &[u8], kinds: &[Kind], cut: Hlc) -> Result<Option<Kind>, Fault> {
+pub(crate) fn kind_among(
+    rows: &dyn Rows,
+    key: &[u8],
+    kinds: &[Kind],
+    cut: Hlc,
+    level: Level,
+) -> Result<Option<Kind>, Fault> {
     let Some((first, last)) = kinds.first().zip(kinds.last()) else { return Ok(None) };
-    let mut groups = Groups::new(rows, &row::rows_of_kinds(key, *first, *last))?;
-    for _ in 0..ENDED_ELEMENTS {
+    let most = if level < Level::FINAL_DELETES { ENDED_ELEMENTS } else { usize::MAX };
+    first_kind(rows, &row::rows_of_kinds(key, *first, *last), cut, most)
+}
+
+/// Returns whether the key of an element has another one.
+pub(crate) fn has_other_element(rows: &dyn Rows, element: &Element, cut: Hlc) -> Result<bool, Fault> {
+    let all = row::rows_of_kinds(&element.key, Kind::Counter, Kind::Set);
+    let own = KeyRange::prefix(row::element_prefix(element));
+    // Elements that are removed in their order leave their tombstones before this one.
+    let after = KeyRange { start: own.end.unwrap_or_default(), end: all.end };
+    let before = KeyRange { start: all.start, end: Some(own.start) };
+    Ok(first_kind(rows, &after, cut, usize::MAX)?.is_some() || first_kind(rows, &before, cut, usize::MAX)?.is_some())
+}
+
+/// Returns the type of the first element in a range of rows. It looks at no more than `most` elements.
+fn first_kind(rows: &dyn Rows, range: &KeyRange, cut: Hlc, most: usize) -> Result<Option<Kind>, Fault> {
+    let mut groups = Groups::new(rows, range)?;
+    for _ in 0..most {
         match groups.next_live()? {
             Some(Group::Element(parts)) if parts.fold(cut).is_some() => return Ok(Some(parts.element.kind)),
             Some(_) => {}

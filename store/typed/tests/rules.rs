@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Element, Epoch, Error, Hlc, ItemScan, KeyRange, Kind, Mode, NodeId, Record, ScanLimit, Stamp,
-    TypedAction, limits,
+    ActionResult, Element, Epoch, Error, Hlc, ItemScan, KeyRange, Kind, Level, Mode, NodeId, Record, ScanLimit,
+    Stamp, TypedAction, limits, row,
 };
 use duet_typed::{Context, Editor, Fault, Planted, RowIter, Rows};
 
@@ -34,7 +34,10 @@ impl Rows for Replica {
 impl Replica {
     fn new(node: u32) -> Replica {
         let stamp = Stamp { epoch: Epoch(1), hlc: Hlc::ZERO, node: NodeId(node) };
-        Replica { rows: BTreeMap::new(), cx: Context { stamp, mode: Mode::Eventual, owed: false, planted: None } }
+        Replica {
+            rows: BTreeMap::new(),
+            cx: Context { stamp, mode: Mode::Eventual, owed: false, level: Level::NEWEST, planted: None },
+        }
     }
 
     /// Runs an action at a time in milliseconds.
@@ -60,6 +63,22 @@ impl Replica {
             if self.rows.get(key).is_none_or(|mine| mine.rank(key) < record.rank(key)) {
                 self.rows.insert(key.clone(), record.clone());
             }
+        }
+    }
+
+    /// Merges the rows of a member that an earlier epoch has ended without.
+    fn merge_late(&mut self, other: &Replica) {
+        let mut late = other.clone();
+        late.rows.retain(|key, record| !duet_typed::is_superseded(self, key, record).unwrap());
+        self.merge(&late);
+    }
+
+    /// Lets the lifetimes end whose deadline has passed, as the engines do.
+    fn reach(&mut self, time_ms: u64) {
+        for (key, record) in
+            self.rows.iter_mut().filter(|(_, record)| record.deadline().is_some_and(|at| at <= time_ms))
+        {
+            *record = record.ended(key);
         }
     }
 
@@ -159,14 +178,14 @@ fn with_late_row(planted: Option<Planted>, deletes: bool) -> Option<String> {
     base.switch(Mode::Eventual, true);
     (base.cx.stamp.node, base.cx.planted) = (NodeId(1), planted);
     base.at(5, add(1000));
-    base.merge(&away);
+    base.merge_late(&away);
     base.value(&visits())
 }
 
 #[test]
-fn a_late_row_adds_only_what_the_base_lacks() {
+fn a_late_row_adds_what_the_base_lacks_unless_its_key_was_deleted() {
     assert_eq!(with_late_row(None, false).as_deref(), Some("1115"));
-    assert_eq!(with_late_row(None, true).as_deref(), Some("1105"));
+    assert_eq!(with_late_row(None, true).as_deref(), Some("1100"));
 }
 
 #[cfg(feature = "planted")]
@@ -195,14 +214,14 @@ fn a_key_has_one_type_unless_two_members_have_chosen_differently() {
     let (mut a, mut b, member) = (Replica::new(1), Replica::new(2), Element::member("visits", "ada"));
     a.at(1, add(1));
     assert_eq!(a.try_at(2, put(&member, "")), Err(Error::wrong_type(&"visits".into(), Some(Kind::Counter)).into()));
-    assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO).is_err());
+    assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Level::NEWEST).is_err());
     b.at(1, put(&member, ""));
     a.merge(&b);
     a.at(3, add(1));
     a.at(4, put(&Element::member("visits", "grace"), ""));
     assert_eq!((a.value(&visits()).as_deref(), a.value(&member).as_deref()), (Some("2"), Some("")));
     a.at(5, TypedAction::Clear { key: "visits".into() });
-    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO), Ok(()));
+    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Level::NEWEST), Ok(()));
 }
 
 #[test]
@@ -238,4 +257,116 @@ fn a_large_set_is_deleted_in_parts_or_hidden_at_once() {
         }
         assert_eq!(pages, 3);
     }
+}
+
+fn expire(key: &'static str, after_ms: Option<u64>) -> TypedAction {
+    TypedAction::Expire { key: key.into(), after_ms, renew: true }
+}
+
+#[test]
+fn a_lifetime_ends_with_the_last_element() {
+    let [apples, pears, plums] = ["apples", "pears", "plums"].map(|name| Element::field("cart", name));
+    // Entries of earlier levels keep their result, because replicas of earlier releases apply them, too.
+    let levels = [
+        (Mode::Eventual, Level::NEWEST, Some("2")),
+        (Mode::Strong, Level::NEWEST, Some("2")),
+        (Mode::Strong, Level::TYPES, None),
+    ];
+    for ((mode, level, expected), removed) in
+        levels.into_iter().flat_map(|case| [(case, [&apples, &plums]), (case, [&plums, &apples])])
+    {
+        let mut a = Replica::new(1);
+        a.switch(mode, false);
+        a.cx.level = level;
+        a.at(1, put(&apples, "1"));
+        a.at(1, put(&plums, "1"));
+        a.at(1, expire("cart", Some(8)));
+        a.at(2, TypedAction::Remove(removed[0].clone()));
+        assert_eq!(duet_typed::get(&a, removed[1]).unwrap().unwrap().deadline_ms, Some(9));
+        a.at(3, TypedAction::Remove(removed[1].clone()));
+        a.at(4, put(&pears, "2"));
+        a.reach(20);
+        assert_eq!(a.value(&pears).as_deref(), expected);
+    }
+}
+
+#[test]
+fn the_later_setting_wins_also_if_it_says_never() {
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.at(1, add(1));
+    b.merge(&a);
+    a.at(2, expire("visits", Some(10)));
+    b.at(3, expire("visits", None));
+    a.reach(20);
+    assert_eq!(heal(&mut a, &mut b, &visits()).as_deref(), Some("1"));
+}
+
+#[test]
+fn late_writes_undo_no_write_of_a_later_epoch() {
+    let [role, visits, paid, other] = ["role", "visits", "paid", "other"].map(|name| Element::field("user", name));
+    let mut away = Replica::new(3);
+    // Its clock is ahead of all that the others do.
+    away.at(100, put(&role, "admin"));
+    away.at(100, put(&other, "kept"));
+    away.at(100, TypedAction::Add(visits.clone(), 5));
+    let after = |away: &Replica, actions: Vec<TypedAction>| {
+        let mut base = Replica::new(1);
+        base.switch(Mode::Strong, true);
+        actions.into_iter().for_each(|action| drop(base.at(1, action)));
+        base.merge_late(away);
+        [&role, &visits, &paid, &other].map(|element| base.value(element).unwrap_or_default())
+    };
+    assert_eq!(after(&away, vec![TypedAction::Add(visits.clone(), 1)]), ["admin", "6", "", "kept"]);
+    assert_eq!(after(&away, vec![TypedAction::Remove(role.clone()), put(&visits, "0")]), ["", "0", "", "kept"]);
+    away.at(101, expire("user", Some(25)));
+    away.reach(200);
+    assert_eq!(after(&away, vec![TypedAction::Clear { key: "user".into() }, put(&paid, "yes")]), ["", "", "yes", ""]);
+}
+
+#[test]
+fn a_counter_that_is_set_twice_counts_once() {
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.at(1, add(7));
+    a.at(2, put(&visits(), "100"));
+    b.at(3, put(&visits(), "100"));
+    b.at(4, add(1));
+    assert_eq!(heal(&mut a, &mut b, &visits()).as_deref(), Some("101"));
+}
+
+#[test]
+fn many_ended_members_do_not_hide_the_type() {
+    let mut a = Replica::new(1);
+    (0..300).for_each(|number| drop(a.at(1, put(&Element::member("visits", number.to_string()), ""))));
+    a.at(2, expire("visits", Some(2)));
+    a.reach(5);
+    a.at(6, put(&Element::member("visits", "zoe"), ""));
+    let wrong = Fault::from(Error::wrong_type(&"visits".into(), Some(Kind::Set)));
+    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::from_millis(7), Level::NEWEST), Err(wrong.clone()));
+    assert_eq!(a.try_at(7, add(1)), Err(wrong));
+}
+
+#[test]
+fn a_read_of_another_type_is_refused_until_a_restore_adds_it() {
+    let (mut a, member) = (Replica::new(1), Element::member("visits", "ada"));
+    a.at(1, add(1));
+    let scan = ItemScan { kind: Some(Kind::Set), ..ItemScan::new(KeyRange::key("visits")) };
+    let wrong = Fault::from(Error::wrong_type(&"visits".into(), Some(Kind::Counter)));
+    assert_eq!(duet_typed::page(&a, &scan), Err(wrong.clone()));
+    assert_eq!(duet_typed::read(&a, &TypedAction::Get(member.clone())), Err(wrong));
+    a.at(2, TypedAction::Restore(member, Bytes::new()));
+    assert_eq!((duet_typed::page(&a, &scan).unwrap().items.len(), a.value(&visits()).as_deref()), (1, Some("1")));
+}
+
+#[test]
+fn a_watcher_gets_every_page_of_a_value_that_comes_back() {
+    let (mut a, life) = (Replica::new(1), row::life_key(b"doc"));
+    for name in ["a", "b", "c", "d"] {
+        a.at(1, TypedAction::Put(Element::field("doc", name), vec![b'x'; 400_000].into()));
+    }
+    a.at(2, expire("doc", Some(2)));
+    let ended = a.rows[&life].ended(&life);
+    a.at(3, expire("doc", Some(1000)));
+    let update = duet_store::Update::between(&life, Some(&ended), a.rows.get(&life), a.cx.stamp).unwrap();
+    let events = duet_typed::events(vec![update], &a, false).unwrap();
+    assert_eq!(events.iter().filter(|event| event.new.is_some()).count(), 4);
 }

@@ -10,6 +10,7 @@
 #[cfg(test)]
 pub(super) mod tests;
 
+use duet_proto::fnv64a;
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -272,11 +273,6 @@ fn meta_page(transaction: u64, root: u64, free_list: u64, end: u64) -> Vec<u8> {
     page.extend(meta);
     page.resize(PAGE_SIZE, 0);
     page
-}
-
-/// The 64-bit FNV-1a hash.
-pub(crate) fn fnv64a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 fn invalid(message: &str) -> io::Error {

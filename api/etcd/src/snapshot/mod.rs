@@ -23,7 +23,6 @@ use std::{
 use prost::Message;
 
 use self::bolt::BoltWriter;
-pub(crate) use self::bolt::fnv64a;
 use crate::wire::mvccpb::KeyValue;
 
 /// The buckets that stay empty: `etcdutl snapshot restore` and the server fill them.

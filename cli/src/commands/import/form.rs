@@ -5,7 +5,7 @@ use std::{cell::RefCell, path::Path};
 use super::{
     Sink,
     csv::{self, Csv, Hints},
-    env,
+    env, etcd,
     fault::{Fault, Halt},
     input::{Input, Source},
     json::{self, Dialect, Findings},
@@ -24,6 +24,8 @@ pub(crate) enum Form {
     Csv(Csv),
     /// Settings.
     Env,
+    /// A snapshot of etcd. It is not read from front to back, so it needs a [`Source::Snapshot`].
+    Snapshot,
 }
 
 impl Form {
@@ -34,6 +36,10 @@ impl Form {
             Form::Tsv(form) => tsv::read(input, form, sink)?,
             Form::Csv(form) => csv::read(input, form, sink)?,
             Form::Env => env::read(input, sink)?,
+            Form::Snapshot => {
+                let why = "this is a snapshot of etcd, which cannot be read from a pipe or an archive; name the unpacked file";
+                return Err(Fault::new(why).into());
+            }
         }
         Ok(Findings::default())
     }
@@ -41,7 +47,7 @@ impl Form {
     /// The option that names this form.
     pub(super) fn format(self) -> ImportFormat {
         match self {
-            Form::Json(_) => ImportFormat::Jsonl,
+            Form::Json(_) | Form::Snapshot => ImportFormat::Jsonl,
             Form::Tsv(_) => ImportFormat::Tsv,
             Form::Csv(_) => ImportFormat::Csv,
             Form::Env => ImportFormat::Env,
@@ -53,7 +59,7 @@ impl Form {
         match self {
             Form::Tsv(form) => form.delimiter,
             Form::Csv(form) => form.layout.separator,
-            Form::Json(_) | Form::Env => b'\t',
+            Form::Json(_) | Form::Env | Form::Snapshot => b'\t',
         }
     }
 
@@ -153,6 +159,7 @@ pub(super) fn recognize(path: &Path, source: &Source, told: Told) -> Result<Form
     let line = head.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
     let tab = separator.unwrap_or(b'\t');
     match name {
+        _ if etcd::is_snapshot(head) => Ok(Form::Snapshot),
         _ if head.len() > 1 && head[..2].contains(&0) => {
             Err(Fault::new("the file is UTF-16 without a byte order mark").decode("iconv -f UTF-16LE -t UTF-8"))
         }

@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, BufRead, Chain, Cursor, Read},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use encoding_rs::{DecoderResult, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 use serde::{Deserialize, Serialize};
 
-use super::fault::Fault;
+use super::{etcd::Snapshot, fault::Fault};
 use crate::{failure::Failure, failure::about, output::size};
 
 /// The largest part of standard input that is kept in memory to check it as a whole.
@@ -40,6 +41,8 @@ pub(super) enum Source {
     Pipe(PathBuf),
     /// The text of a pipe that has ended.
     Memory(Bytes, Coding),
+    /// A regular file that is a snapshot of etcd.
+    Snapshot(Arc<Snapshot>),
 }
 
 impl Source {
@@ -60,6 +63,7 @@ impl Source {
         let raw: Text = match self {
             Source::Pipe(path) if path == Path::new("-") => Box::new(io::stdin()),
             Source::File(path) | Source::Pipe(path) => Box::new(File::open(path)?),
+            Source::Snapshot(_) => return Err(Fault::new("a snapshot of etcd is no text")),
             Source::Memory(text, coding) => return Input::new(Box::new(Cursor::new(text.clone())), *coding),
         };
         let (text, coding) = decode(raw, Coding::default())?;
@@ -350,7 +354,7 @@ impl Input {
     }
 }
 
-fn changed() -> io::Error {
+pub(super) fn changed() -> io::Error {
     io::Error::other(
         "the --state file belongs to an import with another input; delete the file to start from the beginning",
     )

@@ -30,7 +30,7 @@ use super::{
     Found, Record, Sink,
     fault::{Fault, Halt},
     input::Input,
-    typed::{TypedFields, element},
+    typed::{TypedFields, deadline, element},
 };
 use crate::text::{Cell, Named, shorten};
 
@@ -60,8 +60,10 @@ pub(super) struct Findings {
     pub(super) expiring: u64,
     /// Keys with flags of Consul.
     pub(super) flagged: u64,
-    /// Keys with a lease of etcd.
+    /// Keys with a lease of etcd whose time is unknown. They are left out.
     pub(super) leased: u64,
+    /// The highest revision of etcd.
+    pub(super) revision: u64,
     /// The export was limited: there were more keys.
     pub(super) limited: bool,
 }
@@ -173,7 +175,7 @@ impl<'a> Walk<'a> {
     }
 
     /// One object, as its fields tell.
-    fn object(&mut self, fields: Fields, line: u64, outermost: bool, list: bool) -> Result<(), Halt> {
+    fn object(&mut self, mut fields: Fields, line: u64, outermost: bool, list: bool) -> Result<(), Halt> {
         if let Some(item) = &fields.item {
             return Err(dynamo(item, &fields.names, line, list).into());
         }
@@ -195,7 +197,8 @@ impl<'a> Walk<'a> {
             },
         };
         self.findings.dialect = Some(dialect);
-        let expires_ms = fields.expires_ms;
+        let expires_ms = fields.expires_ms.take().map_or(Ok(None), deadline).map_err(|why| Fault::at(line, why))?;
+        self.findings.revision = self.findings.revision.max(fields.revision.unwrap_or_default());
         let records = self.records(fields, dialect, line, list)?;
         records.into_iter().try_for_each(|record| self.emit(Record { expires_ms, ..record }, line))
     }
@@ -225,11 +228,14 @@ impl<'a> Walk<'a> {
             }
             (Dialect::Consul, None | Some(Cell::Null)) => plain(key, Bytes::new()),
             (Dialect::Etcd, value @ (None | Some(Cell::Text(_)))) => {
-                self.findings.leased += u64::from(lease.is_some_and(|lease| lease != 0.0));
                 self.entries.0 += 1;
                 self.entries.1 += u64::from(value.is_some());
                 let value = if let Some(Cell::Text(value)) = value { decoded(&value)? } else { Bytes::new() };
                 let key = STANDARD.decode(&key).map_err(|_| Fault::at(line, "the key is not valid base64"))?;
+                if lease.is_some_and(|lease| lease != 0.0) {
+                    self.findings.leased += 1;
+                    return Ok(Vec::new());
+                }
                 plain(key.into(), value)
             }
             (Dialect::RedisDump, value) => {
@@ -261,7 +267,10 @@ impl<'a> Walk<'a> {
                     }
                 }
             }
-            (_, Some(Cell::Text(value))) => plain(key, value),
+            (_, Some(Cell::Text(value))) => match typed.check_plain(kind.as_deref()) {
+                Ok(()) => plain(key, value),
+                Err(why) => Err(Fault::at(line, format!("key {name}{why}")).into()),
+            },
             (_, None) => match typed.record(key, kind.as_deref()) {
                 Ok(record) => Ok(vec![record]),
                 Err(why) => Err(Fault::at(line, format!("key {name}{why}")).into()),
@@ -470,12 +479,12 @@ struct Fields {
     lease: Option<f64>,
     ttl: Option<f64>,
     /// Duet's own field.
-    expires_ms: Option<u64>,
+    expires_ms: Option<Cell>,
     db: Option<u64>,
     kind: Option<String>,
     typed: TypedFields,
-    /// It has a revision of etcd.
-    revision: bool,
+    /// Its highest revision of etcd.
+    revision: Option<u64>,
     /// There are more keys than the answer has.
     more: bool,
     /// An item of DynamoDB.
@@ -513,10 +522,12 @@ impl Fields {
                 ("flags" | "Flags", _) => self.flags = Some(0.0),
                 ("lease", Cell::Number(lease)) => self.lease = Some(lease),
                 ("ttl", Cell::Number(ttl)) => self.ttl = Some(ttl),
-                ("expires_ms", Cell::Number(at)) => self.expires_ms = Some(at as u64),
+                ("expires_ms", at) => self.expires_ms = Some(at),
                 ("db", Cell::Number(db)) => self.db = Some(db as u64),
                 ("type", Cell::Text(kind)) => self.kind = String::from_utf8(kind.into()).ok(),
-                ("mod_revision" | "create_revision", Cell::Number(_)) => self.revision = true,
+                ("mod_revision" | "create_revision", Cell::Number(at)) => {
+                    self.revision = self.revision.max(Some(at as u64))
+                }
                 ("more", Cell::Bool(more)) => self.more = more,
                 (name, cell) => self.typed.take(name, cell),
             }
@@ -531,7 +542,7 @@ impl Fields {
     fn dialect(&self) -> Option<Dialect> {
         let known = self.key.is_some();
         Some(match () {
-            () if known && self.revision => Dialect::Etcd,
+            () if known && self.revision.is_some() => Dialect::Etcd,
             () if known && self.flags.is_some() => Dialect::Consul,
             () if known && self.kind.is_some() && self.ttl.is_some() && self.db.is_some() => Dialect::RedisDump,
             () if known || self.value.is_some() => Dialect::Records,

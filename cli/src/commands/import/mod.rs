@@ -1,7 +1,7 @@
 //! `duet import`: writes the records of a file into a namespace.
 //!
 //! ```text
-//! input ── decompressed text, with its position ──▶ form ── json, tsv, csv, env ──▶ records ──▶ writer
+//! input ── decompressed text, with its position ──▶ form ── json, tsv, csv, env, etcd ──▶ records ──▶ writer
 //! ```
 //!
 //! A file is read twice. The first pass finds its form and checks every record, so that a file with
@@ -11,6 +11,7 @@
 
 mod csv;
 mod env;
+mod etcd;
 mod fault;
 mod form;
 mod input;
@@ -25,7 +26,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::Client;
-use duet_proto::{Action, Mutation, NamespaceName, Op, limits};
+use duet_proto::{Action, LeaseChange, Level, Mutation, NamespaceName, Op, limits};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::{
@@ -37,14 +38,18 @@ use tokio::{
 pub(crate) use self::input::{Place, RECORD_MAX};
 use self::{
     csv::Hints,
+    etcd::Snapshot,
     fault::{Fault, Halt},
     form::{Form, Told},
     input::{Input, Source},
     json::Findings,
     state::{ImportId, Progress},
-    writer::{Writer, actions},
+    writer::{Elements, Target, Writer},
 };
-use super::records::{Name, Record};
+use super::{
+    continuity::{self, Access},
+    records::{Name, Record},
+};
 use crate::{
     args::{Import, ImportFormat},
     connection::open,
@@ -137,11 +142,55 @@ pub(crate) async fn import_file(client: &Client, verb: &Import, trust: Trust) ->
     begun.as_ref().map_or(Ok(()), |begun| begun.check(&import))?;
     let (done, records) = begun.map_or((Place::default(), 0), |begun| (begun.done, begun.records));
     let progress = Progress { import, done, records };
-    let len = plan.len;
-    let writer = Writer::new(&namespace, verb, bar(len), progress.clone());
+    let (len, is_etcd) = (plan.len, plan.findings.revision > 0);
+    let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
+    let elements = match client.upgrade().await.is_ok_and(|info| info.level >= Level::FINAL_DELETES) {
+        true if trust == Trust::Own => Elements::Restore,
+        true => Elements::Set,
+        false => Elements::RemoveAndAdd,
+    };
+    let target = Target { namespace, elements, has_leases: revision.is_some(), is_restore: trust == Trust::Own };
+    let writer = Writer::new(&target, verb, bar(len), progress.clone());
     // If the state cannot be saved, the user must know before the first record is written.
     writer.save()?;
-    writer.run(read_ahead(plan, &progress)).await
+    let snapshot = if let Source::Snapshot(snapshot) = &plan.source { Some(snapshot.clone()) } else { None };
+    if let Some(snapshot) = &snapshot {
+        let table =
+            snapshot.rights(&verb.namespace).map_err(|fault| fault.failure(&verb.file, &verb.namespace, false))?;
+        let closed = table.as_ref().is_some_and(|table| table.closed);
+        Access { name: Some(&verb.namespace), table: table.as_ref(), closed }.restore(client, false).await?;
+    }
+    if revision.is_some_and(|revision| revision <= plan.findings.revision) {
+        exceed_revision(client, &verb.namespace, plan.findings.revision, snapshot.is_some()).await?;
+    }
+    let done = writer.run(read_ahead(plan, &progress)).await?;
+    // Leases without keys continue, too.
+    for (id, ttl_ms) in snapshot.iter().filter(|_| target.has_leases).flat_map(|snapshot| snapshot.leases.clone()) {
+        target.namespace.run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+    }
+    Ok(done)
+}
+
+/// Lets the revisions of a namespace continue above those of an etcd. Earlier releases have imported JSON without that, so
+/// only a snapshot makes it `required`.
+async fn exceed_revision(
+    client: &Client,
+    name: &NamespaceName,
+    revision: u64,
+    required: bool,
+) -> Result<(), Failure> {
+    let raised = async {
+        continuity::has_safeguards(client).await?;
+        continuity::raise_revision(client, name, revision).await
+    };
+    match raised.await {
+        Ok(()) => say(format!("the revisions of {name} continue above those of etcd")),
+        Err(failure) if required => return Err(failure.context("cannot continue the revisions of etcd")),
+        Err(failure) => {
+            say(format!("warning: revisions fall, so restart the programs that have used etcd: {failure}"))
+        }
+    }
+    Ok(())
 }
 
 /// Prints the records that `duet import --dry-run` would store. Needs no cluster.
@@ -229,29 +278,38 @@ impl Job {
                 }
             }
             let form = form::recognize(&self.file, &source, self.told)?;
+            if form == Form::Snapshot && is_file && plain {
+                source = Source::Snapshot(Arc::new(Snapshot::open(&self.file)?));
+            }
             let findings = check(&source, form)?;
             Ok((if findings.dialect.is_some() { Form::Json(findings.dialect) } else { form }, findings, None, plain))
         })();
         let (form, findings, input, plain) =
             found.map_err(|fault: Fault| fault.failure(&self.file, &self.namespace, gzip))?;
-        Ok(Plan { job: self, source, form, findings, input, gzip, len: len.filter(|_| plain) })
+        Ok(Plan {
+            job: self,
+            source,
+            form,
+            findings,
+            input,
+            gzip,
+            len: len.filter(|_| plain && form != Form::Snapshot),
+        })
     }
 }
 
 /// Reads all records without storing them.
 fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
-    let mut input = source.open()?;
-    input.release();
-    let result = form.read(input, &mut |Found { record, line, .. }| {
+    let result = read_all(source, form, None, None, &mut |Found { record, line, .. }| {
         if record.name.key().is_empty() {
             return Err(Fault::at(line, "the key is empty").into());
         }
         let name = Named(record.name.key().clone());
         let op = match record.name {
             Name::Key(key) => Op::Write { mutation: Mutation::put(key, record.value) },
-            Name::Element(element) => {
-                Op::Batch { actions: Vec::from_iter(actions(element, record.value).map(Action::Typed)) }
-            }
+            Name::Element(element) => Op::Batch {
+                actions: Vec::from_iter(Elements::Set.actions(element, record.value).into_iter().map(Action::Typed)),
+            },
         };
         op.validate(limits::VALUE_MAX).map_err(|error| Halt::from(Fault::at(line, format!("key {name}: {error}"))))
     });
@@ -260,6 +318,25 @@ fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
         Err(Halt::Fault(fault)) => Err(fault),
         Err(Halt::Enough) => Ok(Findings::default()),
     }
+}
+
+/// Hands all records of a source to `sink`. `input` is its text, if that is open. It must still be the same up to `done`.
+fn read_all(
+    source: &Source,
+    form: Form,
+    input: Option<Input>,
+    done: Option<Place>,
+    sink: Sink<'_>,
+) -> Result<Findings, Halt> {
+    if let Source::Snapshot(snapshot) = source {
+        return snapshot.read(done, sink);
+    }
+    let mut input = input.map_or_else(|| source.open(), Ok)?;
+    input.release();
+    if let Some(done) = done {
+        input.expect(done);
+    }
+    form.read(input, sink)
 }
 
 /// A file whose form is known.
@@ -285,11 +362,17 @@ impl Plan {
         if self.form == Form::Json(Some(json::Dialect::Fields)) {
             say("the file is one object: each of its fields is a record");
         }
-        for (number, what) in [(expiring, "an expiry time"), (flagged, "flags"), (leased, "a lease")] {
+        for (number, what) in [(expiring, "an expiry time"), (flagged, "flags")] {
             if number > 0 {
                 let keys = if number == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(number)) };
                 say(format!("{keys} {what}, which Duet does not keep"));
             }
+        }
+        if leased > 0 {
+            let keys = if leased == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(leased)) };
+            say(format!(
+                "{keys} a lease whose time the file lacks. Such keys are left out; a file of etcdctl snapshot save keeps them"
+            ));
         }
         if limited {
             say("the file does not have all keys: the export was limited");
@@ -299,20 +382,14 @@ impl Plan {
     /// Reads the file from its beginning. Leaves out the records before `done`.
     fn read(mut self, progress: Option<&Progress>, sink: Sink<'_>) -> Result<(), Failure> {
         let mut skip = progress.map_or(0, |progress| progress.records);
-        let result = (|| {
-            let mut input = self.input.take().map_or_else(|| self.source.open(), Ok)?;
-            input.release();
-            if let Some(progress) = progress {
-                input.expect(progress.done);
+        let done = progress.map(|progress| progress.done);
+        let result = read_all(&self.source, self.form, self.input.take(), done, &mut |record| {
+            if skip > 0 {
+                skip -= 1;
+                return Ok(());
             }
-            self.form.read(input, &mut |record| {
-                if skip > 0 {
-                    skip -= 1;
-                    return Ok(());
-                }
-                sink(record)
-            })
-        })();
+            sink(record)
+        });
         match result {
             Ok(_) | Err(Halt::Enough) => Ok(()),
             Err(Halt::Fault(fault)) => Err(fault.failure(&self.job.file, &self.job.namespace, self.gzip)),

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_client::{Batch, ClientError, Namespace};
-use duet_proto::{Element, Kind, TypedAction, number};
+use duet_proto::{Action, Element, Kind, LeaseChange, LeaseId, Lifetime, Op, TypedAction, limits, number};
 use duet_proto::{Error, QuotaLimit};
 use futures::{StreamExt, stream::FuturesUnordered};
 use indicatif::ProgressBar;
@@ -31,7 +31,7 @@ const QUOTA_PAUSE: Duration = Duration::from_millis(250);
 
 /// Keeps many writes in flight, but never two of one key: the later record must win.
 pub(super) struct Writer<'a> {
-    namespace: &'a Namespace,
+    target: &'a Target,
     verb: &'a Import,
     bar: ProgressBar,
     /// All records up to here are acknowledged, so that a resumed import repeats little and loses
@@ -48,55 +48,81 @@ pub(super) struct Writer<'a> {
     keys: HashSet<Name>,
 }
 
-/// Writes a record, unless its end has passed. Returns whether it did.
-async fn write(namespace: &Namespace, Record { name, value, expires_ms }: Record) -> Result<bool, ClientError> {
-    let left = match expires_ms {
-        Some(at_ms) => Some(namespace.time_until(at_ms).await?),
-        None => None,
-    };
-    match (name, left) {
-        (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
-        (Name::Key(key), None) => namespace.put(key, value).await?,
-        (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
-        (Name::Element(element), left) => {
-            let key = element.key.clone();
-            let batch = actions(element, value).fold(namespace.batch(), Batch::typed);
-            left.into_iter().fold(batch, |batch, left| batch.expire(key.clone(), left)).run().await?.stamp
-        }
-    };
-    Ok(true)
+/// The namespace of an import, and how records are written there.
+pub(super) struct Target {
+    pub(super) namespace: Namespace,
+    pub(super) elements: Elements,
+    /// Whether the namespace is strong. An eventual one knows a lease only by its values.
+    pub(super) has_leases: bool,
+    pub(super) is_restore: bool,
 }
 
-/// Returns the actions that give an element its value. A counter is replaced, so a second import changes nothing.
-pub(super) fn actions(element: Element, value: Bytes) -> impl Iterator<Item = TypedAction> {
-    let actions = match number(&value).filter(|_| element.kind == Kind::Counter) {
-        Some(sum) => {
-            let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-            vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]
+/// The way in which an element gets its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Elements {
+    /// It is set, so a second import changes nothing.
+    Set,
+    /// The same, also beside a value of another type.
+    Restore,
+    /// Below feature level 4, a counter cannot be set. If two members run these two steps, the number counts twice.
+    RemoveAndAdd,
+}
+
+impl Elements {
+    /// Returns the actions that give an element its value.
+    pub(super) fn actions(self, element: Element, value: Bytes) -> Vec<TypedAction> {
+        let sum = number(&value).filter(|_| element.kind == Kind::Counter);
+        let value = sum.map_or(value, |sum| sum.to_string().into());
+        match (self, sum) {
+            (Elements::Restore, _) => vec![TypedAction::Restore(element, value)],
+            (Elements::RemoveAndAdd, Some(sum)) => {
+                let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+                vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]
+            }
+            _ => vec![TypedAction::Put(element, value)],
         }
-        None => vec![TypedAction::Put(element, value)],
-    };
-    actions.into_iter()
+    }
+}
+
+impl Target {
+    /// Writes a record, unless its end has passed. Returns whether it did.
+    async fn write(&self, Record { name, value, expires_ms, lease }: Record) -> Result<bool, ClientError> {
+        let namespace = &self.namespace;
+        if let Some((id, ttl_ms)) = lease {
+            return self.write_leased(name.key().clone(), value, id, ttl_ms).await.map(|()| true);
+        }
+        let left = match expires_ms {
+            Some(at_ms) => Some(namespace.time_until(at_ms).await?),
+            None => None,
+        };
+        match (name, left) {
+            (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
+            (Name::Key(key), None) => namespace.put(key, value).await?,
+            (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
+            (Name::Element(element), left) => {
+                let key = element.key.clone();
+                let batch = self.elements.actions(element, value).into_iter().fold(namespace.batch(), Batch::typed);
+                left.into_iter().fold(batch, |batch, left| batch.expire(key.clone(), left)).run().await?.stamp
+            }
+        };
+        Ok(true)
+    }
+
+    /// Writes a value with a lease of etcd. The lease gets its full time, as after a restore of etcd.
+    async fn write_leased(&self, key: Bytes, value: Bytes, id: LeaseId, ttl_ms: u64) -> Result<(), ClientError> {
+        let mut lifetime = Lifetime::Renewable { lease: id, ttl_ms: ttl_ms.min(limits::LIFETIME_MS) };
+        if self.has_leases {
+            self.namespace.run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+            lifetime = Lifetime::Lease(id);
+        }
+        self.namespace.run(Op::Batch { actions: vec![Action::Put { key, value, lifetime }] }).await.map(drop)
+    }
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(
-        namespace: &'a Namespace,
-        verb: &'a Import,
-        bar: ProgressBar,
-        progress: Progress,
-    ) -> Writer<'a> {
+    pub(super) fn new(target: &'a Target, verb: &'a Import, bar: ProgressBar, progress: Progress) -> Writer<'a> {
         bar.set_position(progress.done.offset);
-        Writer {
-            namespace,
-            verb,
-            bar,
-            progress,
-            pending: VecDeque::new(),
-            written: 0,
-            ended: 0,
-            keys: HashSet::new(),
-        }
+        Writer { target, verb, bar, progress, pending: VecDeque::new(), written: 0, ended: 0, keys: HashSet::new() }
     }
 
     /// Writes all records. On Ctrl-C or the first failure it waits for those in flight.
@@ -116,15 +142,15 @@ impl<'a> Writer<'a> {
             if end.is_none()
                 && flying.len() < self.verb.concurrency as usize
                 && let Some((Found { record, line, end }, room)) =
-                    next.take_if(|(found, _)| !self.keys.contains(&found.record.name))
+                    next.take_if(|(found, _)| !self.must_wait(&found.record.name))
             {
                 let number = self.progress.records + self.pending.len() as u64;
                 self.pending.push_back((end, false));
                 let name = record.name.clone();
                 self.keys.insert(name.clone());
-                let namespace = self.namespace;
+                let target = self.target;
                 flying.push(async move {
-                    let result = write_in_time(namespace, record).await;
+                    let result = write_in_time(target, record).await;
                     drop(room);
                     (number, line, name, result)
                 });
@@ -172,6 +198,12 @@ impl<'a> Writer<'a> {
         })
     }
 
+    /// Returns whether a write of the same record is in flight. An element also waits for a plain value of its key, which
+    /// would be refused after it.
+    fn must_wait(&self, name: &Name) -> bool {
+        self.keys.contains(name) || self.keys.contains(&Name::Key(name.key().clone()))
+    }
+
     /// Takes note of one answer, and moves the progress up to the first record without one.
     fn acknowledged(&mut self, number: u64) {
         self.written += 1;
@@ -205,6 +237,7 @@ impl<'a> Writer<'a> {
                     say(format!("the progress could not be saved: {unsaved}"));
                 }
                 let hint = match state {
+                    None if self.target.is_restore => "; run the same command again to complete the restore",
                     None => "; with --state FILE, an import can continue after an interruption",
                     Some(_) if saved.is_ok() => "; run the same command again to continue from there",
                     Some(_) => "",
@@ -221,9 +254,9 @@ impl<'a> Writer<'a> {
 }
 
 /// Writes a record, and waits while the namespace is at its quota of requests.
-async fn write_in_time(namespace: &Namespace, record: Record) -> Result<bool, duet_client::ClientError> {
+async fn write_in_time(target: &Target, record: Record) -> Result<bool, duet_client::ClientError> {
     loop {
-        match write(namespace, record.clone()).await {
+        match target.write(record.clone()).await {
             Err(error)
                 if matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. })) =>
             {

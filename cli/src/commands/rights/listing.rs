@@ -29,7 +29,7 @@ impl GrantRow<'_> {
     }
 }
 
-fn cells(Grant { namespaces, range, rights }: &Grant) -> Vec<String> {
+pub(super) fn cells(Grant { namespaces, range, rights }: &Grant) -> Vec<String> {
     vec![namespaces.to_string(), rights.iter().map(word).collect::<Vec<_>>().join(" "), range.describe()]
 }
 

@@ -8,6 +8,7 @@
 pub(crate) mod verdict;
 mod watch;
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use duet_client::{Client, ClientError, SwitchInfo};
@@ -20,7 +21,7 @@ use crate::{
     commands::switch::verdict::Verdict,
     failure::{Exit, Failure},
     output::{Printer, count, say},
-    prompt::confirm,
+    prompt::{agree, confirm},
 };
 
 /// The number of late writes of a member that are counted before the member is given up.
@@ -53,6 +54,13 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
         if without.is_empty() {
             without.clone_from(&progress.without);
         }
+    }
+    // The refusal of a pinned namespace needs no warning before it.
+    if to == Mode::Eventual
+        && before.progress.is_none()
+        && !admin.safeguards(name.as_str()).await.is_ok_and(|it| it.pinned)
+    {
+        warn(client, verb).await?;
     }
     let unknown = match admin.switch_mode(name.as_str(), to, without).await {
         Ok(_) => false,
@@ -91,6 +99,16 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
         return Ok(Exit::Done);
     }
     watched(client, &before, verb, to, printer).await
+}
+
+/// Says what a switch to eventual costs. On a terminal, asks whether to go on; a script continues.
+async fn warn(client: &Client, verb: &Switch) -> Result<(), Failure> {
+    let costs = duet_report::costs::costs(client, &verb.name).await;
+    costs.iter().for_each(|cost| say(format!("warning: {cost}")));
+    if costs.is_empty() || verb.yes || !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+        return Ok(());
+    }
+    agree(&format!("Switch {} to eventual?", verb.name))
 }
 
 /// Reads the state of the switch. Waits for a while if the catalog cannot be reached.

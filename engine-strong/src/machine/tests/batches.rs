@@ -267,7 +267,7 @@ proptest! {
         let (mut model, mut commits) = (Model { history: Some(1), ..Model::default() }, Vec::new());
         let mut states = BTreeMap::from([(1, BTreeMap::new())]);
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
-        let begin = Committed { index: 1, term: 1, commands: vec![Command::Configure { request, history: Some(HISTORY) }] };
+        let begin = Committed { index: 1, term: 1, level: duet_proto::Level::NEWEST, commands: vec![Command::Configure { request, history: Some(HISTORY) }] };
         let mut entries = vec![begin.clone()];
         apply(&mut machine, &store, &[begin]);
         for (index, draft) in (2..).zip(drafts) {
@@ -333,7 +333,7 @@ proptest! {
                     }
                 }
             };
-            let entry = Committed { index, term: 1, commands: vec![command] };
+            let entry = Committed { index, term: 1, level: duet_proto::Level::NEWEST, commands: vec![command] };
             entries.push(entry.clone());
             let applied = machine.apply(&*store, [entry]).unwrap();
             // Some entries stay in memory for a while.
@@ -428,7 +428,7 @@ fn the_end_of_an_epoch_turns_leases_into_deadlines() {
         write(Op::Batch { actions: vec![put] }),
         Command::Seal { request, next: Epoch(2) },
     ];
-    apply(&mut machine, &store, &[Committed { index: 1, term: 1, commands }]);
+    apply(&mut machine, &store, &[Committed { index: 1, term: 1, level: duet_proto::Level::NEWEST, commands }]);
     let expiry = Expiry::Renewable { at_ms: 6000, lease: LeaseId(7), ttl_ms: 5000 };
     let attributes = Attributes { expiry: Some(expiry), revisions: None };
     assert_eq!(values(&store)[&b"k"[..]], ("v".into(), attributes));
@@ -445,7 +445,7 @@ fn a_renewal_continues_a_lease_of_an_eventual_epoch() {
     let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
     let write = |index, op| {
         let write = Write { request, proposed: Hlc::from_millis(1000 * index), attempt: None, op };
-        Committed { index, term: 1, commands: vec![Command::Write(write)] }
+        Committed { index, term: 1, level: duet_proto::Level::NEWEST, commands: vec![Command::Write(write)] }
     };
     let lifetime = Lifetime::Renewable { lease: LeaseId(7), ttl_ms: 5000 };
     let put = |key: &'static str| {

@@ -46,7 +46,7 @@ fn a_machine_is_created_over_existing_data() {
 
 fn entry(index: u64, what: impl FnOnce(RequestId) -> Command) -> Committed {
     let request = RequestId { node: NodeId(1), boot: Boot(1), counter: index };
-    Committed { index, term: 1, commands: vec![what(request)] }
+    Committed { index, term: 1, level: duet_proto::Level::NEWEST, commands: vec![what(request)] }
 }
 
 fn put_entry(index: u64, key: &'static str, value: &'static str, sequence: u64) -> Committed {

@@ -80,8 +80,12 @@ impl Naive {
                         .count();
                     count(typed + self.plain.extract_if(.., |key, _| range.contains(key)).count())
                 }
-                Action::Typed(TypedAction::Get(element)) => Vec::from_iter(self.elements.get(&element).cloned()),
+                Action::Typed(TypedAction::Get(element)) => {
+                    self.admit(&element)?;
+                    Vec::from_iter(self.elements.get(&element).cloned())
+                }
                 Action::Typed(TypedAction::List { from, .. }) => {
+                    self.admit(&from)?;
                     let of_value =
                         |(element, _): &(&Element, _)| (&element.key, element.kind) == (&from.key, from.kind);
                     self.elements.range(from.clone()..).take_while(of_value).map(|(_, value)| value.clone()).collect()
@@ -97,7 +101,13 @@ impl Naive {
                     self.admit(&element)?;
                     self.elements.insert(element, value).and(None).unwrap_or_default()
                 }
-                Action::Typed(TypedAction::Remove(element)) => count(self.elements.remove(&element).iter().count()),
+                Action::Typed(TypedAction::Remove(element)) => {
+                    let existed = self.elements.remove(&element).is_some();
+                    if existed && self.kind(&element.key).is_none() {
+                        self.deadlines.remove(&element.key);
+                    }
+                    count(existed.into())
+                }
                 Action::Typed(TypedAction::Clear { key }) => count(self.clear(&key).into()),
                 Action::Typed(TypedAction::Expire { key, .. }) if self.plain.contains_key(&key) => return Err(()),
                 Action::Typed(TypedAction::Expire { key, after_ms, renew }) => {
@@ -108,7 +118,9 @@ impl Naive {
                     };
                     Vec::new()
                 }
-                Action::Update { .. } | Action::Abort { .. } => unreachable!(),
+                Action::Update { .. } | Action::Abort { .. } | Action::Typed(TypedAction::Restore(..)) => {
+                    unreachable!()
+                }
             };
             self.results.push(result);
         }
@@ -129,6 +141,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         2 => (prop_oneof![key().prop_map(Element::counter), field()], -3i64..9).prop_map(|(element, amount)| TypedAction::Add(element, amount)),
         4 => member().prop_map(|member| TypedAction::Put(member, Bytes::new())),
         3 => (field(), value()).prop_map(|(field, value)| TypedAction::Put(field, value)),
+        1 => key().prop_map(|key| TypedAction::Put(Element::counter(key), "7".into())),
         2 => element().prop_map(TypedAction::Remove),
         1 => element().prop_map(TypedAction::Get),
         1 => element().prop_map(|from| TypedAction::List { from, limit: 0 }),
@@ -204,7 +217,7 @@ proptest! {
         let history = Some(History { keep: Retention::Revisions(u64::MAX), compact_to: 0 });
         let (mut model, mut watched, mut states, mut entries) = (Naive::default(), Elements::new(), BTreeMap::new(), Vec::new());
         let mut run = |machine: &mut Machine, command| {
-            entries.push(Committed { index: entries.len() as u64 + 1, term: 1, commands: vec![command] });
+            entries.push(Committed { index: entries.len() as u64 + 1, term: 1, level: duet_proto::Level::NEWEST, commands: vec![command] });
             let result = machine.apply(&*store, entries.last().cloned()).unwrap().remove(0).result;
             machine.take_changesets().iter().for_each(|changes| follow(&mut watched, changes));
             let present = elements(&Stored::of(&*store, &machine.table));

@@ -16,7 +16,7 @@
 use duet_proto::{Boot, Build, Error, Level, NamespaceName, NodeBuild, NodeId, Process, UpgradeInfo};
 
 use super::{Goal, Plan, counters, invalid};
-use crate::catalog::{BuildRecord, ClusterLevel, Key, View};
+use crate::catalog::{BuildRecord, ClusterLevel, Key, Secret, View};
 
 /// Plans a node's report of its build and of the level on its disk. Returns `None` if the catalog
 /// has the report already, or does not have this start of the node yet.
@@ -40,8 +40,9 @@ pub(crate) fn refuse_copy(view: &View, me: NodeId, process: Process) -> Option<S
     })
 }
 
-/// Plans the next step towards a higher level, if every node is ready for it.
-pub(crate) fn advance(view: &View) -> Option<Plan> {
+/// Plans the next step towards a higher level, if every node is ready for it. `secret` becomes that of the cluster
+/// at the level that has one.
+pub(crate) fn advance(view: &View, secret: &Secret) -> Option<Plan> {
     let now = view.cluster_level();
     let next = now.raising.unwrap_or(now.level.next());
     if now.held || !has_next(view, next) || blocked(view, next, now.raising.is_some()).next().is_some() {
@@ -55,6 +56,8 @@ pub(crate) fn advance(view: &View) -> Option<Plan> {
     let plan = Plan::new(Goal::Done)
         .replace(Key::Level, view.level.as_ref(), &after)
         .compare(Key::Next, Some(view.next.as_ref()?.stamp));
+    let plan =
+        if after.level >= Level::SAFEGUARDS && view.secret.is_none() { plan.create_secret(secret) } else { plan };
     Some(view.active().fold(plan, |plan, (node, entry)| {
         plan.compare(Key::Node(node), Some(entry.stamp))
             .compare(Key::Build(node), view.builds.get(&node).map(|entry| entry.stamp))
@@ -150,14 +153,14 @@ mod tests {
     }
 
     fn raise(store: &mut Store) -> UpgradeInfo {
-        let plan = advance(&store.view()).expect("every node is ready");
+        let plan = advance(&store.view(), &Secret::default()).expect("every node is ready");
         assert!(store.commit(&plan));
         info(&store.view())
     }
 
     /// Returns the nodes that prevent the next step.
     fn blocking(store: &Store) -> Vec<NodeId> {
-        assert_eq!(advance(&store.view()), None);
+        assert_eq!(advance(&store.view(), &Secret::default()), None);
         let blocks = |node: NodeBuild| node.blocks.is_some().then_some(node.node);
         info(&store.view()).nodes.into_iter().filter_map(blocks).collect()
     }
@@ -190,7 +193,7 @@ mod tests {
         let mut store = Store::founded();
         (1..=3).for_each(|node| start(&mut store, node, 2, Some(2), 2));
         raise(&mut store);
-        let last = advance(&store.view()).expect("every node is ready");
+        let last = advance(&store.view(), &Secret::default()).expect("every node is ready");
         store.register(2, 3);
         assert!(!store.commit(&last));
         assert_eq!(blocking(&store), nodes(&[2]));

@@ -1,7 +1,7 @@
 //! The replicas of eventual namespaces on this node.
 
 use duet_engine_eventual::{EventualReplicaError, EventualReplicaSpec, Standing, Start};
-use duet_proto::{BaseInfo, EpochId, Level, NamespaceName};
+use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, revision};
 use tokio::time::Instant;
 
 use super::{AT_ONCE, EngineError, Pace, Track, execute};
@@ -163,13 +163,17 @@ pub(super) async fn report_switch(
 ) {
     let at = ReportTime { waited: track.in_attempt(), wall_ms: inner.clock.now_ms(), planted: inner.config.planted };
     let (id, view) = (entry.record.id, inner.view());
+    let level = view.cluster_level().level;
     let revision = match report {
         ReplicaReport::Strong(_) => inner.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),
-        ReplicaReport::Eventual { .. } | ReplicaReport::Nothing => None,
+        // The revisions of an eventual epoch are times, and the strong epoch must begin above them.
+        ReplicaReport::Eventual { .. } | ReplicaReport::Nothing => {
+            (level >= Level::SAFEGUARDS).then(|| revision::above(view.last_revision(name), at.wall_ms))
+        }
     };
     let Some(mut plan) = plan::advance_switch(name, entry, inner.config.me, report, revision, at) else { return };
     if !matches!(report, ReplicaReport::Strong(_))
-        && view.cluster_level().level >= Level::REVISIONS
+        && (Level::REVISIONS..Level::SAFEGUARDS).contains(&level)
         && !view.revisions.contains_key(&id)
     {
         // The strong epoch must count from its first write, or watchers would miss some.

@@ -78,7 +78,7 @@ pub(super) async fn reconcile(
 }
 
 /// Lets the namespace count revisions and keep its history, once every node of the cluster supports
-/// that.
+/// that. Then raises its revision, if an import or a restore has asked for that.
 ///
 /// The leader proposes that. The other members check again later, because the leader may fail before
 /// it is done. They are done when their own replica has applied the setting.
@@ -91,7 +91,9 @@ async fn configure(
     let view = inner.view();
     let (allowed, history) = (view.cluster_level().level >= Level::REVISIONS, view.history(record.id));
     // A change of the level or of the setting marks the namespace again.
-    if !allowed || inner.strong.timeline(record.id)?.is_some_and(|timeline| timeline.history == history) {
+    let (timeline, revision) = (inner.strong.timeline(record.id)?, view.safeguards_of(name).first_revision);
+    let configured = timeline.filter(|timeline| timeline.history == history);
+    if !allowed || configured.is_some_and(|timeline| timeline.revision >= revision) {
         return Ok(Pace::Settled);
     }
     if group.leader != Some(inner.config.me) {
@@ -99,10 +101,11 @@ async fn configure(
         return Ok(Pace::Later);
     }
     let deadline = Instant::now() + SEAL_TIMEOUT;
-    let proposed = inner
-        .strong
-        .propose(record.id, record.epoch, move |request| Command::Configure { request, history }, deadline)
-        .await;
+    let command = move |request| match configured {
+        None => Command::Configure { request, history },
+        Some(_) => Command::RaiseRevision { request, revision },
+    };
+    let proposed = inner.strong.propose(record.id, record.epoch, command, deadline).await;
     if let Err(error) = &proposed {
         tracing::debug!(namespace = %name, %error, "cannot configure the revisions yet");
     }

@@ -1,9 +1,12 @@
 //! Two teams and an administrator share a cluster of real processes, through every way in.
 
+mod access;
 mod audit;
 mod certificates;
 mod quotas;
+mod restores;
 mod rights;
+mod switches;
 
 use std::{
     fs,
@@ -86,6 +89,24 @@ impl Site {
         let (code, text) = self.run(user, command)?;
         ensure!(code == 0, "{user}: {command}: {code}, {text}");
         Ok(text)
+    }
+
+    /// Runs a command of the administrator that must succeed, and returns its messages.
+    fn messages(&self, command: &str) -> Result<String> {
+        let output = self.command("ops", command)?.stdin(Stdio::null()).output()?;
+        ensure!(output.status.success(), "{command}: {output:?}");
+        Ok(String::from_utf8(output.stderr)?)
+    }
+
+    /// Makes a call of etcd's API for the first team, without a user.
+    fn call(&self, node: usize, call: &str, document: &Value) -> Result<Value> {
+        post(&[], &self.url(node, 0), call, document)
+    }
+
+    /// Returns the revision that an etcd client of the first team gets from a node.
+    fn revision(&self, node: usize) -> Result<u64> {
+        let answer = self.call(node, "kv/range", &json!({ "key": base64("none") }))?;
+        Ok(answer["header"]["revision"].as_str().with_context(|| answer.to_string())?.parse()?)
     }
 
     fn all(&self, user: &str, commands: &[&str]) -> Result<()> {

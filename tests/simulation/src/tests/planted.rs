@@ -55,6 +55,7 @@ planted! {
     a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
     a_token_that_is_not_checked: switches, Router::TokenOfAnyEpoch, ["a session that had seen"];
 
+    a_late_addition_that_undoes_a_removal: typed, Router::RulesOfEarlierLevel, ["has outlived a removal"];
     a_late_delete_that_reaches_a_new_namespace: late_delete, Router::ChangesByName, ["after a late delete"];
     a_strong_disk_that_goes_back_in_time: strong_old_disk, Router::RestoredDisksRun, ["is lost"];
     an_eventual_disk_that_goes_back_in_time: eventual_old_disk, Router::RestoredDisksRun, ["gets no others"];

@@ -1,0 +1,60 @@
+//! The settings that protect the clients of a namespace from switches and restores. They need feature level 4.
+
+use duet_proto::{self as proto, NamespaceName, RecentClient, Request, Response, Safeguards};
+
+use crate::{Admin, Client, ClientError, EachNode, client::unexpected, request::NodeAnswer};
+
+impl Admin {
+    /// Forbids switches of a namespace's mode, or allows them again.
+    ///
+    /// # Errors
+    /// [`ClientError`]; `InvalidRequest` during a switch.
+    pub async fn set_pinned(&self, name: impl AsRef<str>, pinned: bool) -> Result<Safeguards, ClientError> {
+        self.with_safeguards(proto::Admin::SetPinned { name: NamespaceName::new(name)?, pinned }).await
+    }
+
+    /// Begins or ends a restore. In between, the namespace serves only certificates with the role admin, so that no client
+    /// sees a part of its data. Begin before you create the namespace.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_restoring(&self, name: impl AsRef<str>, restoring: bool) -> Result<Safeguards, ClientError> {
+        self.with_safeguards(proto::Admin::SetRestoring { name: NamespaceName::new(name)?, restoring }).await
+    }
+
+    /// Raises the revision of a namespace above `above`, and above all that any namespace has had until now. A strong
+    /// namespace reaches [`Safeguards::first_revision`] a moment later, and its history begins again there.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn raise_revision(&self, name: impl AsRef<str>, above: u64) -> Result<Safeguards, ClientError> {
+        self.with_safeguards(proto::Admin::RaiseRevision { name: NamespaceName::new(name)?, above }).await
+    }
+
+    /// Returns the safeguards of a namespace.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn safeguards(&self, name: impl AsRef<str>) -> Result<Safeguards, ClientError> {
+        self.with_safeguards(proto::Admin::ShowSafeguards { name: NamespaceName::new(name)? }).await
+    }
+
+    /// Asks all nodes for the clients that have used comparisons in a namespace in the last ten minutes.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node returns the topology in time.
+    pub async fn comparing(&self, name: impl AsRef<str>) -> Result<EachNode<Vec<RecentClient>>, ClientError> {
+        let request = Request::Admin(proto::Admin::ListComparing { name: NamespaceName::new(name)? });
+        let read = |response: &Response| {
+            if let Response::Clients(clients) = response { Some(clients.clone()) } else { None }
+        };
+        Client { shared: self.shared.clone() }.of_each(&request, read).await
+    }
+
+    async fn with_safeguards(&self, request: proto::Admin) -> Result<Safeguards, ClientError> {
+        match self.ask(request).await? {
+            NodeAnswer { response: Response::Safeguards(safeguards), .. } => Ok(safeguards),
+            other => Err(unexpected(&other)),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Plans that change the [`Safeguards`] of a namespace.
+
+use duet_proto::{Error, Level, NamespaceName, Safeguards, revision};
+
+use super::{Goal, Plan, changing, find, invalid, level, protect};
+use crate::catalog::{Key, NamespaceState, View};
+
+/// A revision may be this far ahead of the cluster's time, in milliseconds. Until that time, the revisions of an eventual
+/// epoch would stand still.
+const AHEAD_MS: u64 = 60_000;
+
+/// Plans to forbid or to allow switches.
+pub(super) fn pin(view: &View, name: &NamespaceName, pinned: bool) -> Result<Plan, Error> {
+    level::needs(view, Level::SAFEGUARDS, "pins")?;
+    if pinned && matches!(find(view, name)?.record.state, NamespaceState::Switching(_)) {
+        return Err(invalid(format!("{name} is being switched; pin it when that is complete, or abort the switch")));
+    }
+    find(view, name)?;
+    change(view, name, |before| Safeguards { pinned, ..before })
+}
+
+/// Plans the beginning or the end of a restore. The namespace need not exist yet.
+pub(super) fn set_restoring(view: &View, name: &NamespaceName, restoring: bool) -> Result<Plan, Error> {
+    level::needs(view, Level::SAFEGUARDS, "restores that hold requests back")?;
+    change(view, name, |before| Safeguards { restoring, ..before })
+}
+
+/// Plans to raise the revision of a namespace above `above`, and above that of the present time.
+pub(super) fn raise_revision(view: &View, name: &NamespaceName, above: u64, now_ms: u64) -> Result<Plan, Error> {
+    level::needs(view, Level::SAFEGUARDS, "raised revisions")?;
+    find(view, name)?;
+    let most = revision::of_time(now_ms.saturating_add(AHEAD_MS));
+    if above > most {
+        return Err(invalid(format!(
+            "revision {above} is too high; at this time, the highest possible one is {most}"
+        )));
+    }
+    change(view, name, |before| Safeguards {
+        first_revision: revision::above(above, now_ms).max(before.first_revision),
+        ..before
+    })
+}
+
+/// Adds to the plan of a switch that it fails if the namespace is pinned.
+pub(super) fn unless_pinned(plan: Plan, view: &View, name: &NamespaceName) -> Result<Plan, Error> {
+    if plan.then.is_empty() {
+        return Ok(plan);
+    }
+    if view.safeguards_of(name).pinned {
+        return Err(invalid(format!("{name} is pinned to its mode; to allow switches, run: duet ns unpin {name}")));
+    }
+    Ok(plan.compare(Key::Safeguards(name.clone()), view.safeguards.get(name).map(|entry| entry.stamp)))
+}
+
+/// Adds to a plan that the tokens of a rights table's users end.
+pub(super) fn end_tokens(plan: Plan, view: &View, name: &NamespaceName) -> Plan {
+    if view.cluster_level().level < Level::SAFEGUARDS {
+        return plan;
+    }
+    let before = view.safeguards_of(name);
+    let after = Safeguards { token_generation: before.token_generation + 1, ..before };
+    plan.replace(Key::Safeguards(name.clone()), view.safeguards.get(name), &after)
+}
+
+fn change(view: &View, name: &NamespaceName, change: impl FnOnce(Safeguards) -> Safeguards) -> Result<Plan, Error> {
+    protect(name)?;
+    let namespace = view.namespace(name);
+    // The end of the deletion would take the entry with it.
+    if namespace.is_some_and(|entry| matches!(entry.record.state, NamespaceState::Deleting { .. })) {
+        return Err(changing(name, "it is being deleted"));
+    }
+    let (key, before) = (Key::Safeguards(name.clone()), view.safeguards_of(name));
+    let (after, entry) = (change(before), view.safeguards.get(name));
+    let plan = Plan::new(Goal::Safeguards(name.clone()));
+    if after == before {
+        return Ok(plan);
+    }
+    let plan = plan.compare(Key::Namespace(name.clone()), namespace.map(|entry| entry.stamp));
+    Ok(match after == Safeguards::default() {
+        true => plan.compare(key.clone(), entry.map(|entry| entry.stamp)).delete(key),
+        false => plan.replace(key, entry, &after),
+    })
+}

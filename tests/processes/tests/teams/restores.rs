@@ -1,0 +1,138 @@
+//! A restore and an import from etcd give what was saved: the records, who has access, and revisions that do not fall.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use duet_processes::EtcdApi;
+use serde_json::json;
+
+use super::{Site, base64, post};
+
+#[test]
+fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<()> {
+    let old = Site::with_namespaces()?;
+    let backup = old.cluster.path("backup");
+    old.all(
+        "ops",
+        &["put team-a.shop salary 100", "ns switch team-a.shop --to eventual", "ns switch team-a.shop --to strong"],
+    )?;
+    old.all("ops", &["put team-b.shop k v", "ns pin team-a.shop", "grant team-a.shop --to app-a --read"])?;
+    let lease = old.call(1, "lease/grant", &json!({ "TTL": 600 }))?["ID"].take();
+    old.call(1, "kv/put", &json!({ "key": base64("leased"), "lease": lease }))?;
+    let seen = old.revision(1)?;
+    old.all("ops", &["grant --closed --yes", "ns quota team-a.shop --requests 0"])?;
+    let saving = old.messages(&format!("backup {}", backup.display()))?;
+    ensure!(saving.contains("team-a.shop: 1 value with a lease left out"), "{saving}");
+    let file = backup.join("team-a.shop.jsonl");
+    ensure!([&backup, &file].iter().all(|path| fs::metadata(path).unwrap().permissions().mode() & 0o77 == 0));
+
+    // The first attempt ends in the middle of a namespace.
+    let (new, records) = (Site::start()?, fs::read(&file)?);
+    let restore = format!("restore {} team-a.shop", backup.display());
+    fs::write(&file, [&records[..], b"{"].concat())?;
+    new.refuse("ops", &restore, 1, "saved, also any that were revoked since: app-a")?;
+    let (code, said) = {
+        let output = new.command("app-a", "get team-a.shop salary --timeout 2s")?.output()?;
+        (output.status.code(), String::from_utf8(output.stderr)?)
+    };
+    ensure!(code != Some(0) && said.contains("is being restored"), "{code:?}: {said}");
+    fs::write(&file, records)?;
+    new.all("ops", &[&restore, "ns quota team-a.shop --requests off"])?;
+    new.settle()?;
+    ensure!(new.succeed("app-a", "get team-a.shop salary")? == "100\n");
+    new.refuse("app-b", "get team-a.shop salary", 1, "permission denied")?;
+    ensure!(new.call(1, "kv/range", &json!({ "key": base64("salary") }))?["kvs"].is_null());
+    new.refuse("ops", "ns switch team-a.shop --to eventual", 1, "pinned")?;
+    new.succeed("ops", "grant team-a.shop --open")?;
+    new.settle()?;
+    ensure!(new.revision(1)? > seen, "the revision has fallen");
+
+    // The cluster has a role of its own by now, so it does not get the saved table, which was closed.
+    new.all("ops", &["role add on-call", &format!("restore {} --yes", backup.display())])?;
+    new.settle()?;
+    new.refuse("app-b", "get team-b.shop k", 1, "permission denied")
+}
+
+#[test]
+fn a_key_with_two_types_is_restored() -> Result<()> {
+    let mut site = Site::start()?;
+    site.all("ops", &["ns create carts --mode eventual --members 1,2", "ns verify carts"])?;
+    for (away, write) in [(1, "put carts visits 1"), (2, "add carts visits 7")] {
+        site.cluster.stop(away)?;
+        if away == 2 {
+            site.cluster.revive(1)?;
+        }
+        site.succeed("ops", write)?;
+    }
+    site.cluster.revive(2)?;
+    let backup = site.cluster.path("backup").display().to_string();
+    site.all("ops", &["ns verify carts", &format!("backup {backup}")])?;
+    let saved = site.succeed("ops", "export carts -")?;
+    ensure!(saved.lines().count() == 2, "{saved}");
+    let restore = format!("restore {backup} --yes");
+    site.all("ops", &["ns delete carts --yes", &restore, &restore, "ns verify carts"])?;
+    ensure!(site.succeed("ops", "export carts -")? == saved);
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> {
+    let (site, etcd) = (Site::with_namespaces()?, EtcdApi::etcd()?);
+    let (address, file) = (etcd.endpoints().remove(0), site.cluster.path("etcd.db"));
+    let call = |call: &str, document| post(&[], &format!("http://{address}"), call, &document);
+    call("lease/grant", json!({ "TTL": 600, "ID": 77 }))?;
+    // Enough for a tree with branches, and for values that span pages.
+    for round in 0..6 {
+        let put = |key: usize| json!({ "request_put": { "key": base64(&format!("key/{key}")), "value": base64(&round.to_string().repeat(key * 50)) } });
+        fs::write(&file, json!({ "success": Vec::from_iter((0..120).map(put)) }).to_string())?;
+        let url = format!("http://{address}/v3/kv/txn");
+        ensure!(
+            Command::new("curl")
+                .args(["--silent", "--fail", "--noproxy", "*", "--data", &format!("@{}", file.display()), &url])
+                .output()?
+                .status
+                .success()
+        );
+    }
+    call("kv/put", json!({ "key": base64("leased"), "value": base64("x"), "lease": 77 }))?;
+    let deleted = call("kv/deleterange", json!({ "key": base64("key/0") }))?;
+    let revision: u64 = deleted["header"]["revision"].as_str().context("a revision")?.parse()?;
+    call("auth/user/add", json!({ "name": "root", "password": "secret" }))?;
+    call("auth/user/grant", json!({ "user": "root", "role": "root" }))?;
+    call("auth/enable", json!({}))?;
+    let mut save = Command::new("etcdctl");
+    save.env("ETCDCTL_API", "3")
+        .args(["--endpoints", &address, "--user", "root:secret", "snapshot", "save"])
+        .arg(&file);
+    let saved = save.output()?;
+    ensure!(saved.status.success(), "{saved:?}");
+
+    let import = format!("import team-a.shop {}", file.display());
+    ensure!(site.json("ops", &import)?["records"] == 120);
+    site.settle()?;
+    ensure!(site.call(1, "kv/range", &json!({ "key": base64("leased") }))?["kvs"].is_null(), "the namespace is open");
+    let token = site.call(1, "auth/authenticate", &json!({ "name": "root", "password": "secret" }))?["token"].take();
+    let header = format!("Authorization: {}", token.as_str().context("a token")?);
+    let lease =
+        post(&["--header", &header], &site.url(1, 0), "lease/timetolive", &json!({ "ID": 77, "keys": true }))?;
+    ensure!(lease["grantedTTL"] == "600" && lease["keys"] == json!([base64("leased")]), "{lease}");
+    ensure!(
+        lease["header"]["revision"].as_str().context("a revision")?.parse::<u64>()? > revision + (1 << 40),
+        "{lease}"
+    );
+    ensure!(site.succeed("ops", "get team-a.shop key/119 --raw")? == "5".repeat(119 * 50));
+    site.refuse("ops", "get team-a.shop key/0", 4, "does not exist")?;
+
+    // Without a hash, the damage shows in the headers of the pages.
+    let whole = fs::read(&file)?;
+    fs::write(&file, [&whole[..9000], &[!whole[9000]], &whole[9001..]].concat())?;
+    site.refuse("ops", &import, 1, "does not have the SHA-256")?;
+    for field in [0, 8, 10, 12] {
+        let mut pages = whole[..whole.len() - 32].to_vec();
+        pages.chunks_mut(4096).skip(2).for_each(|page| page[field + 1] = 0xff);
+        fs::write(&file, pages)?;
+        let (code, said) = site.run("ops", &format!("{import} --dry-run"))?;
+        ensure!(code == 1 && said.contains("etcd"), "field {field}: {code}, {said}");
+    }
+    Ok(())
+}
