@@ -42,7 +42,7 @@ LAY := BOLT=$(BOLT) tools/profile/layout
 
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps build release linked profile profile-check layout demo playground clean-playground
-.PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test sim chaos model soak
+.PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test drill sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor
 
@@ -163,6 +163,10 @@ test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, othe
 
 upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
 	$(NEXTEST) --ignore-default-filter --no-capture -E 'binary(processes) & test(/^upgrade::/)'
+
+drill: test-programs ## moves Kubernetes from etcd to Duet and back, and replaces a disk in between: MEGABYTES=1000
+	@sh tools/deps drill
+	$(BIN)/examples/drill $(MEGABYTES)
 
 # From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
 SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) cargo nextest run --lib --no-capture --profile unlimited -E 'test(the_selected_seeds_pass)'

@@ -145,13 +145,31 @@ impl Cluster {
         self.ids().into_iter().try_for_each(|id| self.configure(id))
     }
 
+    /// Registers and starts a new node on the host of a removed one, as `docs/recovery.md` says. Returns its id.
+    ///
+    /// # Errors
+    /// If the cluster refuses the node, or the node does not become ready.
+    pub fn replace(&mut self, removed: u32) -> Result<u32> {
+        let process = self.nodes.remove(&removed).context("no such node")?;
+        let address = self.founders.remove(&removed).context("no founder")?;
+        let added = self.duet(None, &["--timeout", "60s", "node", "add", &address.to_string()])?.output()?;
+        let id = String::from_utf8_lossy(&added.stdout).trim().parse().with_context(|| format!("{added:?}"))?;
+        self.nodes.insert(id, process);
+        self.configure_at(id, address)?;
+        self.revive(id).map(|()| id)
+    }
+
     fn configure(&mut self, id: u32) -> Result<()> {
+        self.configure_at(id, *self.founders.get(&id).context("no founder")?)
+    }
+
+    fn configure_at(&mut self, id: u32, listen: SocketAddr) -> Result<()> {
         let folder = self.node_folder(id);
         fs::create_dir_all(&folder)?;
         self.certify_node(id, id, Validity::days(30))?;
         let process = self.nodes.get(&id).context("no such node")?;
         let data = process.host.data.clone().unwrap_or_else(|| folder.join("data"));
-        let (listen, http) = (self.founders[&id], process.http);
+        let http = process.http;
         let mut text = format!(
             "node_id = {id}\ncluster = \"{}\"\nlisten = \"{listen}\"\nhttp = \"{http}\"\ndata_dir = {data:?}\n{}\n\
              [tls]\nca = {:?}\ncert = \"cert.pem\"\nkey = \"key.pem\"\n",
