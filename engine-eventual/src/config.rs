@@ -1,6 +1,8 @@
 //! The settings of a replica, each with its unit and default.
 
-use duet_proto::{Boot, NodeId};
+use std::sync::{Arc, atomic::AtomicU32};
+
+use duet_proto::{Boot, Level, NodeId};
 
 /// The settings of all replicas of a node, for one start of the node.
 #[derive(Clone, Debug)]
@@ -9,6 +11,8 @@ pub struct Config {
     pub node: NodeId,
     /// The number of this start. It makes the nonces of sessions unique.
     pub boot: Boot,
+    /// The feature level of the cluster, as far as this node knows. It selects the rules for typed values.
+    pub level: Arc<AtomicU32>,
     /// The shortest time between two reports, in milliseconds. 200.
     pub report_ms: u64,
     /// The time between reports while nothing changes and some member may have different data, in
@@ -48,6 +52,7 @@ impl Config {
         Config {
             node,
             boot,
+            level: Arc::new(Level::NEWEST.0.into()),
             report_ms: 200,
             apart_report_ms: 1000,
             idle_report_ms: 5000,

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duet_proto::{EpochId, Record, Summary, next_key};
+use duet_proto::{EpochId, Record, Summary, next_key, portion::Portion};
 use duet_store::{Family, Snapshot, StoreError, layout};
 
 use crate::rows::Meta;
 
 /// The number of records after which other tasks get their turn.
-const PAGE: usize = 512;
+const PAGE: Portion = Portion::new("scrubbed rows", 512, 2);
 
 /// Returns whether the replica's digest and counts match its records. Calls `damaged` with the key
 /// of each unreadable record. If there is one, the result is `true`, because its replacement
@@ -25,7 +25,7 @@ pub(crate) async fn scrub(
     let (mut from, to) = layout::prefix_range(layout::namespace_prefix(id.namespace));
     loop {
         let mut read = 0;
-        for row in view.scan(Family::Data, &from, Some(&to))?.take(PAGE) {
+        for row in view.scan(Family::Data, &from, Some(&to))?.take(PAGE.get()) {
             let (place, value) = row?;
             let (_, key) = layout::split_data_key(&place)?;
             match Record::decode(&key, value) {
@@ -38,7 +38,7 @@ pub(crate) async fn scrub(
             from = next_key(&place);
             read += 1;
         }
-        if read < PAGE {
+        if read < PAGE.get() {
             // The summary is corrected when a damaged record is replaced.
             return Ok(unreadable || found == meta.summary);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duet_engine_eventual::{EngineConfig as Eventual, GossipConfig};
 use duet_engine_strong::Config as Strong;
-use duet_proto::{Boot, Build, DiskId, Process};
+use duet_proto::{Boot, Build, DiskId, Process, portion::Portion};
 use duet_router::{Config as Router, Founder};
 use duet_store::{Start, Store};
 use duet_transport::{Config as Endpoint, Disk, Identity, Limits, Network, TimeSource, Tls};
@@ -58,18 +58,33 @@ impl Settings {
         let boot = start.boot;
         let seed = seed.unwrap_or_else(|| u64::from(config.node.0) << 32 ^ boot.0);
         let strong = Strong { newest: build.newest, ..strong(config, boot, seed) };
-        Settings {
-            eventual: Eventual { feeds: strong.feeds.clone(), ..eventual(config, boot) },
-            strong,
-            router: router(config, start, build.clone(), process),
+        let mut eventual = Eventual { feeds: strong.feeds.clone(), ..eventual(config, boot) };
+        eventual.replica.level = strong.level.clone();
+        Settings { eventual, strong, router: router(config, start, build.clone(), process) }.in_portions()
+    }
+
+    /// Lets a simulation shrink the sizes that are settings of the engines.
+    fn in_portions(mut self) -> Settings {
+        let (strong, eventual) = (&mut self.strong, &mut self.eventual.replica);
+        strong.keep_entries = Portion::new("kept entries", strong.keep_entries as usize, 2).get() as u64;
+        for (name, size, least) in [
+            ("cached log", &mut strong.tail_bytes, 100),
+            ("chunk of a session", &mut eventual.chunk_bytes, 100),
+            ("early pushes", &mut eventual.early_bytes, 100),
+            ("forgotten rows", &mut eventual.forget_rows, 2),
+            ("counted rows", &mut eventual.count_rows, 2),
+            ("single rows of the index", &mut eventual.few_rows, 1),
+        ] {
+            *size = Portion::new(name, *size, least).get();
         }
+        self
     }
 
     pub(crate) fn plant(mut self, bug: Option<Planted>) -> Settings {
         // Runs with planted bugs are short, so cleaning up and counting must begin after fewer
         // rows.
         self.eventual.replica.clear_rows = 16;
-        self.eventual.replica.count_rows = 16;
+        self.eventual.replica.count_rows = self.eventual.replica.count_rows.min(16);
         match bug {
             Some(Planted::Strong(bug)) => self.strong.planted = Some(bug),
             Some(Planted::Eventual(bug)) => self.eventual.replica.planted = Some(bug),

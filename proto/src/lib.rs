@@ -27,6 +27,7 @@ mod op;
 mod operation;
 mod planted;
 mod policy;
+pub mod portion;
 mod range;
 pub mod readable;
 mod record;

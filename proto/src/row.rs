@@ -81,6 +81,10 @@ pub struct Life {
     pub deadline_ms: Option<u64>,
     /// In a strong epoch, no ended row is left before this one.
     pub swept: Bytes,
+    /// The version of this setting, if elements were removed after it. The lifetime then lasts only while an element is
+    /// left. From feature level 4 on, it follows the other fields if it is present.
+    #[serde(skip)]
+    pub removed: Option<Stamp>,
 }
 
 /// The order in which records of one key replace each other: the greater one wins.
@@ -203,8 +207,15 @@ impl Life {
     /// Reads the content of a record. A record that has lost its expiry has reached its deadline.
     #[must_use]
     pub fn of(body: Option<&Body>) -> Life {
-        let life: Life = body.and_then(Body::value).and_then(|value| frame::decode(value).ok()).unwrap_or_default();
+        let life: Life = body.and_then(Life::stored).unwrap_or_default();
         if body.is_some_and(|body| body.attributes().expiry.is_some()) { life } else { life.at(Hlc::MAX) }
+    }
+
+    /// Returns the lifetime as it was written, also after its deadline.
+    fn stored(body: &Body) -> Option<Life> {
+        let (life, rest): (Life, _) = postcard::take_from_bytes(body.value()?).ok()?;
+        let removed = if rest.is_empty() { None } else { Some(frame::decode(rest).ok()?) };
+        Some(Life { removed, ..life })
     }
 
     /// Returns the lifetime as it is at a time.
@@ -219,7 +230,8 @@ impl Life {
     /// Returns the content of its record.
     #[must_use]
     pub fn body(&self) -> Body {
-        Body::new(frame::encode(self), Attributes { expiry: self.deadline_ms.map(Expiry::At), revisions: None })
+        let value = self.removed.map_or_else(|| frame::encode(self), |version| frame::encode(&(self, version)));
+        Body::new(value, Attributes { expiry: self.deadline_ms.map(Expiry::At), revisions: None })
     }
 }
 
@@ -230,6 +242,10 @@ impl Record {
     pub fn rank(&self, key: &[u8]) -> Rank {
         match self.body {
             Body::Removal { version, .. } => (version, true, self.stamp),
+            _ if is_life(key) => match Life::stored(&self.body).and_then(|life| life.removed) {
+                Some(version) => (version, true, self.stamp),
+                None => (self.stamp, false, self.stamp),
+            },
             _ => (self.removed_sum(key).map_or(self.stamp, |count| count.stamp), false, self.stamp),
         }
     }
@@ -242,11 +258,13 @@ impl Record {
         Record { stamp: self.stamp, body: life.map_or(Body::Tombstone, |life| Body::Value(life.clone())) }
     }
 
-    /// Returns a time if the record of a key has left rows to be swept: the end of a lifetime, or the removal of a sum.
+    /// Returns a time if the record of a key has left rows to be swept: the end of a lifetime, or a removal.
     #[must_use]
     pub fn litter(&self, key: &[u8]) -> Option<Hlc> {
         if is_life(key) {
-            return Some(Life::of(Some(&self.body)).cut).filter(|cut| *cut > Hlc::ZERO);
+            let life = Life::of(Some(&self.body));
+            return Some(if life.removed.is_some() { self.stamp.hlc } else { life.cut })
+                .filter(|time| *time > Hlc::ZERO);
         }
         self.removed_sum(key).map(|_| self.stamp.hlc)
     }
@@ -353,7 +371,10 @@ mod tests {
         assert_eq!(&part_key(&element, part)[..], b"\xff\xff\0duet\0a\0\xff\0\0\x02f\0\0\0\0\0\x03\0\0\0\0\x01");
         let stamp = Stamp { epoch: Epoch(1), hlc: Hlc(9), node: NodeId(3) };
         assert_eq!(Count { stamp, sum: -2 }.body(), Body::Value(Bytes::from_static(&[1, 9, 3, 3])));
-        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into() };
+        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into(), removed: None };
         assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's']);
+        let life = Life { removed: Some(stamp), ..life };
+        assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's', 1, 9, 3]);
+        assert_eq!(Life::of(Some(&life.body())), life);
     }
 }

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, row};
+use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, portion::Portion, row};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
@@ -35,10 +35,12 @@ use self::{
 const ALL_BYTES: usize = 64 << 20;
 /// Each feed may use this much, however many there are.
 const MIN_BYTES: usize = 64 << 10;
+/// The most that one feed keeps, in bytes.
+const FEED_BYTES: Portion = Portion::new("feed", ALL_BYTES, 2 * UPDATE_BYTES);
 /// The memory of a change besides its key and values, in bytes.
 const UPDATE_BYTES: usize = 256;
 /// Changes that one read looks at.
-const LOOKED_AT: usize = 4096;
+const LOOKED_AT: Portion = Portion::new("updates of a feed", 4096, 1);
 
 /// The change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,7 +127,7 @@ impl Feeds {
         let FeedMap { feeds, used } = &mut *map;
         let feed =
             feeds.entry(namespace).or_insert_with(|| Arc::new(Feed::new(*used + 1, self.room.clone()))).clone();
-        self.room.store((ALL_BYTES / feeds.len()).max(MIN_BYTES), Relaxed);
+        self.room.store((ALL_BYTES / feeds.len()).max(MIN_BYTES).min(FEED_BYTES.get()), Relaxed);
         feed
     }
 
@@ -371,7 +373,7 @@ impl Feed {
         let (mut size, mut looked, mut found) = (0, 0, Vec::new());
         state.index();
         for commit in state.commits.range(skip.min(state.commits.len())..) {
-            if size >= bytes || looked >= LOOKED_AT {
+            if size >= bytes || looked >= LOOKED_AT.get() {
                 part.end = false;
                 break;
             }

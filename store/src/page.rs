@@ -1,7 +1,10 @@
 //! One page of a scan, as both engines answer it.
 
 use bytes::Bytes;
-use duet_proto::{Cursor, Entry, EpochId, KeyRange, Outcome, Record, ScanLimit, limits, next_key};
+use duet_proto::{
+    Cursor, Entry, EpochId, KeyRange, Outcome, Record, ScanLimit, limits, next_key,
+    portion::{PAGE_BYTES, PAGE_PASSED},
+};
 
 use crate::{Overlay, ReadError, View, plain_records};
 
@@ -18,8 +21,7 @@ pub fn scan_page(
 ) -> Result<Outcome, (Bytes, ReadError)> {
     let after = cursor.map_or_else(Bytes::new, |cursor| next_key(&cursor.last));
     let rest = KeyRange { start: after.max(range.start.clone()), end: range.end.clone() };
-    let (most, room) =
-        (limit.entries.min(limits::SCAN_ENTRIES) as usize, limit.bytes.min(limits::SCAN_BYTES) as usize);
+    let (most, room) = (limit.entries.min(limits::SCAN_ENTRIES) as usize, PAGE_BYTES.get().min(limit.bytes as usize));
     let (mut entries, mut size, mut passed) = (Vec::<Entry>::new(), 0, 0);
     for found in plain_records(view, namespace, &rest, Overlay::new()) {
         let (key, record) = found.map_err(|error| (Bytes::new(), error.into()))?;
@@ -27,7 +29,7 @@ pub fn scan_page(
         let Some(value) = record.live() else {
             seen(&record);
             passed += 1;
-            if passed == limits::SCAN_PASSED {
+            if passed == PAGE_PASSED.get() {
                 return Ok(Outcome::Page { entries, next: Some(Cursor { epoch, last: key }) });
             }
             continue;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, BatchResult, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome, Record,
-    Resource, Stamp, StampWindow, TypedAction, limits, row,
+    Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -49,7 +49,7 @@ pub(super) fn live_records(
 pub(super) fn room(limit: u32) -> (usize, usize) {
     match limit {
         0 => (limits::SCAN_ENTRIES as usize, limits::TXN_BYTES),
-        limit => (limit.min(limits::SCAN_ENTRIES) as usize, limits::SCAN_BYTES as usize),
+        limit => (limit.min(limits::SCAN_ENTRIES) as usize, PAGE_BYTES.get()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Hlc, LeaseId};
+use duet_proto::{Hlc, LeaseId, portion::Portion};
 use tokio::time::Instant;
 
 use super::group::StepContext;
@@ -18,7 +18,7 @@ use crate::machine::{Command, Machine, Timeline, compaction};
 /// A proposal that has had no effect for this long is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// Leases that may end in one tick.
-const LEASES: usize = 1024;
+const LEASES: Portion = Portion::new("ended leases", 1024, 1);
 /// Proposals in one tick that delete values, at most. Each deletes up to 1,024.
 const DELETIONS: u64 = 8;
 /// Leases that are looked at in one tick. If there are more, the leader looks at all of them less
@@ -164,7 +164,7 @@ impl Ends {
                 *seen = Seen { renewed, at: now, proposed: None };
             }
             let waits = seen.proposed.is_some_and(|proposed| now - proposed < REPEAT_AFTER);
-            if now - seen.at >= ttl && !waits && ended.len() < LEASES {
+            if now - seen.at >= ttl && !waits && ended.len() < LEASES.get() {
                 seen.proposed = Some(now);
                 ended.push(Command::EndLease { request: cx.requests.next(), lease: id, renewed });
             }
@@ -173,7 +173,7 @@ impl Ends {
             let current: BTreeSet<LeaseId> = machine.leases().map(|(id, ..)| id).collect();
             self.leases.retain(|id, _| current.contains(id));
         }
-        if ended.len() < LEASES {
+        if ended.len() < LEASES.get() {
             self.rest = (count / LOOKED_AT).min(LONGEST_ROUND - 1);
         }
         ended

@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duet_proto::{EpochId, NodeId};
+use duet_proto::{EpochId, NodeId, portion::Portion};
 use duet_store::{Batch, Store, StoreError};
 use raft::eraftpb::{ConfState, Snapshot};
 use tokio::time::Instant;
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Chunks that are requested at once.
-const WINDOW: u32 = 8;
+const WINDOW: Portion = Portion::new("snapshot window", 8, 1);
 /// Chunks that have not arrived after this time are requested again. The time doubles with each
 /// request, because copies would delay the chunks that are still on their way.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ impl Download {
     /// Requests the next chunks. A complete download requests none, which only tells the sender
     /// that the receiver is alive.
     pub(super) fn request(&mut self, now: Instant) -> Bulk {
-        let chunks = if self.is_complete() { 0 } else { WINDOW };
+        let chunks = if self.is_complete() { 0 } else { WINDOW.get() as u32 };
         (self.outstanding, self.requested) = (chunks, now);
         let point = match self.installer.as_ref().map(Installer::phase) {
             Some(Phase::Receiving(point)) => point.clone(),

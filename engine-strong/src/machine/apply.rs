@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    BatchResult, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Try, row,
+    BatchResult, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Try,
+    portion::Portion, row,
 };
 use duet_store::{Batch, Family, StoreError, Table, Update, View};
 use duet_typed::{Context, Editor, Stored};
@@ -25,7 +26,7 @@ use super::{
 
 /// Tombstones that one [`Command::DropTombstones`] deletes, and values that one [`Command::Expire`]
 /// deletes.
-const DELETED_ROWS: usize = if cfg!(test) { 2 } else { 1024 };
+const DELETED_ROWS: Portion = Portion::new("deleted rows", if cfg!(test) { 2 } else { 1024 }, 1);
 
 impl Machine {
     /// Applies entries in order and returns the results of their writes. The changes stay in memory
@@ -298,7 +299,7 @@ impl ApplyRun<'_> {
             return Ok(Err(error));
         }
         self.state.keep_tombstones = false;
-        for (_, key) in self.table.tombstones(self.view, Stamp::default(), DELETED_ROWS)? {
+        for (_, key) in self.table.tombstones(self.view, Stamp::default(), DELETED_ROWS.get())? {
             let old = self.load(&key)?;
             if old.as_ref().is_some_and(|old| old.live().is_none()) {
                 self.replace(key, old, None);
@@ -321,7 +322,7 @@ impl ApplyRun<'_> {
         }
         let stamp = self.next_stamp(self.state.last.hlc, node);
         self.state.last = stamp;
-        let ended = self.table.ended(self.view, proposed.millis(), DELETED_ROWS)?;
+        let ended = self.table.ended(self.view, proposed.millis(), DELETED_ROWS.get())?;
         if ended.is_empty() && !self.state.keep_tombstones {
             self.sweep(stamp)?;
         }
@@ -341,8 +342,8 @@ impl ApplyRun<'_> {
 
     /// Removes some rows of typed values that no reader needs. Watchers do not hear of it, but the history keeps the rows.
     fn sweep(&mut self, stamp: Stamp) -> Result<(), MachineError> {
-        let mut budget = DELETED_ROWS;
-        for (_, row) in self.table.litter(self.view, DELETED_ROWS)? {
+        let mut budget = DELETED_ROWS.get();
+        for (_, row) in self.table.litter(self.view, DELETED_ROWS.get())? {
             if budget == 0 {
                 break;
             }

@@ -10,7 +10,9 @@ use duet_proto::{
     KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
     TypedAction,
     audit::{self, Chain},
-    limits, parts, row,
+    limits, parts,
+    portion::PAGE_BYTES,
+    row,
 };
 use duet_store::{Overlay, Table, View, plain_records};
 use duet_typed::{Context, Deleted, Editor, Fault, Stored};
@@ -359,7 +361,7 @@ impl<'a> BatchRun<'a> {
     fn read(&mut self, range: &KeyRange, limit: u32, keys_only: bool) -> Result<(), Abort> {
         let (most, bytes) = match limit {
             0 => (limits::SCAN_ENTRIES, limits::TXN_BYTES),
-            limit => (limit.min(limits::SCAN_ENTRIES), limits::SCAN_BYTES as usize),
+            limit => (limit.min(limits::SCAN_ENTRIES), PAGE_BYTES.get()),
         };
         let mut size = 0;
         let (found, more) = self.entries(range, most as usize, |key, value| {

@@ -14,7 +14,10 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
-use duet_proto::{Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits, row};
+use duet_proto::{
+    Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits, portion::PAGE_BYTES,
+    portion::Portion, row,
+};
 use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records};
 use duet_typed::{Fault, RowIter, Rows};
 
@@ -25,10 +28,10 @@ use super::{
 };
 
 /// Rows that one compaction deletes, and that one read of changes looks at.
-const ROWS: usize = if cfg!(test) { 3 } else { 4096 };
+const ROWS: Portion = Portion::new("rows of the history", if cfg!(test) { 3 } else { 4096 }, 2);
 
 /// After passing this many rows of the history, a reader seeks the next one that it needs. A key may have millions.
-const PASSED: usize = if cfg!(test) { 2 } else { 16 };
+const PASSED: Portion = Portion::new("passed versions", if cfg!(test) { 2 } else { 16 }, 1);
 
 /// A record that was replaced.
 #[derive(Clone, Debug)]
@@ -132,7 +135,7 @@ pub(crate) fn compaction(
             Retention::Revisions(count) => revision.saturating_add(count) <= timeline.revision,
             Retention::Millis(age) => change(&row, &value)?.0.hlc.millis().saturating_add(age) <= time_ms,
         };
-        if !old || (looked >= ROWS && revision > last) {
+        if !old || (looked >= ROWS.get() && revision > last) {
             return Ok(Some(upto).filter(|upto| *upto > timeline.stored_from));
         }
         last = revision;
@@ -182,7 +185,7 @@ fn replaced_after<'a>(
                 return Ok(Some((key.clone(), old_record(&row, &key, &value)?)));
             }
             passed += 1;
-            if passed % PASSED == 0 {
+            if passed % PASSED.get() == 0 {
                 rows = from(&key, if found { u64::MAX } else { revision + 1 })?;
             }
         }
@@ -202,7 +205,7 @@ fn replaced_lately(
     let (from, to) = (revision_key(namespace, revision + 1, &[]), history_range(namespace).1);
     let mut before = Overlay::new();
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
-        if looked == ROWS {
+        if looked == ROWS.get() {
             return Ok(None);
         }
         let (revision, key) = split_revision_key(&row?.0)?;
@@ -301,7 +304,7 @@ pub(crate) fn page_at(
     count: bool,
 ) -> Result<PastPage, StoreError> {
     let most = limit.entries.min(limits::SCAN_ENTRIES) as usize;
-    let bytes = limit.bytes.min(limits::SCAN_BYTES) as usize;
+    let bytes = PAGE_BYTES.get().min(limit.bytes as usize);
     let mut page = PastPage { records: Vec::new(), more: false, total: None };
     let (mut size, mut total) = (0, 0);
     let wide = range.only_key().is_none();
@@ -337,7 +340,7 @@ pub(crate) fn changes_after(
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         let (row, value) = row?;
         let (revision, key) = split_revision_key(&row)?;
-        if revision > last && (size >= bytes || looked >= ROWS) {
+        if revision > last && (size >= bytes || looked >= ROWS.get()) {
             upto = last;
             break;
         }

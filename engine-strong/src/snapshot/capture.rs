@@ -92,7 +92,7 @@ impl Capture {
             let (row, value) = row?;
             let (key, value) = section.split(&row, value)?;
             size += key.len() + value.len();
-            if let Some((last, _)) = rows.last().filter(|_| size > CHUNK_BYTES) {
+            if let Some((last, _)) = rows.last().filter(|_| size > CHUNK_BYTES.get()) {
                 let after = Some(last.clone());
                 return Ok((Body::Rows { section, more: true, rows }, Part::Rows { section, after }));
             }

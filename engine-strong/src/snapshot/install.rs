@@ -1,18 +1,18 @@
 //! The receiver of a snapshot: stages the chunks, then moves the rows into place.
 
 use bytes::Bytes;
-use duet_proto::{NamespaceId, Record, Summary, next_key};
+use duet_proto::{NamespaceId, Record, Summary, next_key, portion::Portion};
 use duet_store::{Batch, Family, StoreError, View, layout};
 use serde::{Deserialize, Serialize};
 
-use super::{Body, CHUNK_BYTES, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
+use super::{Body, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
 use crate::machine::{
     MachineContext, Position, Remembered, answer_key, answer_position, clear, decode, extra_range, get, install_key,
     leased_row, put, staging, state_key,
 };
 
 /// Bytes of keys and values that one step of the move copies.
-const MOVE_BYTES: usize = 4 * CHUNK_BYTES;
+const MOVE_BYTES: Portion = Portion::new("installed bytes", if cfg!(test) { 400 } else { 1 << 20 }, 100);
 
 /// The phase of an installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,7 +220,7 @@ impl Installer {
                 }
             }
             put_row(batch, live, section, &key, value);
-            if size >= MOVE_BYTES {
+            if size >= MOVE_BYTES.get() {
                 return Ok(Part::Rows { section, after: Some(key) });
             }
         }

@@ -28,7 +28,7 @@ mod install;
 mod tests;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use duet_proto::{Epoch, EpochId, NamespaceId, RecordError};
+use duet_proto::{Epoch, EpochId, NamespaceId, RecordError, portion::Portion};
 use duet_store::StoreError;
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ pub use self::{
 
 /// Bytes of keys and values in a chunk. A single row may be larger. The tests of this crate use
 /// small chunks, so that few rows need many of them.
-pub const CHUNK_BYTES: usize = if cfg!(test) { 100 } else { 256 << 10 };
+pub const CHUNK_BYTES: Portion = Portion::new("snapshot chunk", if cfg!(test) { 100 } else { 256 << 10 }, 200);
 
 const VERSION: u8 = 1;
 /// Bytes of the version and of the CRC-32C of the rest, little-endian.

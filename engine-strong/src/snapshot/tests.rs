@@ -49,7 +49,7 @@ fn add_history(store: &MemoryStore, values: u8) {
     let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
     let history = Some(History { keep: Retention::Revisions(1000), compact_to: 0 });
     let put = |value| {
-        let op = Op::Write { mutation: Mutation::put("config", vec![value; CHUNK_BYTES]) };
+        let op = Op::Write { mutation: Mutation::put("config", vec![value; CHUNK_BYTES.get()]) };
         Command::Write(Write { request, proposed: Hlc(0), attempt: None, op })
     };
     let commands = std::iter::once(Command::Configure { request, history }).chain((0..=values).map(put));

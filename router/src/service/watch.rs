@@ -18,7 +18,7 @@ use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NamespaceId,
     NamespaceName, NodeId, Op, Outcome, Place, StampWindow, Token, Watch, WatchCursor, WatchEvent, WatchPage,
-    WatchStart, limits, planted_bug,
+    WatchStart, limits, planted_bug, portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
 use std::{sync::Arc, time::Duration};
@@ -153,7 +153,7 @@ impl Run<'_> {
 
     /// Returns the size of an answer.
     fn bytes(&self) -> usize {
-        self.watch.bytes.clamp(1, limits::SCAN_BYTES) as usize
+        (self.watch.bytes as usize).clamp(1, PAGE_BYTES.get())
     }
 
     /// Returns whether the watcher wants the changes of typed values.

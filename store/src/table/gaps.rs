@@ -1,12 +1,13 @@
 //! Ranges that are known to have no record. Each addition to a large set asks for the same ones, and a seek costs as much as
 //! the write itself.
 
+use duet_proto::portion::Portion;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 /// The number of ranges that are kept, and their longest key in bytes.
-const RANGES: usize = 512;
+const RANGES: Portion = Portion::new("known gaps", 512, 1);
 const KEY_BYTES: usize = 256;
 
 /// The end of each range by its start. The ranges do not overlap.
@@ -27,7 +28,7 @@ impl Gaps {
         if start >= end || start.len().max(end.len()) > KEY_BYTES {
             return;
         }
-        if self.0.len() >= RANGES {
+        if self.0.len() >= RANGES.get() {
             self.0.clear();
         }
         self.fill(start);

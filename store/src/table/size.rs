@@ -4,12 +4,12 @@
 //! snapshots change the records without the row. The digests then differ, and the size is measured again.
 
 use bytes::Bytes;
-use duet_proto::{Amount, Digest, KeyRange, NamespaceId, Record, Summary};
+use duet_proto::{Amount, Digest, KeyRange, NamespaceId, Record, Summary, portion::Portion};
 
 use crate::{Batch, Family, Overlay, Records, StoreError, View, layout};
 
 /// The limits of one page of a measurement. Requests of the namespace wait meanwhile.
-const PAGE_RECORDS: usize = if cfg!(test) { 2 } else { 2048 };
+const PAGE_RECORDS: Portion = Portion::new("measured records", if cfg!(test) { 2 } else { 2048 }, 2);
 const PAGE_BYTES: u64 = 2 << 20;
 
 /// Returns the size that a table has stored last, in bytes. `None` if it has stored none.
@@ -75,7 +75,7 @@ impl Size {
         let (mut page, mut rest) = (0, None);
         for (number, found) in records.enumerate() {
             let (key, record) = found?;
-            if number == PAGE_RECORDS || page >= PAGE_BYTES {
+            if number == PAGE_RECORDS.get() || page >= PAGE_BYTES {
                 rest = Some(key);
                 break;
             }

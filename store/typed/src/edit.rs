@@ -4,6 +4,7 @@ use bytes::Bytes;
 use duet_proto::{
     ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Level, Mode, NodeId, Record, Stamp,
     TypedAction, limits, number,
+    portion::Portion,
     readable::quoted,
     row::{self, Count, Life, Part, Slot, Writer},
 };
@@ -15,7 +16,7 @@ use crate::{
 };
 
 /// If no other writes can arrive, a value with more rows than this is hidden at once, and swept later.
-const FEW_ROWS: usize = 16;
+const FEW_ROWS: Portion = Portion::new("rows of a small value", 16, 1);
 
 /// The new records of rows, in the order in which they must be written. `None` deletes a row without a tombstone.
 pub type Changes = Vec<(Bytes, Option<Record>)>;
@@ -103,7 +104,7 @@ impl<'a> Editor<'a> {
             TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
             TypedAction::Put(element, value) => self.put(element, value.clone()).map(|()| ActionResult::Put),
             TypedAction::Restore(element, value) => {
-                self.life(&element.key)?;
+                self.life_for_addition(&element.key)?;
                 self.replace(&Parts::read(self.rows, element)?, value.clone());
                 Ok(ActionResult::Put)
             }
@@ -138,7 +139,7 @@ impl<'a> Editor<'a> {
             let cut = life_of(life.as_ref()).at(self.cx.stamp.hlc).cut;
             let (earlier, mut existed) = (self.changes.len(), false);
             let is_large = |editor: &Editor<'_>| match editor.cx.is_exact() {
-                true => editor.changes.len() - earlier > FEW_ROWS,
+                true => editor.changes.len() - earlier > FEW_ROWS.get(),
                 false => editor.changes.len() >= limits::DELETED_KEYS,
             };
             while let Some(group) = next.take_if(|group| group.key() == &key && !is_large(self)) {
@@ -150,7 +151,7 @@ impl<'a> Editor<'a> {
             }
             if next.as_ref().is_none_or(|group| group.key() != &key) {
                 // The lifetime goes last, because it hides the rows that have ended.
-                life.inspect(|life| self.remove_row(row::life_key(&key), life));
+                self.detach_life(&key, life.as_ref(), self.changes.len() > earlier)?;
             } else if self.cx.is_exact() {
                 existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut, self.cx.level)?.is_some();
                 self.changes.truncate(earlier);
@@ -179,18 +180,56 @@ impl<'a> Editor<'a> {
 
     /// Removes an element, and returns whether it existed. The lifetime ends with the last element.
     fn remove_element(&mut self, element: &Element) -> Result<bool, Fault> {
-        let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
+        let record = life_record(self.rows, &element.key)?;
+        let (life, parts) = (self.life_from(&element.key, record.as_ref()), Parts::read(self.rows, element)?);
         let (existed, own) = (parts.fold(life.cut).is_some(), self.own_value());
         self.remove(&parts, |_| true);
         if self.cx.marks_removals() && parts.find(own.writer, own.slot).is_none() {
             self.write(row::part_key(element, own), Body::Tombstone);
         }
-        let has_end = existed && life.deadline_ms.is_some() && self.cx.level >= Level::FINAL_DELETES;
-        if has_end && !has_other_element(self.rows, element, life.cut)? {
-            let record = life_record(self.rows, &element.key)?;
-            self.set_life(&element.key, record.as_ref(), &Life { deadline_ms: None, ..life });
+        if existed && life.deadline_ms.is_some() && self.cx.level >= Level::FINAL_DELETES {
+            let rows = self.rows;
+            let is_last = || has_other_element(rows, element, life.cut).map(|other| !other);
+            if self.cx.is_exact() && is_last()? {
+                self.set_life(&element.key, record.as_ref(), &Life { deadline_ms: None, removed: None, ..life });
+            } else if !self.cx.is_exact() && (life.removed.is_none() || is_last()?) {
+                // Another member may remove the other elements at the same time.
+                record.inspect(|record| self.note_removal(&element.key, record));
+            }
         }
         Ok(existed)
+    }
+
+    /// Keeps the lifetime of a deleted value from the next one. `has_removed` says that the delete has found rows.
+    fn detach_life(&mut self, key: &Bytes, record: Option<&Record>, has_removed: bool) -> Result<(), Fault> {
+        let (row, life) = (row::life_key(key), life_of(record));
+        let has_unseen = !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES;
+        match record {
+            Some(record) if !has_unseen => self.remove_row(row, record),
+            Some(record) if has_removed || life.deadline_ms.is_some() && life.removed.is_none() => {
+                self.note_removal(key, record);
+            }
+            // The next value must win against a setting that has not arrived yet.
+            None if has_unseen && self.cx.mode == Mode::Eventual => {
+                let version = self.rows.get(&row)?.map_or(Stamp::default(), |seen| seen.rank(&row).0);
+                self.write(row, Body::Removal { version, swept: false });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Notes a removal in a lifetime. The lifetime stays for additions that the removal has not seen.
+    fn note_removal(&mut self, key: &Bytes, seen: &Record) {
+        let row = row::life_key(key);
+        if self.cx.has_planted(Planted::RemovesLifetime) {
+            return self.remove_row(row, seen);
+        }
+        let life = Life { removed: Some(seen.rank(&row).0), ..life_of(Some(seen)) };
+        // A lifetime that has ended still hides rows, until the sweep removes it.
+        if life.deadline_ms.is_some() {
+            self.write(row, life.body());
+        }
     }
 
     /// Ends a value now, and returns the range of its rows.
@@ -203,7 +242,7 @@ impl<'a> Editor<'a> {
     }
 
     fn add(&mut self, element: &Element, amount: i64) -> Result<Item, Fault> {
-        let (life, parts) = (self.life(&element.key)?, Parts::read(self.rows, element)?);
+        let (life, parts) = (self.life_for_addition(&element.key)?, Parts::read(self.rows, element)?);
         let before = match parts.fold(life.cut) {
             Some((_, value)) => number(&value).ok_or_else(|| refused(element, "is not a whole number"))?,
             None => self.check_kind(element, life.cut).map(|()| 0)?,
@@ -228,7 +267,7 @@ impl<'a> Editor<'a> {
     }
 
     fn put(&mut self, element: &Element, value: Bytes) -> Result<(), Fault> {
-        let life = self.life(&element.key)?;
+        let life = self.life_for_addition(&element.key)?;
         // The other rows of a member say the same, so they need not be read.
         if element.kind == Kind::Set {
             self.check_kind(element, life.cut)?;
@@ -249,11 +288,11 @@ impl<'a> Editor<'a> {
         if is_plain(self.rows, key)? && kind_among(self.rows, key, &Kind::ALL, life.cut, self.cx.level)?.is_none() {
             return Err(Error::wrong_type(key, None).into());
         }
-        if !renew && life.deadline_ms.is_some() {
+        if !renew && life.deadline_ms.is_some() && (life.removed.is_none() || !self.is_empty(key, life.cut)?) {
             return Ok(());
         }
         let deadline_ms = after_ms.map(|after_ms| self.cx.stamp.hlc.millis().saturating_add(after_ms));
-        self.set_life(key, record.as_ref(), &Life { deadline_ms, ..life });
+        self.set_life(key, record.as_ref(), &Life { deadline_ms, removed: None, ..life });
         Ok(())
     }
 
@@ -269,17 +308,38 @@ impl<'a> Editor<'a> {
         }
     }
 
+    /// Returns the lifetime that an addition gets. After a delete, it begins a new value, which has none.
+    fn life_for_addition(&mut self, key: &Bytes) -> Result<Life, Fault> {
+        let record = self.rows.get(&row::life_key(key))?;
+        // Only an eventual epoch may look at a tombstone.
+        let is_deleted = self.cx.mode == Mode::Eventual
+            && self.cx.level >= Level::FINAL_DELETES
+            && matches!(record, Some(Record { body: Body::Removal { swept: false, .. }, .. }));
+        let record = record.filter(|record| record.live().is_some());
+        let life = self.life_from(key, record.as_ref());
+        if !(is_deleted || life.removed.is_some()) || !self.is_empty(key, life.cut)? {
+            return Ok(life);
+        }
+        let life = Life { deadline_ms: None, removed: None, ..life };
+        self.set_life(key, record.as_ref(), &life);
+        Ok(life)
+    }
+
+    pub(crate) fn is_empty(&self, key: &[u8], cut: Hlc) -> Result<bool, Fault> {
+        Ok(kind_among(self.rows, key, &Kind::ALL, cut, Level::NEWEST)?.is_none())
+    }
+
     /// Returns the lifetime of a value at the time of this write.
-    fn life(&mut self, key: &Bytes) -> Result<Life, Fault> {
-        let Some(record) = life_record(self.rows, key)? else { return Ok(Life::default()) };
-        let stored = life_of(Some(&record));
+    fn life_from(&mut self, key: &Bytes, record: Option<&Record>) -> Life {
+        let Some(record) = record else { return Life::default() };
+        let stored = life_of(Some(record));
         let life = stored.clone().at(self.cx.stamp.hlc);
         // The leader has not proposed the end yet. An eventual replica finds it after this write, by its frontier.
         if life != stored && self.cx.mode == Mode::Strong {
             let row = row::life_key(key);
             self.changes.push((row.clone(), Some(record.ended(&row))));
         }
-        Ok(life)
+        life
     }
 
     fn check_kind(&self, element: &Element, cut: Hlc) -> Result<(), Fault> {

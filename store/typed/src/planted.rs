@@ -15,10 +15,13 @@ pub enum Planted {
     ContinuesOwedRow,
     /// Continues a sum after the end of its value.
     ContinuesEndedSum,
+    /// Removes the lifetime with the value, although additions of other members may be left. Only the model of
+    /// lifetimes finds it, so it is not in [`Planted::ALL`].
+    RemovesLifetime,
 }
 
 impl Planted {
-    /// All bugs.
+    /// The bugs that the ledger finds.
     pub const ALL: [Planted; 5] = [
         Planted::RemovesUnseen,
         Planted::ForgetsRemovedSum,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use duet_proto::{
     ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Level,
     Resource, ScanLimit, TypedAction, limits,
+    portion::{PAGE_BYTES, PAGE_PASSED},
     row::{self, Life},
 };
 
@@ -54,7 +55,7 @@ fn find(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
         TypedAction::List { from, limit } => {
             let (entries, bytes) = match *limit {
                 0 => (limits::SCAN_ENTRIES, limits::TXN_BYTES as u32),
-                limit => (limit.min(limits::SCAN_ENTRIES), limits::SCAN_BYTES),
+                limit => (limit.min(limits::SCAN_ENTRIES), PAGE_BYTES.get() as u32),
             };
             let range =
                 KeyRange { start: row::element_prefix(from), ..row::rows_of_kinds(&from.key, from.kind, from.kind) };
@@ -79,7 +80,8 @@ pub fn page(rows: &dyn Rows, scan: &ItemScan) -> Result<ItemPage, Fault> {
         None => row::rows_of(&scan.range),
     };
     let range = KeyRange { start: range.start.max(scan.from.clone()), end: range.end };
-    let page = items(rows, range, scan.limit, limits::SCAN_PASSED)?;
+    let limit = ScanLimit { bytes: scan.limit.bytes.min(PAGE_BYTES.get() as u32), ..scan.limit };
+    let page = items(rows, range, limit, PAGE_PASSED.get())?;
     if let Some((kind, key)) =
         scan.kind.zip(scan.range.only_key()).filter(|_| page == ItemPage::default() && scan.from.is_empty())
     {

@@ -1,8 +1,9 @@
-//! Sweeping: the removal of rows that no reader needs. Two kinds of rows [call for it](duet_proto::Record::litter):
+//! Sweeping: the removal of rows that no reader needs. Three kinds of rows [call for it](duet_proto::Record::litter):
 //!
 //! | row | rows to sweep | then |
 //! | --- | --- | --- |
 //! | a lifetime that has ended | those from before the end | it goes, unless it has another deadline |
+//! | a lifetime with the note of a removal | none | it goes, unless an element is left |
 //! | the note of a removed sum | the sum, if the note covers all of it | it goes, unless the writer has added since |
 //!
 //! An exact epoch does both at once. In an eventual epoch, the members must agree before each of the two steps.
@@ -32,6 +33,7 @@ impl Editor<'_> {
                 let life = life_of(record.as_ref());
                 let life = match self.sweep_ended(&key, life.cut, life.swept.clone(), budget)? {
                     Some(swept) => Life { swept, ..life },
+                    None if self.is_obsolete(&key, &life)? => Life::default(),
                     None => Life { deadline_ms: life.deadline_ms, ..Life::default() },
                 };
                 self.set_life(&key, record.as_ref(), &life);
@@ -60,7 +62,9 @@ impl Editor<'_> {
     pub fn sweep(&mut self, row: &Bytes, time: Hlc, from: Bytes, budget: &mut usize) -> Result<Option<Bytes>, Fault> {
         *budget = budget.saturating_sub(1);
         match self.litter(row, time)? {
-            Some((Row::Life(key), _)) => return self.sweep_ended(&key, time, from, budget),
+            Some((Row::Life(key), record)) => {
+                return self.sweep_ended(&key, life_of(Some(&record)).cut, from, budget);
+            }
             Some((Row::Part(element, part), _)) => {
                 let parts = Parts::read(self.rows, &element)?;
                 let sum = parts.find(part.writer, Slot::Sum).filter(|_| parts.sum(part.writer, Hlc::ZERO).is_none());
@@ -82,7 +86,7 @@ impl Editor<'_> {
         *budget = budget.saturating_sub(1);
         let Some((parsed, record)) = self.litter(row, time)? else { return Ok(()) };
         let needed = match parsed {
-            Row::Life(_) => record.deadline().is_some(),
+            Row::Life(key) => !self.is_obsolete(&key, &life_of(Some(&record)))?,
             Row::Part(element, part) => {
                 let parts = Parts::read(self.rows, &element)?;
                 let sum = parts.find(part.writer, Slot::Sum).and_then(|sum| Count::of(&sum.record));
@@ -93,6 +97,11 @@ impl Editor<'_> {
             self.remove_row(row.clone(), &record);
         }
         Ok(())
+    }
+
+    /// Returns whether a lifetime can end no element any more.
+    fn is_obsolete(&self, key: &[u8], life: &Life) -> Result<bool, Fault> {
+        Ok(life.deadline_ms.is_none() || life.removed.is_some() && self.is_empty(key, life.cut)?)
     }
 
     /// Returns a row if it calls for a sweep with this time.
@@ -109,6 +118,9 @@ impl Editor<'_> {
         from: Bytes,
         budget: &mut usize,
     ) -> Result<Option<Bytes>, Fault> {
+        if cut == Hlc::ZERO {
+            return Ok(None);
+        }
         let KeyRange { start, end } = row::rows_of(&KeyRange::key(key.clone()));
         let (mut groups, mut first) = (Groups::new(self.rows, &KeyRange { start: start.max(from), end })?, true);
         while let Some(group) = groups.next_live()? {

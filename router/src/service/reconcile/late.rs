@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_engine_strong::{GroupInfo, machine::Command};
-use duet_proto::{Epoch, Error, NamespaceName, Stamp};
+use duet_proto::{Epoch, Error, NamespaceName, Stamp, portion::Portion};
 use tokio::time::Instant;
 
 use super::{EngineError, Pace, epoch_transition, execute};
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Late writes in one proposal.
-const BATCH_WRITES: usize = 256;
+const BATCH_WRITES: Portion = Portion::new("late writes", 256, 2);
 /// Bytes of keys and values in one proposal, exceeded by at most one write.
 const BATCH_BYTES: usize = 1 << 20;
 /// Time limit for a proposal, and the addition for each byte. The connection to the leader may be
@@ -38,7 +38,7 @@ pub(super) async fn reconcile(
     if epoch_transition::earlier_replica(inner, record).is_some() {
         return Ok(Pace::Soon);
     }
-    let (me, stashed) = (inner.config.me, inner.eventual.stashed(record.id, BATCH_WRITES, BATCH_BYTES)?);
+    let (me, stashed) = (inner.config.me, inner.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?);
     let mut epochs = stashed.iter().map(|(_, late)| late.stamp.epoch);
     if let Some(epoch) = epochs.find(|epoch| !record.owed.contains(&(me, *epoch))) {
         return drop_unexpected(inner, name, record, epoch, &stashed).await;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod lifetimes;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
