@@ -397,7 +397,7 @@ impl Shared {
         self.topology()?.namespaces.iter().find(|info| info.name == *name).map(|info| info.id)
     }
 
-    fn topology(&self) -> Option<Arc<Topology>> {
+    pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
         self.topology.lock().clone()
     }
 

@@ -229,6 +229,12 @@ impl<'a> RequestRun<'a> {
 
     /// Runs until there is an answer, an error that ends the request, or no more time.
     pub(crate) async fn run(&mut self) -> Result<NodeAnswer, ClientError> {
+        if let Some(node) = self.policy.only_node
+            && self.shared.topology().is_some_and(|known| known.nodes.iter().all(|info| info.id != node))
+        {
+            // The node may be newer than this client.
+            self.learn_topology().await;
+        }
         loop {
             let now = Instant::now();
             if self.next_attempt.is_some_and(|next| next <= now)

@@ -22,7 +22,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Amount, Body, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, portion::Portion, row};
+use duet_proto::{
+    Amount, Body, Epoch, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, portion::Portion, row,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
@@ -157,7 +159,8 @@ struct FeedState {
     place: Option<Place>,
     /// The number of the last commit of each key in an eventual epoch, among those up to `indexed`. Only
     /// readers extend it, so it costs nothing without watchers.
-    latest: HashMap<Box<[u8]>, u64>,
+    /// Each epoch has its own: the strong epoch between two of them begins with the last changes of the first.
+    latest: BTreeMap<Epoch, HashMap<Box<[u8]>, u64>>,
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
@@ -210,7 +213,7 @@ impl Feed {
             packer: Packer::default(),
             from: None,
             place: None,
-            latest: HashMap::new(),
+            latest: BTreeMap::new(),
             indexed: 0,
             waiting: Waiting::default(),
             amount: Amount::default(),
@@ -379,10 +382,11 @@ impl Feed {
             }
             part.next += 1;
             let mut updates = Vec::new();
+            let latest = state.latest.get(&commit.place.epoch());
             for update in commit.updates.iter() {
                 looked += 1;
                 if range.contains(&row::owner(update.key))
-                    && state.latest.get(update.key).is_none_or(|latest| *latest <= part.next)
+                    && latest.and_then(|latest| latest.get(update.key)).is_none_or(|latest| *latest <= part.next)
                 {
                     size += UPDATE_BYTES + update.key.len() + update.rest.len();
                     updates.push(commit.updates.unpacker(&update));
@@ -446,7 +450,10 @@ impl FeedState {
         let from = self.first.max(self.indexed + 1);
         for (commit, number) in self.commits.range((from - self.first) as usize..).zip(from..) {
             if matches!(commit.place, Place::Frontier(_)) {
-                self.latest.extend(commit.updates.iter().map(|update| (update.key.into(), number)));
+                self.latest
+                    .entry(commit.place.epoch())
+                    .or_default()
+                    .extend(commit.updates.iter().map(|update| (update.key.into(), number)));
             }
         }
         self.indexed = self.end();
@@ -454,10 +461,12 @@ impl FeedState {
 
     fn drop_first(&mut self) {
         let Some(commit) = self.commits.pop_front() else { return };
-        if self.first <= self.indexed && !self.latest.is_empty() {
+        let epoch = commit.place.epoch();
+        self.latest.retain(|of, _| *of >= epoch);
+        if let Some(latest) = self.latest.get_mut(&epoch).filter(|_| self.first <= self.indexed) {
             for update in commit.updates.iter() {
-                if self.latest.get(update.key) == Some(&self.first) {
-                    self.latest.remove(update.key);
+                if latest.get(update.key) == Some(&self.first) {
+                    latest.remove(update.key);
                 }
             }
         }
@@ -580,7 +589,16 @@ mod tests {
         feed.room.store(0, Relaxed);
         feed.publish(place(), vec![update("b"), update("c")]);
         assert_eq!(feed.read(3, &KeyRange::key("b"), usize::MAX).unwrap().commits[0].updates, [update("b")]);
-        assert_eq!(feed.lock().latest.len(), 2, "keys leave with their commits");
+        assert_eq!(feed.lock().latest.values().flatten().count(), 2, "keys leave with their commits");
+    }
+
+    #[test]
+    fn a_change_of_a_later_eventual_epoch_hides_none_of_an_earlier_one() {
+        let feed = feed();
+        for epoch in [2, 2, 4].map(Epoch) {
+            feed.publish(Place::Frontier(Token { epoch, seen: Vec::new() }), vec![update("a")]);
+        }
+        assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "a"]);
     }
 
     #[tokio::test]

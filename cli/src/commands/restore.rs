@@ -1,9 +1,10 @@
 //! `duet restore`: creates the namespaces of a backup and imports their records.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace};
-use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Retention, Role};
+use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Retention, Role};
+use tokio::time::sleep;
 
 use super::{
     backup::{Kept, LIST, List, RIGHTS, file_of, is_closed},
@@ -17,6 +18,9 @@ use crate::{
     output::{Printer, count, counted, say},
     prompt::confirm,
 };
+
+/// The time in which all members that are reachable learn of a quota.
+const QUOTA_SPREADS: Duration = Duration::from_secs(1);
 
 /// A restore that is under way.
 struct Restorer<'a> {
@@ -78,12 +82,15 @@ fn read_rights(dir: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     }
 }
 
-/// Restores the terms of a namespace that has none.
+/// Restores the quota and the recording of a namespace, each unless it has one.
 async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy) -> Result<(), ClientError> {
-    let (admin, name) = (client.admin(), name.as_str());
-    if admin.terms(name).await? == NamespacePolicy::default() {
+    let (admin, name, none) = (client.admin(), name.as_str(), NamespacePolicy::default());
+    let present = admin.terms(name).await?;
+    if present.recording == none.recording {
         once_supported(async || admin.set_recording(name, terms.recording).await).await?;
-        admin.set_quota(name, terms.quota).await?;
+    }
+    if present.quota == none.quota {
+        once_supported(async || admin.set_quota(name, terms.quota).await).await?;
     }
     Ok(())
 }
@@ -129,11 +136,7 @@ impl Restorer<'_> {
         if self.has_safeguards && is_empty {
             raise_revision(client, name, 0).await?;
         }
-        self.records(kept).await?;
-        // After the records, because a namespace may have been over its quota.
-        if let Some(terms) = kept.terms {
-            set_terms(client, name, terms).await?;
-        }
+        self.records_and_terms(kept).await?;
         if self.has_safeguards && (is_empty || was_interrupted) {
             if kept.pinned && mode == kept.mode {
                 admin.set_pinned(name.as_str(), true).await?;
@@ -161,6 +164,26 @@ impl Restorer<'_> {
                 Err(error)
             }
             created => created.map(|()| true),
+        }
+    }
+
+    /// Writes the records, and then sets the quota, because a namespace may have been over it.
+    async fn records_and_terms(&self, kept: &Kept) -> Result<(), Failure> {
+        let (admin, name, written) = (self.client.admin(), kept.name.as_str(), self.records(kept).await);
+        let Some(terms) = kept.terms else { return written };
+        match written {
+            Ok(()) => Ok(set_terms(self.client, &kept.name, terms).await?),
+            // An earlier attempt has set the saved quota already.
+            Err(failure) if failure.code == "quota_exceeded" && admin.terms(name).await?.quota == terms.quota => {
+                say(format!("{name} is at its saved quota, which is lifted until the records are written"));
+                admin.set_quota(name, Quota::default()).await.map_err(|_| failure)?;
+                // The members learn of it a moment later.
+                sleep(QUOTA_SPREADS).await;
+                let written = self.records(kept).await;
+                set_terms(self.client, &kept.name, terms).await?;
+                written
+            }
+            Err(failure) => Err(failure),
         }
     }
 

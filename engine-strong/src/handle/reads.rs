@@ -109,9 +109,12 @@ impl Handle {
         revision: u64,
         bytes: usize,
     ) -> Result<Past<(Vec<Changeset>, u64)>, StoreError> {
-        self.past(namespace, epoch, revision, revision + 1, |view, timeline| {
+        let mut first = None;
+        let found = self.past(namespace, epoch, revision, revision + 1, |view, timeline| {
+            first = timeline.first_change().filter(|first| revision + 1 < *first);
             machine::changes_after(view, namespace, timeline, range, revision, bytes)
-        })
+        })?;
+        Ok(first.map_or(found, Past::Compacted))
     }
 
     /// Reads the history, if it reaches a revision and begins at `first` or before.

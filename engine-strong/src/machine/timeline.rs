@@ -39,6 +39,12 @@ impl Timeline {
         self.history.map_or(0, |_| self.compacted)
     }
 
+    /// Returns the first revision whose changes the history has, if earlier ones had any. The history has the data of the
+    /// revision with which it began, but not the changes that led to it.
+    pub(crate) fn first_change(&self) -> Option<u64> {
+        (self.begin > Timeline::FIRST).then_some(self.begin + 1)
+    }
+
     /// Begins a history.
     pub(super) fn begin_history(&mut self) {
         (self.begin, self.compacted, self.stored_from) = (self.revision, self.revision, self.revision);
