@@ -14,7 +14,7 @@ BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport client cli store typed gate engine-strong engine-eventual
 SEEDS ?= 200
 FROM ?= 0
-SIMS ?= strong eventual switches watches continued_watches typed teams
+SIMS ?= product
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
@@ -170,12 +170,12 @@ drill: test-programs ## moves Kubernetes from etcd to Duet and back, and replace
 
 # From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
 SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) cargo nextest run --lib --no-capture --profile unlimited -E 'test(the_selected_seeds_pass)'
-sim: test-deps ## simulates whole clusters with any seeds: SIMS="typed teams" FROM=0 SEEDS=1000 BUG=name
+sim: test-deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM=0 SEEDS=1000 BUG=name
 	DUET_SIM_SIMS="$(SIMS)" DUET_SIM_SEEDS=$(SEEDS) $(SIMULATE) \
 	 $(shell [ $(SEEDS) -ge 500 ] && echo --cargo-profile soak -p duet-tests --all-features || echo $(EVERYTHING))
 
-chaos: test-deps ## simulates faults of all kinds for some minutes, and counts what was checked: MINUTES=10 FROM=0
-	DUET_SIM_SIMS="watches strong_lifetimes eventual_lifetimes typed" DUET_SIM_MINUTES=$(MINUTES) $(SIMULATE) $(EVERYTHING)
+chaos: test-deps ## simulates the whole product for some minutes, and counts what was checked: MINUTES=10 FROM=0
+	DUET_SIM_SIMS=product DUET_SIM_MINUTES=$(MINUTES) $(SIMULATE) $(EVERYTHING)
 
 model: ## explores the models of the mode switch exhaustively (several minutes)
 	cargo run -p duet-model

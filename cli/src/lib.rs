@@ -31,4 +31,7 @@ mod signals;
 
 use duet_report::text;
 
-pub use self::{args::command, run::main};
+pub use self::{
+    args::command,
+    run::{main, simulate},
+};

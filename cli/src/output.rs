@@ -9,6 +9,11 @@ use serde::Serialize;
 
 use crate::{args::Output, failure::Failure};
 
+thread_local! {
+    /// Whether this thread runs a simulation, whose commands print nothing.
+    pub(crate) static SILENT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// Writes answers in the chosen format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
@@ -52,6 +57,9 @@ impl Printer {
     /// # Errors
     /// If standard output cannot be written for another reason.
     pub(crate) fn more(self, bytes: &[u8]) -> Result<bool, Failure> {
+        if SILENT.get() {
+            return Ok(true);
+        }
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
@@ -63,6 +71,9 @@ impl Printer {
 
 /// Writes a line to standard error.
 pub(crate) fn say(text: impl AsRef<str>) {
+    if SILENT.get() {
+        return;
+    }
     // There is no other place to report that standard error is closed.
     let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
 }

@@ -51,6 +51,23 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Runs a command with a given client, and prints nothing. On a runtime with one thread, `import`, `backup` and `restore`
+/// use no other thread and no signal, so a simulation can repeat them exactly.
+///
+/// # Errors
+/// The message of the command.
+pub async fn simulate(client: &duet_client::Client, arguments: Vec<OsString>) -> Result<(), String> {
+    let cli = Cli::try_parse_from(arguments).map_err(|error| error.to_string())?;
+    crate::output::SILENT.set(true);
+    let done = commands::with_cluster(cli.command, client, &cli.globals, Printer { format: Output::Table }).await;
+    done.map(drop).map_err(|failure| failure.to_string())
+}
+
+/// Returns whether the command runs in a simulation. `main` always has a runtime with several threads.
+pub(crate) fn is_simulated() -> bool {
+    tokio::runtime::Handle::current().runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread
+}
+
 fn failed(printer: Printer, failure: &Failure) -> ExitCode {
     if printer.json() {
         // Nothing can be done if this cannot be written either; the exit code tells.

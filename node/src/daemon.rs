@@ -32,7 +32,6 @@ use crate::{
     http,
     log::Level,
     rotate::{self, Rotation},
-    service::NodeHost,
     systemd, web,
 };
 
@@ -389,7 +388,7 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         }));
     }
     let ((stop_fronts, fronts_stopped), mut fronts) = (watch::channel(false), Vec::new());
-    let host = Arc::new(NodeHost::new(&node));
+    let host = node.host();
     if let Some(server) = etcd {
         fronts.push(tokio::spawn(server.run(host.clone(), fronts_stopped.clone())));
     }

@@ -29,7 +29,7 @@ use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use duet_proto::{
@@ -38,6 +38,7 @@ use duet_proto::{
     revision::{self as revisions, FIRST},
 };
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::{

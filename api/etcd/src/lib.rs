@@ -60,3 +60,4 @@ pub mod wire;
 pub use batched::Batched;
 use server::TIMEOUT;
 pub use server::{PROTOCOLS, Server};
+pub use service::KvService;

@@ -179,6 +179,24 @@ impl Api {
     }
 }
 
+/// The service `KV` of a node without a listener, for the simulation. Each request needs a [`Caller`] as an extension.
+#[derive(Debug)]
+pub struct KvService(Api);
+
+impl KvService {
+    /// Returns the service of a node that has no file of passwords.
+    #[must_use]
+    pub fn new(host: Arc<dyn Host>) -> KvService {
+        KvService(Api::new(host, std::env::temp_dir(), Arc::new(Users::new(duet_front::Access::default()))))
+    }
+
+    /// Returns the calls of the service.
+    #[must_use]
+    pub fn calls(&self) -> &impl kv_server::Kv {
+        &self.0
+    }
+}
+
 fn caller(extensions: &Extensions) -> Result<&Caller, Status> {
     extensions.get::<Caller>().ok_or_else(|| Status::internal("the request has no connection"))
 }

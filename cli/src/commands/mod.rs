@@ -80,7 +80,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
     done
 }
 
-async fn with_cluster(
+pub(crate) async fn with_cluster(
     command: Command,
     client: &Client,
     globals: &Globals,

@@ -11,14 +11,22 @@ use crate::{Node, node::WeakNode};
 
 /// A node that its protocols do not keep alive. A connection that outlasts the stop therefore does not hold the store.
 #[derive(Debug)]
-pub(crate) struct NodeHost {
+struct NodeHost {
     node: WeakNode,
     cluster: ClusterName,
     gate: Arc<Gate>,
 }
 
+impl Node {
+    /// Returns this node for a protocol, such as etcd's API.
+    #[must_use]
+    pub fn host(&self) -> Arc<dyn Host> {
+        Arc::new(NodeHost::new(self))
+    }
+}
+
 impl NodeHost {
-    pub(crate) fn new(node: &Node) -> NodeHost {
+    fn new(node: &Node) -> NodeHost {
         NodeHost {
             node: node.downgrade(),
             cluster: node.config().cluster.clone(),

@@ -22,7 +22,7 @@ use duet_router::NamespaceState;
 use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout_at};
 
-pub(crate) use self::{forwarder::Forwarder, host::NodeHost};
+pub(crate) use self::forwarder::Forwarder;
 use crate::{Node, metrics::CountedRequest};
 
 /// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault

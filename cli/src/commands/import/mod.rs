@@ -55,6 +55,7 @@ use crate::{
     connection::open,
     failure::Failure,
     output::{Printer, count, counted, say, size},
+    run::is_simulated,
     session::place,
     text::Named,
 };
@@ -216,6 +217,9 @@ pub(crate) fn records(verb: &Import) -> Result<Vec<(Bytes, Bytes)>, Failure> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
+    if is_simulated() {
+        return work();
+    }
     spawn_blocking(work).await.map_err(|error| Failure::failed(error.to_string()))?
 }
 
@@ -424,6 +428,14 @@ type Ahead = (Found, Option<OwnedSemaphorePermit>);
 /// Reads and parses on a thread of its own, a little ahead of the writer.
 fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, Failure>> {
     let (to, records) = mpsc::channel(1024);
+    if is_simulated() {
+        let full = || Halt::Fault(Fault::at(0, "a simulation imports only small files"));
+        let mut send = |found| to.try_send(Ok((found, None))).ok().ok_or_else(full);
+        if let Err(failure) = plan.read(Some(progress), &mut send) {
+            drop(to.try_send(Err(failure)));
+        }
+        return records;
+    }
     let (room, runtime) = (Arc::new(Semaphore::new(AHEAD)), Handle::current());
     let progress = progress.clone();
     spawn_blocking(move || {

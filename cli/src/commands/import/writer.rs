@@ -136,7 +136,9 @@ impl<'a> Writer<'a> {
         let mut next: Option<Ahead> = None;
         let mut end: Option<Result<(), Failure>> = None;
         let mut saved = started;
-        let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut interrupted = std::pin::pin!(async {
+            if crate::run::is_simulated() { std::future::pending().await } else { tokio::signal::ctrl_c().await }
+        });
         while end.is_none() || !flying.is_empty() {
             // A record whose key is in flight waits until it is not.
             if end.is_none()
@@ -157,11 +159,8 @@ impl<'a> Writer<'a> {
             }
             let wants = next.is_none() && end.is_none() && flying.len() < self.verb.concurrency as usize;
             tokio::select! {
-                record = records.recv(), if wants => match record {
-                    Some(Ok(record)) => next = Some(record),
-                    Some(Err(failure)) => keep_worst(&mut end, failure),
-                    None => end = Some(Ok(())),
-                },
+                biased;
+                _ = &mut interrupted, if end.is_none() => end = Some(Err(Failure::failed("interrupted"))),
                 Some((number, line, name, result)) = flying.next() => {
                     self.keys.remove(&name);
                     match result {
@@ -176,7 +175,11 @@ impl<'a> Writer<'a> {
                         }
                     }
                 }
-                _ = &mut interrupted, if end.is_none() => end = Some(Err(Failure::failed("interrupted"))),
+                record = records.recv(), if wants => match record {
+                    Some(Ok(record)) => next = Some(record),
+                    Some(Err(failure)) => keep_worst(&mut end, failure),
+                    None => end = Some(Ok(())),
+                },
             }
             if saved.elapsed() > SAVE_EVERY {
                 if let Err(failure) = self.save() {

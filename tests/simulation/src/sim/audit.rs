@@ -49,6 +49,10 @@ impl Disks {
         for (node, disk) in disks {
             let mut records = BTreeMap::new();
             for (key, record) in rows(&*disk, id).map_err(|what| format!("{id} on node {node}: {what}"))? {
+                // The other keys belong to other kinds of clients.
+                if !key.starts_with(b"key-") {
+                    continue;
+                }
                 let value = record.live().map(|value| parse_value(value)).transpose()?;
                 records.insert(parse_key(&key)?, (record.stamp, value));
             }

@@ -12,32 +12,26 @@ mod audit;
 mod clocks;
 mod continuing;
 mod copies;
-mod crossing;
 mod eventual;
 mod late_try;
 mod lifetimes;
-mod lockers;
 mod log;
-mod merging;
 mod nemesis;
 mod plan;
+mod product;
 mod restored;
 mod resuming;
 mod routes;
 mod sessions;
 mod stopping;
-mod switcher;
-mod switching;
-mod teams;
 mod upgrading;
 mod watch;
-mod watchers;
 mod workload;
 mod world;
 
 use std::{fmt, future::Future, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 pub use clocks::run_ahead;
 pub use continuing::{Continued, run_continuing};
@@ -45,15 +39,12 @@ pub use copies::run_copied;
 pub use eventual::{EventualPlan, EventualReport, run_eventual};
 pub use late_try::{run_abandoned, run_late_delete, run_late_try};
 pub use lifetimes::{Lifetimes, run_lifetimes};
-pub use merging::{Merged, run_merging};
 pub use plan::{Fault, Plan};
+pub use product::{Events, Feature, ProductPlan, run_product};
 pub use restored::run_restored;
 pub use resuming::run_missed_end;
 pub use routes::run_routes;
 pub use stopping::run_stopping;
-pub use switcher::Switches;
-pub use switching::{SwitchPlan, SwitchReport, SwitchedSpacePlan, run_switching};
-pub use teams::{Shared, run_teams};
 pub use upgrading::run_upgrading;
 pub use world::{Bug, World};
 
@@ -65,6 +56,17 @@ const RECOVERY: Duration = Duration::from_secs(60);
 /// Returns an error as the text of a violation.
 fn text(error: impl ToString) -> String {
     error.to_string()
+}
+
+/// Repeats an attempt until it succeeds, for as long as a cluster may need to recover.
+async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+    let deadline = Instant::now() + RECOVERY;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
+            result => return result,
+        }
+    }
 }
 
 /// The result of a run without errors.

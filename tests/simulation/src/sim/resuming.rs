@@ -6,7 +6,7 @@ use duet_client::{ClientError, Error, Event, KeyRange, Namespace, NewNamespace, 
 use duet_proto::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate, text};
+use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until};
 
 const LIFETIME: Duration = Duration::from_secs(10);
 

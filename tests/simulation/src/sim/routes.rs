@@ -14,7 +14,7 @@ use duet_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, merging::until, simulate, text};
+use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until};
 
 const NAMESPACE: &str = "orders";
 /// The node that has no replica.

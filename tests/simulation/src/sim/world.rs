@@ -13,6 +13,7 @@ use std::{
 
 use duet_client::{Client, Namespace, NewNamespace};
 use duet_engine_strong::Offload;
+use duet_etcd::KvService;
 use duet_node::{Node, Parts, config::Resolved};
 use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
@@ -20,6 +21,7 @@ use duet_transport::{
     CertificateAuthority, Identity, Principal, Tls, Validity,
     sim::{Link, SimNet},
 };
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -43,6 +45,9 @@ const STOP: Duration = Duration::from_secs(10);
 /// The time between two checks of the replicas.
 const LOOK: Duration = Duration::from_millis(50);
 
+/// The etcd service of each running node, by machine.
+pub(super) type EtcdServices = Arc<Mutex<BTreeMap<u32, Arc<KvService>>>>;
+
 /// A running simulation.
 pub struct World {
     /// The network.
@@ -59,6 +64,7 @@ pub struct World {
     sync: Duration,
     planted: Option<Bug>,
     disks: Disks,
+    etcd: EtcdServices,
 }
 
 /// A host: the parts that survive a crash, and its node while that runs.
@@ -84,6 +90,12 @@ pub(super) struct Clock {
     drift_ppm: AtomicI64,
 }
 
+impl Clock {
+    fn new(began: Instant, ahead_ms: i64) -> Arc<Clock> {
+        Arc::new(Clock { began, offset_ms: ahead_ms.into(), ahead_at_start_ms: ahead_ms.into(), drift_ppm: 0.into() })
+    }
+}
+
 impl WallClock for Clock {
     fn now_ms(&self) -> u64 {
         let elapsed = i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX);
@@ -107,6 +119,15 @@ impl World {
     /// # Errors
     /// If a node does not start.
     pub async fn start(plan: &Plan, planted: Option<Bug>) -> Result<World, String> {
+        World::start_at(plan, planted, Instant::now(), 0).await
+    }
+
+    /// Starts another cluster with a network of its own. Its clocks show a minute later than those of this one.
+    pub(super) async fn successor(&self, plan: &Plan) -> Result<World, String> {
+        World::start_at(plan, self.planted, self.began, 60_000).await
+    }
+
+    async fn start_at(plan: &Plan, planted: Option<Bug>, began: Instant, ahead_ms: i64) -> Result<World, String> {
         if planted.is_some() && !cfg!(feature = "planted") {
             return Err("bugs are planted only with the feature `planted`".into());
         }
@@ -120,17 +141,11 @@ impl World {
             reorder: f64::from(plan.reorder_permille) / 1000.0,
         };
         net.set_default(calm.clone());
-        let began = Instant::now();
         let build = plan.build();
         let (mut machines, disks) = (BTreeMap::new(), Disks::default());
         for id in 1..=plan.nodes {
             let tls = tls(&mut authority, &cluster, Principal::Node(NodeId(id)))?;
-            let clock = Arc::new(Clock {
-                began,
-                offset_ms: AtomicI64::new(0),
-                ahead_at_start_ms: AtomicI64::new(0),
-                drift_ppm: AtomicI64::new(0),
-            });
+            let clock = Clock::new(began, ahead_ms);
             let disk = MemoryStore::new();
             disks.put(NodeId(id), disk.clone());
             let (identity, build) = (NodeId(id), build.clone());
@@ -153,6 +168,7 @@ impl World {
             sync,
             planted,
             disks,
+            etcd: EtcdServices::default(),
         };
         for id in 1..=plan.nodes {
             world.boot(id).await?;
@@ -223,8 +239,23 @@ impl World {
             planted: self.planted,
         };
         let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
+        self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         machine.node = Some(node);
         Ok(())
+    }
+
+    /// Starts a new machine with an empty disk, for a node that was added to the cluster.
+    pub(super) async fn add(&mut self, id: u32, identity: NodeId) -> Result<(), String> {
+        let tls = tls(&mut self.authority, &self.cluster, Principal::Node(identity))?;
+        let (disk, clock, build) = (MemoryStore::new(), Clock::new(self.began, 0), Build::new("new"));
+        self.disks.put(identity, disk.clone());
+        self.machines.insert(id, Machine { identity, disk, tls, clock, node: None, starts: 0, build });
+        self.boot(id).await
+    }
+
+    /// Returns etcd's API of the nodes.
+    pub(super) fn etcd(&self) -> EtcdServices {
+        self.etcd.clone()
     }
 
     /// Starts a machine from a snapshot of another one, which continues to run.
@@ -291,9 +322,10 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id) else { return false };
         let Some(node) = machine.node.take() else { return false };
         node.kill();
+        self.etcd.lock().remove(&id);
         self.net.crash(address(id).ip());
         machine.disk = machine.disk.crash(seed);
-        self.disks.put(NodeId(id), machine.disk.clone());
+        self.disks.put(machine.identity, machine.disk.clone());
         true
     }
 
@@ -440,9 +472,9 @@ impl World {
     /// Returns the status of the replicas of each running node.
     pub async fn statuses(&self) -> BTreeMap<NodeId, Vec<NamespaceStatus>> {
         let mut statuses = BTreeMap::new();
-        for (id, machine) in &self.machines {
+        for machine in self.machines.values() {
             if let Some(node) = &machine.node {
-                statuses.insert(NodeId(*id), node.status().await.namespaces);
+                statuses.insert(machine.identity, node.status().await.namespaces);
             }
         }
         statuses

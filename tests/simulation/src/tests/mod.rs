@@ -14,7 +14,10 @@ mod simulations;
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::sim::{Bug, Finding};
+use crate::sim::{Bug, Feature, Finding};
+
+/// From this number of runs of the product on, each pair of features must have met.
+const RUNS_FOR_PAIRS: u64 = 50;
 
 /// One kind of run. A seed and a planted bug decide all of it.
 struct Simulation {
@@ -29,6 +32,8 @@ struct Simulation {
 struct Progress {
     runs: u64,
     events: BTreeMap<&'static str, u64>,
+    /// The number of runs in which two features have met.
+    pairs: BTreeMap<(Feature, Feature), u64>,
     /// A number that depends on every packet and every answer, if the simulation computes one.
     fingerprint: u64,
 }
@@ -57,11 +62,14 @@ impl Simulation {
             println!("seed {seed}: {progress}");
             total.add(&progress);
         }
-        println!("{}: {total}", self.name);
+        println!("{}: {total}{}", self.name, total.meetings());
         self.is_enough(&total).unwrap_or_else(|lack| panic!("{lack}"));
     }
 
     fn is_enough(&self, total: &Progress) -> Result<(), String> {
+        if let Some((one, other)) = total.unmet() {
+            return Err(format!("{one:?} and {other:?} have not met in {} runs", total.runs));
+        }
         let lacks = |(event, least): &&(&str, f64)| (total.events[event] as f64) < least * total.runs as f64;
         match self.least.iter().find(lacks) {
             Some((event, least)) => {
@@ -75,12 +83,31 @@ impl Simulation {
 impl Progress {
     /// Returns the progress of one run.
     fn of<const N: usize>(events: [(&'static str, usize); N]) -> Progress {
-        Progress { runs: 1, events: events.map(|(event, count)| (event, count as u64)).into(), fingerprint: 0 }
+        Progress { runs: 1, events: events.map(|(event, count)| (event, count as u64)).into(), ..Progress::default() }
     }
 
     fn add(&mut self, other: &Progress) {
         self.runs += other.runs;
         other.events.iter().for_each(|(event, count)| *self.events.entry(event).or_default() += count);
+        other.pairs.iter().for_each(|(pair, runs)| *self.pairs.entry(*pair).or_default() += runs);
+    }
+
+    /// Returns a table with the number of runs in which two features have met. It is empty for other simulations.
+    fn meetings(&self) -> String {
+        let row = |(one, _): (Feature, _)| {
+            let earlier = Feature::ALL.into_iter().take_while(|(other, _)| *other < one);
+            let runs = earlier.map(|(other, _)| format!("{:5}", self.pairs.get(&(other, one)).unwrap_or(&0)));
+            format!("\n{} {one:?}", String::from_iter(runs))
+        };
+        Feature::ALL.into_iter().filter(|_| !self.pairs.is_empty()).map(row).collect()
+    }
+
+    /// Returns two features that should have met by now, but have not.
+    fn unmet(&self) -> Option<(Feature, Feature)> {
+        let all = Feature::ALL.map(|(feature, _)| feature);
+        let mut pairs = all.into_iter().flat_map(|one| all.map(|other| (one, other)));
+        let is_due = self.runs >= RUNS_FOR_PAIRS && !self.pairs.is_empty();
+        pairs.find(|pair| is_due && pair.0 < pair.1 && !self.pairs.contains_key(pair))
     }
 }
 
@@ -101,4 +128,12 @@ fn runs_without_progress_do_not_pass() {
         simulation.is_enough(&total),
         Err("strong needs 2.5 writes for each seed, but has 2 runs, 4 writes".into())
     );
+}
+
+#[test]
+fn features_that_never_meet_do_not_pass() {
+    let simulation = Simulation { least: &[], ..*Simulation::named("product") };
+    let pairs = [((Feature::Plain, Feature::Typed), 1)].into();
+    let total = Progress { runs: RUNS_FOR_PAIRS, pairs, ..Progress::default() };
+    assert_eq!(simulation.is_enough(&total), Err("Plain and Lifetimes have not met in 50 runs".into()));
 }

@@ -30,8 +30,8 @@ planted! {
     a_read_without_read_index: strong, Strong::ReadWithoutReadIndex, ["not linearizable"];
     a_reused_read_context: late_leaders, Strong::ReuseReadContext, ["not linearizable"];
     a_forgotten_vote: crashing_voters, Strong::ForgetVote, ["both led"];
-    a_leader_that_ends_leases_at_once: watches, Strong::LeasesEndEarly, ["the lock:"];
-    a_lock_that_ends_with_a_switch: watches, Strong::DeadlinesEndEarly, ["the lock:"];
+    a_leader_that_ends_leases_at_once: locks, Strong::LeasesEndEarly, ["the lock:"];
+    a_lock_that_ends_with_a_switch: switched_locks, Strong::DeadlinesEndEarly, ["the lock:"];
 
     an_eventual_answer_before_the_sync: eventual, Eventual::AcknowledgeBeforeSync, ["was acknowledged and is lost"];
     // Either the other members refuse the writes of the node whose clock has jumped, or its writes win over newer ones.

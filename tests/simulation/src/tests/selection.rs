@@ -66,7 +66,7 @@ impl Selection {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(work))));
         let totals = totals.into_inner();
-        totals.iter().for_each(|(name, total)| println!("{name}: {total}"));
+        totals.iter().for_each(|(name, total)| println!("{name}: {total}{}", total.meetings()));
         violation.into_inner().map_or(Ok(()), Err)?;
         let mut judged = totals.iter().filter(|(_, total)| total.runs >= JUDGED_SEEDS);
         judged.try_for_each(|(name, total)| Simulation::named(name).is_enough(total))

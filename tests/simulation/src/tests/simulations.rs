@@ -6,7 +6,7 @@ use duet_proto::Mode;
 use rand::Rng;
 
 use super::{Progress, Simulation};
-use crate::sim::{self, Bug, EventualPlan, Fault, Finding, Plan, SwitchPlan};
+use crate::sim::{self, Bug, EventualPlan, Fault, Feature, Finding, Plan, ProductPlan};
 
 type Checked = Result<Progress, Finding>;
 
@@ -32,23 +32,25 @@ macro_rules! simulations {
 }
 
 simulations! {
+    product, 8 of 64: |seed, bug| product(&ProductPlan::draw(seed), bug),
+        [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records"];
     strong, 20 of 200: |seed, bug| strong(&Plan::draw(seed), bug),
         [100 "acknowledged writes"];
     late_leaders: |seed, bug| strong(&Plan::ambush(seed, late_leader), bug), [];
     crashing_voters: |seed, bug| strong(&Plan::ambush(seed, |_| Fault::CrashVoters), bug), [];
     eventual, 12 of 100: eventual,
         [100 "acknowledged writes", 5 "anti-entropy sessions", 5 "forgotten tombstones"];
-    switches, 4 of 48: |seed, bug| switches(&SwitchPlan::draw(seed), bug),
-        [400 "acknowledged writes", 42 "switches", 2 "switches without a member"];
-    hard_switches: |seed, bug| switches(&SwitchPlan::ambush(seed), bug), [];
-    watches, 3 of 24: watches,
-        [20 "switches", 5 "turns of locks", 300 "watched changes"];
+    // Some features alone find a planted bug in fewer seeds.
+    switches, 2 of 8: |seed, bug| product(&ProductPlan::basic(seed), bug),
+        [400 "acknowledged writes", 30 "switches"];
+    hard_switches: |seed, bug| product(&ProductPlan::ambush(seed), bug), [];
+    watches: |seed, bug| with(seed, [Feature::Plain, Feature::Watches, Feature::Switches], bug), [];
+    locks: |seed, bug| with(seed, [Feature::Locks], bug), [];
+    switched_locks: |seed, bug| with(seed, [Feature::Locks, Feature::Switches], bug), [];
+    typed: |seed, bug| with(seed, [Feature::Typed, Feature::Switches], bug), [];
+    teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     continued_watches, 4 of 24: continued_watches,
         [10 "complete watches", 5 "compacted watches", 5 "switches", 0.5 "deleted namespaces"];
-    typed, 4 of 24: typed,
-        [50 "kept additions", 30 "removed additions", 2 "expired additions", 100 "watched changes", 10 "switches"];
-    teams, 4 of 16: teams,
-        [8 "changes of rights", 40 "denials", 20 "refusals by quotas", 8 "switches"];
     clean_stops, 1 of 10: clean_stops,
         [1000 "acknowledged writes"];
     upgrades, 3 of 12: upgrades,
@@ -98,26 +100,19 @@ fn eventual(seed: u64, bug: Option<Bug>) -> Checked {
     Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
 }
 
-fn switches(plan: &SwitchPlan, bug: Option<Bug>) -> Checked {
-    let run = sim::run_switching(plan, bug)?;
-    let events = [
-        ("acknowledged writes", run.acknowledged),
-        ("unknown", run.clients.unknown),
-        ("refused", run.clients.refused),
-        ("switches", run.switches.completed as usize),
-        ("switches without a member", run.switches.apart as usize),
-        ("aborted switches", run.switches.aborted as usize),
-        ("turns of locks", run.locks),
-        ("watched changes", run.changes),
-    ];
-    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
+fn product(plan: &ProductPlan, bug: Option<Bug>) -> Checked {
+    let (events, fingerprint) = sim::run_product(plan, bug)?;
+    let used = || Feature::ALL.into_iter().map(|(feature, _)| feature).filter(|feature| events.of(*feature) > 0);
+    let pairs = used().flat_map(|one| used().filter(move |other| one < *other).map(move |other| ((one, other), 1)));
+    let counts = Progress::of(Feature::ALL.map(|(feature, name)| (name, events.of(feature))));
+    // Only a run that draws its features is expected to let them meet.
+    Ok(Progress { fingerprint, pairs: pairs.filter(|_| plan.has(Feature::Restore)).collect(), ..counts })
 }
 
-/// Clients watch namespaces and take turns with locks, while the namespaces are switched back and forth.
-fn watches(seed: u64, bug: Option<Bug>) -> Checked {
-    let mut plan = SwitchPlan { watched: true, ..SwitchPlan::draw(seed) };
-    plan.base.first_release = false;
-    switches(&plan, bug)
+/// Runs the product with some features, and with faults.
+fn with<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> Checked {
+    let features = features.into_iter().chain([Feature::Faults, Feature::Exclusions]);
+    product(&ProductPlan::with(seed, std::collections::BTreeSet::from_iter(features)), bug)
 }
 
 fn continued_watches(seed: u64, bug: Option<Bug>) -> Checked {
@@ -127,27 +122,6 @@ fn continued_watches(seed: u64, bug: Option<Bug>) -> Checked {
         ("compacted watches", run.compacted),
         ("switches", run.switches),
         ("deleted namespaces", run.deleted),
-    ]))
-}
-
-fn typed(seed: u64, bug: Option<Bug>) -> Checked {
-    let run = sim::run_merging(seed, bug)?;
-    Ok(Progress::of([
-        ("kept additions", run.checked.kept),
-        ("removed additions", run.checked.removed),
-        ("expired additions", run.checked.ended),
-        ("watched changes", run.events),
-        ("switches", run.switches as usize),
-    ]))
-}
-
-fn teams(seed: u64, bug: Option<Bug>) -> Checked {
-    let run = sim::run_teams(seed, bug)?;
-    Ok(Progress::of([
-        ("changes of rights", run.changes as usize),
-        ("denials", run.denied as usize),
-        ("refusals by quotas", run.over_quota as usize),
-        ("switches", run.switches as usize),
     ]))
 }
 
@@ -172,7 +146,7 @@ fn lifetimes(seed: u64, mode: Mode, bug: Option<Bug>) -> Checked {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for (name, seeds) in [("strong", 1..4), ("eventual", 1..4), ("switches", 1..3)] {
+    for (name, seeds) in [("strong", 1..4), ("eventual", 1..4), ("product", 0..4)] {
         for seed in seeds {
             let run = || Simulation::named(name).check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
             assert_eq!(run(), run(), "seed {seed} of {name} had two different runs");

@@ -24,25 +24,23 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
-    SwitchPlan, World,
-    sessions::{Tally, parse_value},
-};
+use super::ProductPlan;
 use crate::checker::{
     Expected, Key, Operation, Step, Value,
     epochs::{Chronicle, Ended, Epochs, Told},
 };
+use crate::sim::{World, sessions::parse_value};
 
 /// The timeout of a request. Most switches are shorter.
 const PATIENCE: Duration = Duration::from_millis(2500);
 /// The number of the client that creates the namespaces and reads them at the end.
-const OBSERVER: u32 = 101;
+pub(super) const OBSERVER: u32 = 101;
 
 /// A namespace under test.
 pub(super) struct SwitchedSpace {
     pub(super) name: String,
     pub(super) id: NamespaceId,
-    pub(super) members: Vec<NodeId>,
+    members: Mutex<Vec<NodeId>>,
     copies: u32,
     chronicle: Mutex<Chronicle>,
     epochs: Mutex<(Epoch, Epochs)>,
@@ -57,6 +55,11 @@ impl SwitchedSpace {
     /// Returns the recorded requests and answers.
     pub(super) fn chronicle(&self) -> MutexGuard<'_, Chronicle> {
         self.chronicle.lock()
+    }
+
+    /// Returns the members, as the catalog has last reported them.
+    pub(super) fn members(&self) -> Vec<NodeId> {
+        self.members.lock().clone()
     }
 
     /// Returns the epochs that have ended.
@@ -85,6 +88,7 @@ impl SwitchedSpace {
     /// or if a switch left out members that may have the only copies of writes, without an operator's
     /// request.
     pub(super) fn learn(&self, info: &SwitchInfo) -> Result<(), String> {
+        self.members.lock().clone_from(&info.namespace.members);
         let mut epochs = self.epochs.lock();
         // If there were several switches of one epoch, the last one has ended it. It may be marked
         // as aborted: a switch to eventual cannot be stopped, and the namespace is switched back
@@ -116,7 +120,7 @@ impl SwitchedSpace {
 }
 
 /// Creates the namespaces of a plan, before the first fault.
-pub(super) async fn create(world: &mut World, plan: &SwitchPlan) -> Result<Vec<Arc<SwitchedSpace>>, String> {
+pub(super) async fn create(world: &mut World, plan: &ProductPlan) -> Result<Vec<Arc<SwitchedSpace>>, String> {
     let client = world.client(OBSERVER, Role::Admin).await?;
     let admin = client.admin().timeout(Duration::from_secs(30));
     let mut spaces = Vec::new();
@@ -137,7 +141,7 @@ pub(super) async fn create(world: &mut World, plan: &SwitchPlan) -> Result<Vec<A
         spaces.push(Arc::new(SwitchedSpace {
             name,
             id: info.id,
-            members: info.members,
+            members: Mutex::new(info.members),
             copies: space.copies,
             chronicle: Mutex::default(),
             epochs: Mutex::new(epochs),
@@ -151,13 +155,13 @@ pub(super) async fn create(world: &mut World, plan: &SwitchPlan) -> Result<Vec<A
 /// The running clients.
 pub(super) struct SwitchingClients {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Result<Tally, String>>>,
+    workers: Vec<JoinHandle<Result<(), String>>>,
 }
 
 /// Starts the clients of a plan, with the same number for each namespace.
 pub(super) async fn start(
     world: &mut World,
-    plan: &SwitchPlan,
+    plan: &ProductPlan,
     spaces: &[Arc<SwitchedSpace>],
 ) -> Result<SwitchingClients, String> {
     let stop = Arc::new(AtomicBool::new(false));
@@ -177,7 +181,6 @@ pub(super) async fn start(
                 clock: Box::new(world.clock()),
                 known: BTreeMap::new(),
                 values: 0,
-                tally: Tally::default(),
             };
             workers.push(tokio::spawn(worker.work(stop.clone())));
         }
@@ -187,16 +190,12 @@ pub(super) async fn start(
 
 impl SwitchingClients {
     /// Lets each client complete its current request.
-    pub(super) async fn finish(self) -> Result<Tally, String> {
+    pub(super) async fn finish(self) -> Result<(), String> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut sum = Tally::default();
         for worker in self.workers {
-            let tally = worker.await.map_err(|error| format!("a client ended badly: {error}"))??;
-            sum.answered += tally.answered;
-            sum.unknown += tally.unknown;
-            sum.refused += tally.refused;
+            worker.await.map_err(|error| format!("a client ended badly: {error}"))??;
         }
-        Ok(sum)
+        Ok(())
     }
 }
 
@@ -206,7 +205,7 @@ type Found = Vec<(Key, Option<(Stamp, Value)>)>;
 /// Reads all keys of a namespace with a new client.
 pub(super) async fn read_everything(
     world: &mut World,
-    plan: &SwitchPlan,
+    plan: &ProductPlan,
     space: &SwitchedSpace,
     deadline: Instant,
 ) -> Result<Found, String> {
@@ -253,7 +252,6 @@ struct Worker {
     /// The last version of each key that this client has seen, from any epoch.
     known: BTreeMap<Key, (Stamp, Value)>,
     values: u64,
-    tally: Tally,
 }
 
 /// A request that is about to be sent.
@@ -266,7 +264,7 @@ struct Asked {
 }
 
 impl Worker {
-    async fn work(mut self, stop: Arc<AtomicBool>) -> Result<Tally, String> {
+    async fn work(mut self, stop: Arc<AtomicBool>) -> Result<(), String> {
         while !stop.load(Ordering::Relaxed) {
             let key = self.rng.random_range(0..self.keys);
             let done = match self.rng.random_range(0..100) {
@@ -285,7 +283,7 @@ impl Worker {
             let pause = self.rng.random_range(0..30_000);
             sleep(Duration::from_micros(pause)).await;
         }
-        Ok(self.tally)
+        Ok(())
     }
 
     /// Leaves its token for another session, and continues from the token of another one.
@@ -327,13 +325,13 @@ impl Worker {
     /// Records each key of a page as a read of its own.
     async fn scan(&mut self) -> Result<(), String> {
         let asked = self.ask(Step::default(), true);
-        let told = self.namespace.scan_page(KeyRange::all(), ScanLimit::default(), None).await;
-        let (entries, _) = match told {
+        let told = self.namespace.scan_page(KeyRange::prefix("key-"), ScanLimit::default(), None).await;
+        let (entries, next) = match told {
             Ok(page) => page,
             Err(error) => return self.failed(asked, &error),
         };
         let Some(epoch) = self.within(&asked) else { return Ok(()) };
-        for key in 0..self.keys {
+        for key in (0..self.keys).filter(|key| next.as_ref().is_none_or(|next| name(*key) <= next.last)) {
             let entry = entries.iter().find(|entry| entry.key == name(key));
             let found = entry.map(|entry| Ok::<_, String>((entry.stamp, parse_value(&entry.value)?))).transpose()?;
             let (tokens, step) = (asked.tokens.clone(), Step::default());
@@ -415,7 +413,6 @@ impl Worker {
     }
 
     fn answered(&mut self, asked: Asked, epoch: Epoch, stamp: Option<Stamp>, reads: Found) -> Result<(), String> {
-        self.tally.answered += 1;
         let Asked { called, session, tokens, step, .. } = asked;
         let operation = Operation { client: self.number, called, returned: Some((self.clock)()), step, stamp };
         self.space.chronicle().answer(Told { operation, session, tokens, epoch, reads })
@@ -424,15 +421,14 @@ impl Worker {
     fn failed(&mut self, asked: Asked, error: &ClientError) -> Result<(), String> {
         let Asked { called, step, .. } = asked;
         if error.class() == Class::Unknown {
-            self.tally.unknown += 1;
             let operation = Operation { client: self.number, called, returned: None, step, stamp: None };
             self.space.chronicle().lost(operation);
             return Ok(());
         }
-        self.tally.refused += 1;
         let unsupported =
             matches!(error, ClientError::Cluster(Error::Unsupported { .. })) && !step.compares.is_empty();
-        if error.class() != Class::Retry && !unsupported {
+        let is_full = matches!(error, ClientError::Cluster(Error::QuotaExceeded { .. }));
+        if error.class() != Class::Retry && !unsupported && !is_full {
             return Err(format!("a request ended with {error:?}"));
         }
         let refused = self.space.chronicle().refused(&step, called);

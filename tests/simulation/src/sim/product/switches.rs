@@ -10,7 +10,7 @@ use std::{
 };
 
 use duet_client::{Admin, ClientError, SwitchInfo};
-use duet_proto::{Class, Error, Mode, NodeId, Role};
+use duet_proto::{Class, Error, Mode, NodeId, Phase, Role};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -18,7 +18,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{SwitchPlan, World, crossing::SwitchedSpace};
+use super::{Feature, ProductPlan, plain::SwitchedSpace};
+use crate::sim::World;
 
 /// The timeout of a request.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -30,33 +31,29 @@ const LAST: u32 = 199;
 
 /// The results of the switches in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Switches {
+pub(super) struct Switches {
     /// The number of completed switches.
-    pub completed: u32,
+    pub(super) completed: usize,
     /// The number of completed switches that left out a member.
-    pub apart: u32,
-    /// The number of aborted switches.
-    pub aborted: u32,
-    /// The number of attempts of all completed switches.
-    pub attempts: u64,
+    pub(super) apart: usize,
 }
 
 /// The running operators.
 pub(super) struct Switching {
     stop: Arc<AtomicBool>,
     spaces: Vec<Arc<SwitchedSpace>>,
-    operators: Vec<JoinHandle<Result<u32, String>>>,
+    operators: Vec<JoinHandle<Result<(), String>>>,
 }
 
 /// Starts an operator for each namespace.
 pub(super) async fn start(
     world: &mut World,
-    plan: &SwitchPlan,
+    plan: &ProductPlan,
     spaces: &[Arc<SwitchedSpace>],
 ) -> Result<Switching, String> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut operators = Vec::new();
-    for (number, space) in (FIRST..).zip(spaces) {
+    for (number, space) in (FIRST..).zip(spaces).filter(|_| plan.has(Feature::Switches)) {
         let client = world.client(number, Role::Admin).await?;
         let operator = Operator {
             admin: client.admin().timeout(PATIENCE),
@@ -65,7 +62,6 @@ pub(super) async fn start(
             pause_ms: plan.pause_ms,
             without_percent: plan.without_percent,
             aborts_percent: plan.aborts_percent,
-            aborted: 0,
         };
         operators.push(tokio::spawn(operator.work(stop.clone())));
     }
@@ -74,14 +70,13 @@ pub(super) async fn start(
 
 impl Switching {
     /// Lets each operator complete its current request. Switches that are in progress continue.
-    pub(super) async fn finish(self) -> Result<Switches, String> {
+    pub(super) async fn finish(self) -> Result<(), String> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut switches = Switches::default();
         for (operator, space) in self.operators.into_iter().zip(&self.spaces) {
             let ended = operator.await.map_err(|error| format!("an operator ended badly: {error}"))?;
-            switches.aborted += ended.map_err(|what| format!("{}: {what}", space.name))?;
+            ended.map_err(|what| format!("{}: {what}", space.name))?;
         }
-        Ok(switches)
+        Ok(())
     }
 }
 
@@ -92,11 +87,10 @@ struct Operator {
     pause_ms: u64,
     without_percent: u32,
     aborts_percent: u32,
-    aborted: u32,
 }
 
 impl Operator {
-    async fn work(mut self, stop: Arc<AtomicBool>) -> Result<u32, String> {
+    async fn work(mut self, stop: Arc<AtomicBool>) -> Result<(), String> {
         while !stop.load(Ordering::Relaxed) {
             let pause = self.rng.random_range(0..self.pause_ms);
             sleep(Duration::from_millis(pause)).await;
@@ -106,7 +100,7 @@ impl Operator {
             }
             self.attend(&stop).await?;
         }
-        Ok(self.aborted)
+        Ok(())
     }
 
     /// Requests the other mode.
@@ -120,7 +114,7 @@ impl Operator {
 
     fn without(&mut self) -> Vec<NodeId> {
         let due = self.rng.random_range(0..100) < self.without_percent;
-        let one = self.space.members.choose(&mut self.rng).copied();
+        let one = self.space.members().choose(&mut self.rng).copied();
         one.into_iter().filter(|_| due).collect()
     }
 
@@ -131,7 +125,6 @@ impl Operator {
         while !stop.load(Ordering::Relaxed) {
             if abort && patience < 20 {
                 let aborted = self.admin.abort_switch(&self.space.name).await;
-                self.aborted += u32::from(aborted.is_ok());
                 return tolerate(aborted.map(drop));
             }
             match self.look().await? {
@@ -169,7 +162,11 @@ impl Operator {
 /// also have changed since the operator looked.
 fn tolerate(asked: Result<(), ClientError>) -> Result<(), String> {
     match asked {
-        Err(ClientError::Cluster(Error::InvalidRequest { why })) if why.contains("is not being switched") => Ok(()),
+        Err(ClientError::Cluster(Error::InvalidRequest { why }))
+            if ["is not being switched", "member"].iter().any(|changed| why.contains(changed)) =>
+        {
+            Ok(())
+        }
         Err(error) if !matches!(error.class(), Class::Retry | Class::Unknown) => Err(format!("{error:?}")),
         _ => Ok(()),
     }
@@ -182,19 +179,17 @@ fn other(mode: Mode) -> Mode {
     }
 }
 
-/// Waits until no switch is in progress.
+/// Waits until no switch and no change of members is in progress.
 pub(super) async fn wait_for_switches(
     world: &mut World,
     space: &SwitchedSpace,
     within: Duration,
-    switches: &mut Switches,
 ) -> Result<(), String> {
     let deadline = Instant::now() + within;
     let admin = admin(world, deadline).await?;
-    let info = until(&admin, space, deadline, |info| info.progress.is_none()).await?;
-    let past: Vec<_> = info.history.iter().filter(|past| !past.aborted).collect();
-    switches.attempts += past.iter().map(|past| past.attempts).sum::<u64>();
-    Ok(())
+    until(&admin, space, deadline, |info| info.progress.is_none() && info.namespace.phase == Phase::Stable)
+        .await
+        .map(drop)
 }
 
 /// Switches a namespace to the other mode and back. Without faults, each switch must end in time.
@@ -225,8 +220,8 @@ pub(super) async fn there_and_back(
         until(&admin, space, Instant::now() + within, |info| info.owed.is_empty()).await?;
     }
     let epochs = space.epochs();
-    switches.completed += epochs.ended.len() as u32;
-    switches.apart += epochs.ended.values().filter(|ended| !ended.apart.is_empty()).count() as u32;
+    switches.completed += epochs.ended.len();
+    switches.apart += epochs.ended.values().filter(|ended| !ended.apart.is_empty()).count();
     Ok(())
 }
 

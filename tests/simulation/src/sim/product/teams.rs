@@ -1,4 +1,4 @@
-//! Rights, quotas and the audit log in whole nodes, under the faults and the switches of a [`SwitchPlan`].
+//! Rights, quotas and the audit log.
 //!
 //! While the faults last, an administrator grants and revokes, a team writes and deletes at its quota, and a stranger tries
 //! to get in. Afterwards, the counts must be those of the data, and the log must have one entry for each change.
@@ -18,98 +18,93 @@ use duet_client::{
 };
 use duet_proto::{NodeId, Role};
 use futures::{TryStreamExt, future::join_all};
-use rand::{Rng, SeedableRng};
+use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{sleep, timeout};
 
-use super::{Bug, Finding, RECOVERY, SwitchPlan, World, crossing, merging::until, simulate, switcher, text};
+use super::{Feature, Run, plain::OBSERVER};
+use crate::sim::{RECOVERY, text, until};
 
 /// The numbers of the clients.
-const ADMIN: u32 = 130;
-const TEAM: u32 = 131;
-const VISITOR: u32 = 132;
-const STRANGER: u32 = 133;
+const TEAM: u32 = 121;
+const VISITOR: u32 = 122;
+const STRANGER: u32 = 123;
 const KEYS: u64 = 12;
 /// The time within which a watch must end after its right.
 const WATCH_ENDS: Duration = Duration::from_secs(10);
 
-/// The result of a run without errors.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shared {
-    /// The changes of rights that were found in the audit log.
-    pub changes: u64,
-    /// The requests that lacked a right.
-    pub denied: u64,
-    /// The writes that a quota has refused.
-    pub over_quota: u64,
-    /// The completed switches.
-    pub switches: u32,
+/// A team in the first namespace, and a visitor whose rights change.
+pub(super) struct Teams {
+    team: Namespace,
+    visitor: Namespace,
 }
 
-/// Runs one seed.
-///
-/// # Errors
-/// The first violation.
-pub fn run_teams(seed: u64, planted: Option<Bug>) -> Result<Shared, Finding> {
-    let mut plan = SwitchPlan::draw(seed);
-    plan.base.first_release = false;
-    plan.spaces.truncate(1);
-    simulate(seed, drive(&plan, planted))
+/// Gives a client the rights to all keys.
+async fn allow(admin: &Admin, number: u32) -> Result<(), String> {
+    retry(async || admin.grant(user(number), grant("space-*", "")?).await).await.map(drop)
 }
 
-async fn drive(plan: &SwitchPlan, planted: Option<Bug>) -> Result<Shared, String> {
-    let mut world = World::start(&plan.base, planted).await?;
-    (1..).zip(&plan.drift_ppm).for_each(|(node, ppm)| world.drift(node, *ppm));
-    let spaces = crossing::create(&mut world, plan).await?;
-    let (name, members) = (&spaces[0].name, &spaces[0].members);
-    let operator = world.client(ADMIN, Role::Admin).await?;
-    let admin = operator.admin();
-    retry(async || admin.grant(user(TEAM), grant("space-*", "team/")?).await).await?;
-    retry(async || admin.set_quota(name, Quota { keys: Some(KEYS), ..Quota::default() }).await).await?;
-    retry(async || admin.set_closed(None, true).await).await?;
-    // A node that is cut off decides by its last view.
-    until(async || {
-        let knows = async |node: &NodeId| operator.ask(*node, duet_proto::Request::Whoami).await;
-        let all = join_all(members.iter().map(knows)).await;
-        all.iter()
-            .all(|me| matches!(me, Ok(duet_proto::Response::Whoami(me)) if me.closed))
-            .then_some(())
-            .ok_or("not closed".into())
-    })
-    .await?;
-    let mut open = async |number| world.client(number, Role::Client).await?.namespace(name).map_err(text);
-    let (team, visitor, stranger) = (open(TEAM).await?, open(VISITOR).await?, open(STRANGER).await?);
-    let (stop, rng) =
-        (Arc::new(AtomicBool::new(false)), |number| ChaCha8Rng::seed_from_u64(plan.base.seed * 1000 + number));
-    let writers =
-        members.iter().map(|member| tokio::spawn(work(team.on(*member), rng(member.0.into()), stop.clone())));
-    let writers: Vec<_> = writers.collect();
-    let changes = tokio::spawn(change_rights(admin.clone(), name.clone(), rng(100), stop.clone()));
-    let intrusions = tokio::spawn(intrude([stranger, team.clone()], rng(101), stop.clone()));
-    let switching = switcher::start(&mut world, plan, &spaces).await?;
-    world.run_faults(&plan.base).await?;
-    let mut switches = switching.finish().await?;
-    stop.store(true, Ordering::Relaxed);
-    let mut shared = Shared { denied: intrusions.await.map_err(text)??, ..Shared::default() };
-    for writer in writers {
-        shared.over_quota += writer.await.map_err(text)??;
+impl Teams {
+    /// Closes the cluster or sets a quota, and starts the clients.
+    pub(super) async fn set_up(run: &mut Run<'_>) -> Result<Teams, String> {
+        let (plan, space, operator) = (run.plan, run.spaces[0].clone(), run.operator.clone());
+        let (admin, name, stop) = (operator.admin(), &space.name, run.clients.stop.clone());
+        let mut open = async |number| run.world.client(number, Role::Client).await?.namespace(name).map_err(text);
+        let (team, visitor, stranger) = (open(TEAM).await?, open(VISITOR).await?, open(STRANGER).await?);
+        if plan.has(Feature::Rights) {
+            retry(async || admin.grant(user(TEAM), grant("space-*", "team/")?).await).await?;
+            // The clients of the shared keys, and those that start after the cluster is closed.
+            for number in (1..=plan.base.clients).chain([OBSERVER]).chain(plan.client_numbers()) {
+                allow(&admin, number).await?;
+            }
+            retry(async || admin.set_closed(None, true).await).await?;
+            // A node that is cut off decides by its last view.
+            until(async || {
+                let knows = async |node| operator.ask(NodeId(node), duet_proto::Request::Whoami).await;
+                let all = join_all((1..=plan.base.nodes).map(knows)).await;
+                let is_closed = all.iter().all(|me| matches!(me, Ok(duet_proto::Response::Whoami(me)) if me.closed));
+                is_closed.then_some(()).ok_or("the cluster is not closed".into())
+            })
+            .await?;
+            let changes = change_rights(admin.clone(), name.clone(), run.task(0).rng, stop.clone());
+            run.spawn(Feature::Rights, changes);
+            let intrusions = intrude([stranger, team.clone()], run.task(0).rng, stop.clone());
+            run.spawn(Feature::Rights, intrusions);
+        }
+        if plan.has(Feature::Quotas) {
+            // The other clients get some room, too.
+            let keys = KEYS * (plan.features.len() as u64).saturating_sub(5).max(1) / 2;
+            retry(async || admin.set_quota(name, Quota { keys: Some(keys), ..Quota::default() }).await).await?;
+            for member in space.members() {
+                let writes = work(team.on(member), run.task(0).rng, stop.clone());
+                run.spawn(Feature::Quotas, writes);
+            }
+        }
+        Ok(Teams { team, visitor })
     }
-    changes.await.map_err(text)?;
-    world.heal().await?;
-    world.set_clocks(0);
-    switcher::wait_for_switches(&mut world, &spaces[0], RECOVERY, &mut switches).await?;
-    switcher::there_and_back(&mut world, &spaces[0], RECOVERY, &mut switches).await?;
-    until(async || counts_are_right(&operator, name, members).await).await?;
-    fill_at_once(&operator, &team.on(members[0]), members).await?;
-    watches_end(&admin, &visitor, members).await?;
-    shared.changes = until(async || log_is_complete(&admin, name).await).await?;
-    name_is_used_again(&admin, &visitor).await?;
-    world.stop();
-    Ok(Shared { switches: switches.completed, ..shared })
+
+    /// Checks the counts, the quota, the end of watches and the audit log. This empties and deletes the namespace.
+    pub(super) async fn judge(&self, run: &Run<'_>) -> Result<(), String> {
+        let (admin, name, members) = (run.operator.admin(), &run.spaces[0].name, &run.spaces[0].members());
+        if run.plan.has(Feature::Quotas) {
+            // A scan does not show the rows of typed values.
+            if !run.plan.has(Feature::Typed) && !run.plan.has(Feature::Imports) {
+                until(async || counts_are_right(&run.operator, name, members).await).await?;
+            }
+            retry(async || admin.set_quota(name, Quota { keys: Some(KEYS), ..Quota::default() }).await).await?;
+            fill_at_once(&run.operator, &self.team.on(members[0]), members).await?;
+        }
+        if run.plan.has(Feature::Rights) {
+            watches_end(&admin, &self.visitor, members).await?;
+            until(async || log_is_complete(&admin, name).await).await?;
+            name_is_used_again(&admin, &self.visitor).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Writes and deletes twice as many keys as the quota has. Returns the number of refusals.
-async fn work(namespace: Namespace, mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Result<u64, String> {
+async fn work(namespace: Namespace, mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Result<usize, String> {
     let mut refused = 0;
     while !stop.load(Ordering::Relaxed) {
         let (key, value) = (format!("team/{}", rng.random_range(0..2 * KEYS)), vec![0; rng.random_range(0..50)]);
@@ -125,7 +120,7 @@ async fn work(namespace: Namespace, mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) 
             _ => namespace.put(key, value).await.map(drop),
         };
         match done.as_ref().err().and_then(ClientError::cluster) {
-            Some(Error::QuotaExceeded { quota: QuotaLimit::Keys(KEYS), .. }) if kind > 0 => refused += 1,
+            Some(Error::QuotaExceeded { quota: QuotaLimit::Keys(_), .. }) if kind > 0 => refused += 1,
             Some(error @ (Error::QuotaExceeded { .. } | Error::Denied(_))) => {
                 return Err(format!("the team was refused: {error}"));
             }
@@ -136,7 +131,12 @@ async fn work(namespace: Namespace, mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) 
     Ok(refused)
 }
 
-async fn change_rights(admin: Admin, name: String, mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) {
+async fn change_rights(
+    admin: Admin,
+    name: String,
+    mut rng: ChaCha8Rng,
+    stop: Arc<AtomicBool>,
+) -> Result<usize, String> {
     while let (false, Ok(grant)) = (stop.load(Ordering::Relaxed), grant(&name, "team/")) {
         // Any outcome will do: the log must agree with the table.
         let _ = if rng.random() {
@@ -146,10 +146,11 @@ async fn change_rights(admin: Admin, name: String, mut rng: ChaCha8Rng, stop: Ar
         };
         sleep(Duration::from_millis(rng.random_range(1..300))).await;
     }
+    Ok(0)
 }
 
 /// Asks for keys to which neither client has a right. Returns the number of refusals.
-async fn intrude(clients: [Namespace; 2], mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Result<u64, String> {
+async fn intrude(clients: [Namespace; 2], mut rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Result<usize, String> {
     let mut denied = 0;
     while !stop.load(Ordering::Relaxed) {
         let client = &clients[rng.random_range(0..2)];
@@ -159,7 +160,7 @@ async fn intrude(clients: [Namespace; 2], mut rng: ChaCha8Rng, stop: Arc<AtomicB
             _ => client.watch(KeyRange::all()).start().await.map(drop),
         };
         let error = done.err().ok_or("a request without a right has succeeded")?;
-        denied += u64::from(error.code() == "permission_denied");
+        denied += usize::from(error.code() == "permission_denied");
         sleep(Duration::from_millis(rng.random_range(1..100))).await;
     }
     Ok(denied)
@@ -191,15 +192,19 @@ async fn counts_are_right(operator: &Client, name: &str, members: &[NodeId]) -> 
 async fn fill_at_once(operator: &Client, team: &Namespace, members: &[NodeId]) -> Result<(), String> {
     let count = async || counts_are_right(operator, team.name().as_str(), members).await;
     until(async || {
-        team.delete_range(KeyRange::prefix("team/")).await.map_err(text)?;
+        operator.namespace(team.name().as_str()).map_err(text)?.delete_range(KeyRange::all()).await.map_err(text)?;
         Some(count().await?).filter(|keys| *keys == 0).ok_or("the namespace does not become empty".into())
     })
     .await?;
+    // The member must know the quota, and the team must have noticed a restart of the member.
+    retry(async || team.get("team/0").await).await?;
+    sleep(Duration::from_secs(2)).await;
     let written = join_all((0..10 * KEYS).map(|number| team.put(format!("team/new {number}"), "x"))).await;
     let (acknowledged, keys) = (written.iter().flatten().count() as u64, until(count).await?);
     if acknowledged == 0 || acknowledged.max(keys) > KEYS {
         return Err(format!(
-            "with a quota of {KEYS} keys, {acknowledged} writes were acknowledged, and {keys} are stored"
+            "with a quota of {KEYS} keys, {acknowledged} writes were acknowledged, and {keys} are stored: {:?}",
+            written[0]
         ));
     }
     Ok(())

@@ -5,17 +5,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_client::{Changes, Event, KeyChange, KeyRange, Namespace, Stamp};
-use duet_proto::Role;
 use parking_lot::Mutex;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
 
-use super::{RECOVERY, SwitchPlan, World, crossing::SwitchedSpace};
-
-/// The number of the first watcher.
-const FIRST: u32 = 120;
+use crate::sim::{text, until};
 
 type Entries = BTreeMap<Bytes, (Stamp, Bytes)>;
 
@@ -39,35 +35,6 @@ struct Known {
     again: Option<Entries>,
     events: Vec<Event>,
     wrong: Option<String>,
-}
-
-/// Starts a watcher for each namespace.
-pub(super) async fn start(
-    world: &mut World,
-    plan: &SwitchPlan,
-    spaces: &[Arc<SwitchedSpace>],
-) -> Result<Vec<Watcher>, String> {
-    let mut watchers = Vec::new();
-    for (number, space) in (FIRST..).zip(spaces) {
-        let client = world.client(number, Role::Client).await?;
-        let namespace = client.namespace(&space.name).map_err(|e| e.to_string())?;
-        // The pages are small, so that the namespace changes between them.
-        let bytes = 1 + u32::from(plan.keys) * 4;
-        let watch = namespace.watch(KeyRange::all()).with_present().with_previous().restarting().page(bytes);
-        let known = Arc::new(Mutex::new(Known::default()));
-        // Watches need a feature level that the cluster reaches after a moment.
-        let deadline = Instant::now() + RECOVERY;
-        let changes = loop {
-            match watch.clone().start().await {
-                Ok(changes) => break changes,
-                Err(error) if Instant::now() >= deadline => return Err(format!("watching {}: {error}", space.name)),
-                Err(_) => sleep(Duration::from_millis(100)).await,
-            }
-        };
-        let task = tokio::spawn(follow(changes, known.clone()));
-        watchers.push(Watcher { namespace, known, task });
-    }
-    Ok(watchers)
 }
 
 async fn follow(mut changes: Changes, known: Arc<Mutex<Known>>) {
@@ -147,6 +114,18 @@ impl Known {
 }
 
 impl Watcher {
+    /// Starts a watcher of a namespace with about this many keys.
+    pub(super) async fn start(namespace: Namespace, keys: u16) -> Result<Watcher, String> {
+        // The pages are small, so that the namespace changes between them.
+        let bytes = 1 + u32::from(keys) * 4;
+        let watch = namespace.watch(KeyRange::all()).with_present().with_previous().restarting().page(bytes);
+        // Watches need a feature level that the cluster reaches after a moment.
+        let changes = until(async || watch.clone().start().await.map_err(text)).await?;
+        let known = Arc::new(Mutex::new(Known::default()));
+        let task = tokio::spawn(follow(changes, known.clone()));
+        Ok(Watcher { namespace, known, task })
+    }
+
     /// Waits until the watcher knows all entries of the namespace. Returns the number of changes
     /// that it has received.
     pub(super) async fn finish(self, deadline: Instant) -> Result<usize, String> {

@@ -1,0 +1,97 @@
+//! The features that a seed combines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::Rng;
+
+/// A part of the product that a run may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// Reads, writes, comparisons and transactions on shared keys.
+    Plain,
+    /// Counters, sets and maps.
+    Typed,
+    /// Plain values with lifetimes.
+    Lifetimes,
+    /// Values with leases.
+    Leases,
+    /// Clients that take turns with a lock.
+    Locks,
+    /// Reads as of a revision.
+    History,
+    /// A watcher of all keys.
+    Watches,
+    /// A closed cluster, changes of rights, and a stranger.
+    Rights,
+    /// A quota of keys.
+    Quotas,
+    /// Writes through the translation of etcd's calls.
+    Etcd,
+    /// Switches of the mode, some of them aborted.
+    Switches,
+    /// Switches that leave out a member.
+    Exclusions,
+    /// Changes of the members.
+    Members,
+    /// A node that loses its disk, and a new one in its place.
+    NewDisk,
+    /// `duet import`, interrupted and repeated.
+    Imports,
+    /// Crashes, partitions, storms and wrong clocks.
+    Faults,
+    /// Pages, chunks, windows and caches of one or two entries.
+    SmallPortions,
+    /// `duet backup`, and `duet restore` into a new cluster, both interrupted and repeated.
+    Restore,
+}
+
+impl Feature {
+    /// All features, each with the name of its events.
+    pub const ALL: [(Feature, &'static str); 18] = [
+        (Feature::Plain, "acknowledged writes"),
+        (Feature::Typed, "judged additions"),
+        (Feature::Lifetimes, "values with lifetimes"),
+        (Feature::Leases, "values with leases"),
+        (Feature::Locks, "turns of locks"),
+        (Feature::History, "reads of the past"),
+        (Feature::Watches, "watched changes"),
+        (Feature::Rights, "denials"),
+        (Feature::Quotas, "refusals by quotas"),
+        (Feature::Etcd, "etcd writes"),
+        (Feature::Switches, "switches"),
+        (Feature::Exclusions, "switches without a member"),
+        (Feature::Members, "changes of members"),
+        (Feature::NewDisk, "replaced disks"),
+        (Feature::Imports, "imports"),
+        (Feature::Faults, "faults"),
+        (Feature::SmallPortions, "runs with small portions"),
+        (Feature::Restore, "restored records"),
+    ];
+
+    /// Draws about half of the features. Every run has small portions, and ends with a restore.
+    pub(super) fn draw(rng: &mut impl Rng) -> BTreeSet<Feature> {
+        let mut drawn = BTreeSet::from([Feature::SmallPortions, Feature::Restore]);
+        for (feature, _) in Feature::ALL {
+            let often = matches!(feature, Feature::Switches | Feature::Exclusions | Feature::Faults);
+            drawn.extend(rng.random_bool(if often { 0.8 } else { 0.5 }).then_some(feature));
+        }
+        drawn
+    }
+}
+
+/// The number of events of each feature. Two features have met if both have events in one run, because all clients of a
+/// run share its namespaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Events(BTreeMap<Feature, usize>);
+
+impl Events {
+    pub(super) fn add(&mut self, feature: Feature, count: usize) {
+        *self.0.entry(feature).or_default() += count;
+    }
+
+    /// Returns the number of events of a feature.
+    #[must_use]
+    pub fn of(&self, feature: Feature) -> usize {
+        self.0.get(&feature).copied().unwrap_or(0)
+    }
+}

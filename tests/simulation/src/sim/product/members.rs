@@ -1,0 +1,63 @@
+//! Operators who change the members of namespaces, and replace a node that has lost its disk.
+
+use std::{sync::Arc, time::Duration};
+
+use duet_client::Admin;
+use duet_proto::{Mode, NodeId, Phase};
+use rand::{Rng, seq::IteratorRandom};
+use tokio::time::sleep;
+
+use super::{Task, plain::SwitchedSpace};
+use crate::sim::{World, text, until, world::address};
+
+/// Replaces one member after another, also while the last change is under way. Returns the number of accepted changes.
+pub(super) async fn change(admin: Admin, name: String, nodes: u32, mut task: Task) -> Result<usize, String> {
+    let mut changes = 0;
+    while task.pause(3000).await {
+        let Ok(info) = admin.namespace(&name).await else { continue };
+        let mut members = (1..=nodes).map(NodeId).choose_multiple(&mut task.rng, 3);
+        members.sort_unstable();
+        // The catalog refuses it during a switch.
+        changes += usize::from(members != info.members && admin.set_members(&name, members).await.is_ok());
+    }
+    Ok(changes)
+}
+
+/// Destroys a member of the first namespace, and gives its replicas to a new node. The new node crashes during its copy.
+pub(super) async fn replace_disk(
+    world: &mut World,
+    admin: &Admin,
+    spaces: &[Arc<SwitchedSpace>],
+    rng: &mut impl Rng,
+) -> Result<(), String> {
+    let lost = spaces[0].members().into_iter().choose(rng).ok_or("the namespace has no members")?;
+    world.remove(lost.0);
+    let machine = world.machines.keys().max().map_or(0, |last| lost.0.max(*last)) + 1;
+    let new = until(async || admin.add_node(address(machine).to_string()).await.map_err(text)).await?.id;
+    world.add(machine, new).await?;
+    let all = until(async || admin.namespaces().await.map_err(text)).await?;
+    for info in all.iter().filter(|info| info.members.contains(&lost) && !info.name.is_system()) {
+        let members = Vec::from_iter(info.members.iter().map(|member| if *member == lost { new } else { *member }));
+        until(async || admin.set_members(info.name.as_str(), members.clone()).await.map_err(text)).await?;
+    }
+    sleep(Duration::from_millis(rng.random_range(0..600))).await;
+    world.crash(machine);
+    world.boot(machine).await?;
+    until(async || {
+        let all = admin.namespaces().await.map_err(text)?;
+        for info in all.iter().filter(|info| info.mode == Mode::Eventual && info.phase != Phase::Stable) {
+            // It waits for the last writes of the lost node. The other members have all of them.
+            drop(admin.forget(info.name.as_str(), lost).await);
+        }
+        match all
+            .iter()
+            .filter(|info| !info.name.is_system())
+            .find(|info| info.phase != Phase::Stable || info.members.contains(&lost))
+        {
+            Some(info) => Err(format!("the new node {new} does not get its copy: {info:?}")),
+            None => Ok(()),
+        }
+    })
+    .await?;
+    until(async || admin.remove_node(lost).await.map_err(text)).await
+}

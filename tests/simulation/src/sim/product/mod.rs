@@ -1,0 +1,334 @@
+//! The simulation of the whole product. Each seed draws some [features](Feature), whose clients and operators then share
+//! the same namespaces, under the same faults.
+//!
+//! ```text
+//!   set up ─► clients, operators and faults ─► heal ─► replace a disk ─► judge ─► back up ─► restore ─► compare
+//! ```
+//!
+//! Each kind of client has its own prefix of keys. Keys with one writer are judged by the [`model`]. Shared keys have
+//! rules for concurrent writes: the chronicle for plain values, and the ledger for typed ones.
+
+mod etcd;
+mod expiring;
+mod features;
+mod files;
+mod locks;
+mod members;
+mod model;
+mod past;
+mod plain;
+mod plan;
+mod settling;
+mod switches;
+mod teams;
+mod typed;
+mod watchers;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use duet_client::{Client, KeyRange, Namespace, Retention};
+use duet_proto::{Role, portion::Shrunk};
+use duet_typed::ledger::SHORT_MS;
+use futures::{TryStreamExt, future::join_all};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+use self::{
+    etcd::EtcdClient,
+    files::{Backup, Import},
+    locks::Lockers,
+    model::Model,
+    plain::SwitchedSpace,
+    switches::Switches,
+    watchers::Watcher,
+};
+pub use self::{
+    features::{Events, Feature},
+    plan::ProductPlan,
+};
+use super::{Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, text, until};
+
+/// The longest duration of a switch after all faults have healed, in simulated time.
+const PROMPT: Duration = Duration::from_secs(20);
+/// The number of the administrator's client.
+const ADMIN: u32 = 100;
+
+/// Runs one seed. Returns its events, and a number that depends on every packet and every answer.
+///
+/// # Errors
+/// The first violation.
+pub fn run_product(plan: &ProductPlan, planted: Option<Bug>) -> Result<(Events, u64), Finding> {
+    let _shrunk = plan.has(Feature::SmallPortions).then(|| Shrunk::by(plan.base.seed));
+    let run =
+        async { Box::pin(drive(plan, planted)).await.map_err(|what| format!("{what}\nwith {:?}", plan.features)) };
+    simulate(plan.base.seed, run)
+}
+
+async fn drive(plan: &ProductPlan, planted: Option<Bug>) -> Result<(Events, u64), String> {
+    let mut world = World::start(&plan.base, planted).await?;
+    (1..).zip(&plan.drift_ppm).for_each(|(node, ppm)| world.drift(node, *ppm));
+    let spaces = plain::create(&mut world, plan).await?;
+    let operator = world.client(ADMIN, Role::Admin).await?;
+    let mut run = Run {
+        rng: ChaCha8Rng::seed_from_u64(plan.base.seed ^ 0x9e0d),
+        models: spaces.iter().map(|_| Model::default()).collect(),
+        clients: Clients::default(),
+        events: Events::default(),
+        plan,
+        world,
+        spaces,
+        operator,
+    };
+    run.set_up().await?;
+    run.work().await?;
+    run.settle().await?;
+    run.judge().await?;
+    run.finish().await
+}
+
+/// One run, between its steps.
+struct Run<'a> {
+    plan: &'a ProductPlan,
+    world: World,
+    rng: ChaCha8Rng,
+    spaces: Vec<Arc<SwitchedSpace>>,
+    /// The model of each namespace.
+    models: Vec<Model>,
+    operator: Client,
+    clients: Clients,
+    events: Events,
+}
+
+/// The clients that are running, or have results to be judged.
+#[derive(Default)]
+struct Clients {
+    stop: Arc<AtomicBool>,
+    /// Each returns the number of its feature's events.
+    tasks: Vec<(Feature, JoinHandle<Result<usize, String>>)>,
+    typed: Vec<typed::Clients>,
+    lockers: Vec<Lockers>,
+    watchers: Vec<Watcher>,
+    etcd: Vec<EtcdClient>,
+    imports: Vec<Import>,
+    teams: Option<teams::Teams>,
+}
+
+/// The part of a run that a simple client needs.
+struct Task {
+    rng: ChaCha8Rng,
+    stop: Arc<AtomicBool>,
+    model: Model,
+    keys: u32,
+}
+
+impl Task {
+    /// Waits for a random time, and returns whether the client shall continue.
+    async fn pause(&mut self, longest_ms: u64) -> bool {
+        sleep(Duration::from_millis(self.rng.random_range(1..longest_ms))).await;
+        !self.stop.load(Ordering::Relaxed)
+    }
+
+    fn new_key(&mut self, prefix: &str) -> String {
+        self.keys += 1;
+        format!("{prefix}/{}", self.keys)
+    }
+}
+
+impl Run<'_> {
+    fn task(&mut self, space: usize) -> Task {
+        let (rng, stop) = (ChaCha8Rng::from_rng(&mut self.rng), self.clients.stop.clone());
+        Task { rng, stop, model: self.models[space].clone(), keys: 0 }
+    }
+
+    fn spawn(&mut self, feature: Feature, work: impl Future<Output = Result<usize, String>> + Send + 'static) {
+        self.clients.tasks.push((feature, tokio::spawn(work)));
+    }
+
+    /// Gives the namespaces their settings, and starts the clients of each feature.
+    async fn set_up(&mut self) -> Result<(), String> {
+        let (plan, admin, stop) = (self.plan, self.operator.admin(), self.clients.stop.clone());
+        if plan.has(Feature::Rights) || plan.has(Feature::Quotas) {
+            self.clients.teams = Some(teams::Teams::set_up(self).await?);
+        }
+        for (at, space) in self.spaces.clone().iter().enumerate() {
+            let first = plan.client_numbers().start + 20 * at as u32;
+            if plan.has(Feature::History) {
+                let kept = Some(Retention::Revisions(self.rng.random_range(2..200)));
+                until(async || admin.set_history(&space.name, kept).await.map_err(text)).await?;
+                let work = past::read(self.open(first, space).await?, self.task(at));
+                self.spawn(Feature::History, work);
+            }
+            if plan.has(Feature::Lifetimes) {
+                let work = expiring::with_lifetimes(self.open(first + 1, space).await?, self.task(at));
+                self.spawn(Feature::Lifetimes, work);
+            }
+            if plan.has(Feature::Leases) {
+                let work = expiring::with_leases(self.open(first + 2, space).await?, self.task(at));
+                self.spawn(Feature::Leases, work);
+            }
+            if plan.has(Feature::Etcd) {
+                let name = self.open(first + 3, space).await?.name().clone();
+                let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 3));
+                let jumps = plan.base.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
+                let is_ordered = !jumps && !plan.has(Feature::Switches);
+                let work = client.clone().write(self.task(at), is_ordered);
+                self.spawn(Feature::Etcd, work);
+                self.clients.etcd.push(client);
+            }
+            if plan.has(Feature::Members) {
+                let work = members::change(admin.clone(), space.name.clone(), plan.base.nodes, self.task(at));
+                self.spawn(Feature::Members, work);
+            }
+            if plan.has(Feature::Imports) {
+                self.clients.imports.push(Import::new(self.operator.clone(), space.name.clone())?);
+            }
+            if plan.has(Feature::Watches) {
+                let namespace = self.open(first + 4, space).await?;
+                self.clients.watchers.push(Watcher::start(namespace, plan.keys).await?);
+            }
+            if plan.has(Feature::Locks) {
+                let mut lockers = Lockers::new(plan);
+                for number in first + 5..first + 8 {
+                    lockers.start(self.open(number, space).await?, self.task(at).rng);
+                }
+                self.clients.lockers.push(lockers);
+            }
+            if plan.has(Feature::Typed) {
+                let clients = typed::Clients::start(self, first + 10, space, &stop).await?;
+                self.clients.typed.push(clients);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a namespace for a new client that has the rights to all keys.
+    async fn open(&mut self, number: u32, space: &SwitchedSpace) -> Result<Namespace, String> {
+        self.world.client(number, Role::Client).await?.namespace(&space.name).map_err(text)
+    }
+
+    /// Lets clients and operators work while the faults last, and heals the cluster.
+    async fn work(&mut self) -> Result<(), String> {
+        let plan = self.plan;
+        let writing = plain::start(&mut self.world, plan, &self.spaces).await?;
+        let switching = switches::start(&mut self.world, plan, &self.spaces).await?;
+        let tasks = Vec::from_iter((0..self.clients.imports.len()).map(|at| self.task(at)));
+        let Clients { imports, stop, .. } = &self.clients;
+        let world = &mut self.world;
+        let faults = async {
+            let survived = world.run_faults(&plan.base).await;
+            stop.store(true, Ordering::Relaxed);
+            survived?;
+            switching.finish().await?;
+            writing.finish().await?;
+            world.heal().await?;
+            world.set_clocks(0);
+            Ok::<_, String>(())
+        };
+        let importing = join_all(imports.iter().zip(tasks).map(|(import, task)| import.repeat(task)));
+        let (healed, imported) = futures::join!(faults, importing);
+        healed?;
+        self.events.add(Feature::Imports, imported.iter().sum());
+        let complete = self.clients.imports.drain(..).zip(imported).filter(|(_, imported)| *imported > 0);
+        self.clients.imports = complete.map(|(import, _)| import).collect();
+        self.events.add(Feature::Faults, plan.base.faults.len());
+        self.events.add(Feature::SmallPortions, plan.has(Feature::SmallPortions).into());
+        for lockers in self.clients.lockers.drain(..) {
+            self.events.add(Feature::Locks, lockers.finish()?);
+        }
+        for (feature, task) in self.clients.tasks.drain(..) {
+            self.events.add(feature, task.await.map_err(|error| format!("a client ended badly: {error}"))??);
+        }
+        for clients in &mut self.clients.typed {
+            clients.stop().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all work of the cluster is done, and replaces a disk.
+    async fn settle(&mut self) -> Result<(), String> {
+        let mut switches = Switches::default();
+        for space in &self.spaces {
+            switches::wait_for_switches(&mut self.world, space, RECOVERY).await?;
+            if self.plan.has(Feature::Switches) {
+                // Late writes are merged in a strong epoch. Without faults, each switch must be in time.
+                switches::there_and_back(&mut self.world, space, PROMPT, &mut switches).await?;
+            }
+        }
+        self.events.add(Feature::Switches, switches.completed);
+        self.events.add(Feature::Exclusions, switches.apart);
+        if !self.clients.typed.is_empty() {
+            sleep(Duration::from_millis(2 * SHORT_MS)).await;
+        }
+        self.agree().await?;
+        if self.plan.has(Feature::NewDisk) {
+            members::replace_disk(&mut self.world, &self.operator.admin(), &self.spaces, &mut self.rng).await?;
+            self.events.add(Feature::NewDisk, 1);
+            self.agree().await?;
+        }
+        Ok(())
+    }
+
+    async fn agree(&mut self) -> Result<(), String> {
+        for space in &self.spaces {
+            switches::wait_for_switches(&mut self.world, space, RECOVERY).await?;
+            settling::settle(&self.world, space, Instant::now() + RECOVERY).await?;
+        }
+        self.world.agree(Instant::now() + RECOVERY).await
+    }
+
+    /// Compares the data and all answers with the rules.
+    async fn judge(&mut self) -> Result<(), String> {
+        for (at, (space, model)) in self.spaces.iter().zip(&self.models).enumerate() {
+            settling::judge(&mut self.world, self.plan, space).await?;
+            self.events.add(Feature::Plain, space.chronicle().journal().acknowledged());
+            let namespace = self.operator.namespace(&space.name).map_err(text)?;
+            until(async || model.judge(&namespace).await).await?;
+            if let Some(client) = self.clients.etcd.get(at).filter(|_| self.plan.has(Feature::History)) {
+                let entries = async || namespace.scan(KeyRange::all()).try_collect::<Vec<_>>().await.map_err(text);
+                until(async || client.lists(&entries().await?).await).await?;
+            }
+        }
+        for import in &self.clients.imports {
+            until(async || import.judge().await).await?;
+        }
+        for clients in &self.clients.typed {
+            self.events.add(Feature::Typed, clients.judge().await?);
+        }
+        for watcher in self.clients.watchers.drain(..) {
+            self.events.add(Feature::Watches, watcher.finish(Instant::now() + RECOVERY).await?);
+        }
+        Ok(())
+    }
+
+    /// Saves the cluster, ends it, and restores it into a new one.
+    async fn finish(mut self) -> Result<(Events, u64), String> {
+        let mut backup = None;
+        if self.plan.has(Feature::Restore) {
+            backup = Some(Backup::take(&self.operator, &mut self.rng).await?);
+        }
+        // These checks destroy the first namespace.
+        if let Some(teams) = &self.clients.teams {
+            teams.judge(&self).await?;
+        }
+        let told = String::from_iter(self.spaces.iter().map(|space| format!("{:?}", space.chronicle().told())));
+        let mut packets = self.world.fingerprint();
+        self.world.stop();
+        if let Some(backup) = backup {
+            let mut world = self.world.successor(&Plan::scripted(self.rng.random())).await?;
+            self.events.add(Feature::Restore, backup.restore(&mut world, &mut self.rng).await?);
+            packets ^= world.fingerprint();
+            world.stop();
+        }
+        Ok((self.events, fingerprint(packets, &told)))
+    }
+}
