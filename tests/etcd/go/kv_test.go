@@ -54,7 +54,7 @@ func TestRangesSortFilterAndCount(t *testing.T) {
 		name, value, _ := strings.Cut(entry, "=")
 		revisions = append(revisions, s.put(name, value))
 	}
-	s.put("d", "1")
+	s.everywhere(s.put("d", "1"))
 	by, limit := clientv3.WithSort, clientv3.WithLimit
 	for _, each := range []struct {
 		expected string

@@ -56,7 +56,12 @@ func open(t *testing.T) *space {
 // another opens one more connection, as a program of its own would have it.
 func (s *space) another() *clientv3.Client {
 	s.Helper()
-	client, err := clientv3.New(config())
+	return s.connect(config())
+}
+
+func (s *space) connect(settings clientv3.Config) *clientv3.Client {
+	s.Helper()
+	client, err := clientv3.New(settings)
 	s.must(err)
 	s.Cleanup(func() { _ = client.Close() })
 	return client
@@ -129,6 +134,28 @@ func (s *space) until(what string, holds func() bool) {
 		if time.Since(began) > patience {
 			s.Fatalf("%s does not happen", what)
 		}
+	}
+}
+
+// everywhere waits until each member knows a revision. Watches and serializable reads see what their member knows, and
+// a write is acknowledged before it has reached all of them.
+func (s *space) everywhere(revision int64) {
+	s.Helper()
+	s.onEachMember("the arrival of a write", func(member *clientv3.Client) bool {
+		answer, err := member.Get(s.ctx, s.prefix, clientv3.WithSerializable())
+		s.must(err)
+		return answer.Header.Revision >= revision
+	})
+}
+
+// onEachMember waits until a condition holds for clients that each have the address of one member.
+func (s *space) onEachMember(what string, holds func(*clientv3.Client) bool) {
+	s.Helper()
+	for _, address := range config().Endpoints {
+		one := config()
+		one.Endpoints = []string{address}
+		member := s.connect(one)
+		s.until(what, func() bool { return holds(member) })
 	}
 }
 

@@ -15,10 +15,10 @@ import (
 func TestCountingSurvivesLostMembers(t *testing.T) {
 	s := open(t)
 	const writers = 3
+	end := os.Getenv("ETCD_UNTIL")
 	ended := func() bool {
-		name := os.Getenv("ETCD_UNTIL")
-		_, err := os.Stat(name)
-		return name == "" || err == nil
+		_, err := os.Stat(end)
+		return end == "" || err == nil
 	}
 	first := s.put("count", "0")
 	events := s.Watch(s.ctx, s.key("count"), clientv3.WithRev(first+1))
@@ -56,7 +56,9 @@ func TestCountingSurvivesLostMembers(t *testing.T) {
 		for _, event := range answer.Events {
 			seen++
 			s.equal(string(event.Kv.Value), seen)
-			fmt.Println("count", seen)
+			if end != "" {
+				fmt.Println("count", seen)
+			}
 		}
 	}
 	for left > 0 {

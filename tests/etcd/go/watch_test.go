@@ -174,6 +174,10 @@ func TestWatchFromACompactedRevisionFails(t *testing.T) {
 	// The value of the compacted revision itself stays.
 	s.equal(s.get("a", clientv3.WithRev(now)), []string{"a=3"})
 
+	s.onEachMember("the compaction", func(member *clientv3.Client) bool {
+		_, err := member.Get(s.ctx, s.key("a"), clientv3.WithRev(old), clientv3.WithSerializable())
+		return errors.Is(err, rpctypes.ErrCompacted)
+	})
 	var answer clientv3.WatchResponse
 	refused := s.Watch(s.ctx, s.key("a"), clientv3.WithRev(old))
 	s.until("the refusal", func() bool { answer = next(s, refused); return answer.Canceled })
@@ -223,6 +227,7 @@ func create(request *pb.WatchCreateRequest) *pb.WatchRequest {
 func TestWatchStreamAnswersInOrder(t *testing.T) {
 	s := open(t)
 	first := s.put("a", "1")
+	s.everywhere(first)
 	stream, err := pb.NewWatchClient(s.ActiveConnection()).Watch(s.ctx)
 	s.must(err)
 	receive := func() *pb.WatchResponse {

@@ -66,9 +66,9 @@ fn programs_with_the_go_client() -> Result<()> {
     let program = go_program("clients")?;
     EtcdApi::with(|api| {
         let mut command = Command::new(program);
-        command.env("ETCD_ENDPOINTS", api.endpoints().join(",")).args(["-test.v", "-test.timeout=4m"]);
+        command.env("ETCD_ENDPOINTS", api.endpoints().join(",")).arg("-test.timeout=4m");
+        // It prints only the tests that fail, so that a shortened log still has them.
         let run = command.output()?;
-        println!("{}", text(&run.stdout));
         ensure!(run.status.success(), "{}:\n{}{}", run.status, text(&run.stdout), text(&run.stderr));
         Ok(())
     })
