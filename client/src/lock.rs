@@ -219,6 +219,7 @@ impl NewLock {
                 return Ok(place.take().filter(|lease| !lease.is_lost()).map(|lease| Lock { lease, token }));
             };
             tokio::select! {
+                biased;
                 ended = ended(&self.namespace, before) => ended?,
                 () = lease.lost() => return Ok(None),
             }

@@ -38,6 +38,8 @@ pub enum Planted {
     RevisionsAgain,
     /// Continues an eventual watch of another member although values have ended after its position.
     EndsUnnoticed,
+    /// Lets an eventual watch wait for writes that were given up with their member.
+    AwaitsLostWrites,
     /// Lets an administrator's change reach whichever namespace has the name by now.
     ChangesByName,
     /// Changes the catalog for an administrator without an entry in the audit log.

@@ -243,6 +243,7 @@ impl Connector {
             .connect_with(client, to, "duet")
             .map_err(|e| ConnectError::Unreachable { address: address.to_owned(), why: e.to_string() })?;
         let connection = tokio::select! {
+            biased;
             connection = connecting => CloseOnDrop(connection.map_err(failed)?),
             () = absent.next() => {
                 return Err(ConnectError::Unreachable { address: address.to_owned(), why: NO_PROCESS.into() });
@@ -491,6 +492,7 @@ impl Drop for ConnectionState {
 /// Closes a connection if the process of its node has gone.
 async fn end_if_gone(connection: quinn::Connection, mut absent: Reports) {
     tokio::select! {
+        biased;
         _ = connection.closed() => (),
         () = absent.gone(&connection) => Refusal::Timeout.close(&connection),
     }

@@ -89,6 +89,7 @@ pub(crate) async fn write_large(connection: quinn::Connection, mut frames: mpsc:
         match write_one(&connection, body, &gate).await {
             Ok(Some(mut stream)) => drop(arriving.spawn(async move {
                 tokio::select! {
+                    biased;
                     _ = stream.stopped() => (),
                     () = gate.withdrawn.notified() => abandon(&mut stream),
                 }

@@ -397,6 +397,13 @@ impl NamespaceRecord {
         Members { version: self.version, nodes, copies: self.copies, leaving, keep_tombstones: !self.owed.is_empty() }
     }
 
+    /// Returns whether `node` has left in this epoch, and the change is complete. All members then have its writes, except
+    /// for those that were given up.
+    #[must_use]
+    pub fn has_departed(&self, node: NodeId) -> bool {
+        self.left.contains(&node) && !self.involved().contains(&node)
+    }
+
     /// Returns whether `node` begins the epoch with its data, rather than with an empty replica.
     #[must_use]
     pub fn starts(&self, node: NodeId) -> bool {

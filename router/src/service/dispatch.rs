@@ -327,11 +327,9 @@ fn current_token(record: &NamespaceRecord, tokens: &[Token]) -> Result<Option<To
     }
     let mut current = tokens.iter().find(|token| token.epoch >= record.epoch).cloned();
     current.iter_mut().for_each(sessions::remove_mark);
-    if let Some(token) = current.as_mut().filter(|token| token.epoch == record.epoch && !record.left.is_empty()) {
-        // All members have the writes of a former member, except for those that were given up. A
-        // session must not wait for those.
-        let involved = record.involved();
-        token.seen.retain(|(node, _)| involved.contains(node) || !record.left.contains(node));
+    if let Some(token) = current.as_mut().filter(|token| token.epoch == record.epoch) {
+        // A session must not wait for writes that were given up.
+        token.seen.retain(|(node, _)| !record.has_departed(*node));
     }
     Ok(current)
 }

@@ -231,8 +231,16 @@ impl Run<'_> {
                 // go back to an earlier version.
                 let mut seen = token.clone();
                 cursor.seen.iter().for_each(|(node, hlc)| note(&mut seen.seen, *node, *hlc));
+                let mut departed = Vec::from_iter(seen.seen.extract_if(.., |(node, _)| record.has_departed(*node)));
+                planted_bug!(self.inner, AwaitsLostWrites, {
+                    seen.seen.append(&mut departed);
+                    seen.seen.sort_unstable();
+                });
                 self.catch_up(Some(seen), Consistency::Local, deadline).await?;
                 let (known, place) = self.end()?;
+                if !matches!(&place, Place::Frontier(here) if departed.iter().all(|seen| covers(here, *seen))) {
+                    return Err(compacted("the watcher may know writes that were given up with their member"));
+                }
                 let id = EpochId { namespace: record.id, epoch: record.epoch };
                 let found = self.inner.eventual.beyond(id, token, &self.watch.range, self.bytes());
                 let found = found.map_err(|error| error.at(config.me))?;
@@ -320,8 +328,7 @@ impl Run<'_> {
         for stamp in events.iter().filter_map(WatchEvent::stamp).filter(|stamp| stamp.epoch == frontier.epoch) {
             note(&mut cursor.seen, stamp.node, stamp.hlc);
         }
-        let covered = |(node, hlc): &(NodeId, Hlc)| frontier.seen.iter().any(|(of, upto)| of == node && upto >= hlc);
-        cursor.seen.retain(|seen| !covered(seen));
+        cursor.seen.retain(|seen| !covers(frontier, *seen));
     }
 }
 
@@ -330,6 +337,10 @@ enum Resumed {
     At(Option<u64>),
     /// These are the changes that it has missed.
     With(WatchPage),
+}
+
+fn covers(frontier: &Token, (node, hlc): (NodeId, Hlc)) -> bool {
+    frontier.seen.iter().any(|(of, upto)| *of == node && *upto >= hlc)
 }
 
 fn note(seen: &mut Vec<(NodeId, Hlc)>, node: NodeId, hlc: Hlc) {

@@ -64,6 +64,7 @@ planted! {
     a_revision_from_before_a_switch: continued_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
     a_revision_of_a_deleted_namespace: continued_watches, Router::RevisionsAgain, ["missed changes"];
     an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
+    a_watch_that_waits_for_a_lost_write: lost_write, Router::AwaitsLostWrites, ["knows a lost write"];
     a_gap_between_two_pages: watches, Router::GapAfterSnapshot, ["a watcher of"];
     a_change_without_an_entry: teams, Router::ChangesWithoutEntry, ["entries for"];
     space_that_is_not_reserved: teams, Router::SpaceNotReserved, ["with a quota of"];

@@ -65,6 +65,7 @@ simulations! {
     copied_node, 2 of 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
     clocks_set_right, 1 of 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
     missed_end, 2 of 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
+    lost_write, 1 of 6: |seed, bug| sim::run_lost_write(seed, bug).map(scripted), [];
     late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
     routes, 3 of 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];

@@ -1,0 +1,64 @@
+//! A run in which a client has seen a write whose only copy is then lost.
+
+use std::time::Duration;
+
+use duet_client::{ClientError, Event, KeyRange, NewNamespace};
+use duet_proto::{Error, NodeId, Phase};
+use tokio::time::timeout;
+
+use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until};
+
+/// Cuts a member of an eventual namespace off, watches a write there, and gives the member up.
+///
+/// # Errors
+/// If the watch continues as if nothing had happened, or if it or its session waits for the write.
+pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let plan = Plan::scripted(seed);
+        let mut world = World::start(&plan, planted).await?;
+        let (client, carts) = world.create("carts", NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
+        let (admin, lost) = (client.admin(), NodeId(1 + (seed % 3) as u32));
+        let there = carts.on(lost);
+        let mut changes = until(async || there.watch(KeyRange::all()).start().await.map_err(text)).await?;
+        until(async || there.put("kept", "1").await.map_err(text)).await?;
+        world.cut(&[lost.0], false, true);
+        // Nobody confirms a second copy.
+        drop(there.clone().timeout(Duration::from_millis(200)).put("lost", "1").await);
+        loop {
+            match timeout(RECOVERY, changes.next()).await.map_err(text)? {
+                Some(Ok(Event::Changed(change))) if change.key == "lost" => break,
+                Some(Ok(_)) => {}
+                other => return Err(format!("the watch has ended with {other:?}")),
+            }
+        }
+        let cursor = changes.cursor().ok_or("the watch has no position")?;
+        world.remove(lost.0);
+        let others = Vec::from_iter((1..=plan.nodes).map(NodeId).filter(|node| *node != lost));
+        until(async || admin.set_members("carts", others.clone()).await.map_err(text)).await?;
+        until(async || {
+            // It is refused when it is no longer needed.
+            drop(admin.forget("carts", lost).await);
+            let info = admin.namespace("carts").await.map_err(text)?;
+            (info.phase == Phase::Stable && info.members == others).then_some(()).ok_or(format!("{info:?}"))
+        })
+        .await?;
+
+        let continued = async {
+            match carts.watch(KeyRange::all()).after(cursor).start().await {
+                Ok(mut changes) => changes.next().await.transpose(),
+                Err(error) => Err(error),
+            }
+        };
+        match timeout(RECOVERY, continued).await {
+            Ok(Err(ClientError::Cluster(Error::Compacted { .. }))) => {}
+            other => return Err(format!("a watcher that knows a lost write gets {other:?}")),
+        }
+        let again = async || carts.watch(KeyRange::all()).with_present().start().await.map_err(text);
+        match until(again).await?.next().await {
+            Some(Ok(Event::Present(entry))) if entry.key == "kept" => {}
+            other => return Err(format!("a watcher that begins again gets {other:?}")),
+        }
+        world.stop();
+        Ok(())
+    })
+}
