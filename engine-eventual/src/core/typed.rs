@@ -25,7 +25,7 @@ impl Writer<'_, '_> {
     pub(super) fn edit<T>(
         &mut self,
         window: StampWindow,
-        write: impl FnOnce(&mut Editor<'_>) -> Result<T, Fault>,
+        mut write: impl FnMut(&mut Editor<'_>) -> Result<T, Fault>,
     ) -> Edited<T> {
         // All rows get this millisecond. Otherwise the end of the value could lie between the decision and the row.
         let (state, now_ms) = (&self.step.state, self.step.cx.clock.now_ms());
@@ -39,9 +39,10 @@ impl Writer<'_, '_> {
         };
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);
         let mut editor = Editor::new(&rows, cx);
-        let (result, changes) = match write(&mut editor) {
-            Ok(result) => (result, editor.into_changes()),
-            Err(fault) => return self.answer(fault).map(Err),
+        let (result, changes) = match (write(&mut editor), editor.needed_time()) {
+            (Ok(result), None) => (result, editor.into_changes()),
+            (Ok(_), Some(after)) => return self.edit(StampWindow { after, ..window }, write),
+            (Err(fault), _) => return self.answer(fault).map(Err),
         };
         let (mut last, mut window) = (None, window);
         for (key, record) in changes.into_iter().filter_map(|(key, record)| Some((key, record?))) {

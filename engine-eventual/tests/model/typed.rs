@@ -2,16 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use duet_engine_eventual::{Input, Ticket};
 use duet_proto::{
-    Answer, Error, ItemScan, KeyRange, Op, Outcome, StampWindow,
+    Action, Answer, Element, Error, Hlc, ItemScan, KeyRange, Mutation, NodeId, Op, Outcome, StampWindow, TypedAction,
+    frame,
     row::{self, Count, Life, Part, Row, Slot},
 };
-use duet_typed::ledger::{Checked, Ledger, SHORT_MS};
+use duet_typed::{
+    Stored,
+    ledger::{Checked, Ledger, SHORT_MS},
+};
 
 use crate::{
     checks::records,
-    world::{Violation, World},
+    world::{NAMESPACE, START_MS, Violation, World},
 };
 
 #[derive(Default)]
@@ -90,4 +95,21 @@ impl World {
         self.typed.checked = self.typed.ledger.judge(&page.items)?;
         Ok(())
     }
+}
+
+#[test]
+fn an_addition_gets_a_stamp_that_no_cut_hides() {
+    let mut world = World::scripted(1, 1, |_| {});
+    world.rounds(20);
+    // A leader whose clock was ahead has deleted the value in the last epoch.
+    let life = Life { cut: Hlc::from_millis(START_MS + world.now + 200), ..Life::default() };
+    world.write(1, Mutation::put(row::life_key(b"tags"), frame::encode(&life)));
+    let member = Element::member("tags", "a");
+    let op = Op::Batch { actions: vec![Action::Typed(TypedAction::Put(member.clone(), Bytes::new()))] };
+    let (ticket, deadline_ms) = (Ticket(u64::MAX), world.now + 400);
+    world.give(1, Input::Write { ticket, op, token: None, window: StampWindow::ANY, deadline_ms });
+    world.rounds(5);
+    let rows = Stored::new(&*world.nodes[&NodeId(1)].durable, NAMESPACE);
+    let found = duet_typed::get(&rows, &member).unwrap();
+    assert!(found.as_ref().is_some_and(|item| item.stamp.hlc >= life.cut), "{found:?}");
 }

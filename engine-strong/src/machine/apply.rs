@@ -403,8 +403,9 @@ impl ApplyRun<'_> {
                 return self.batch(stamp, |run| run.transaction(&compares, then, otherwise, &reads));
             }
             Op::Batch { actions } => {
-                let results = match self.batch(stamp, |run| run.actions(&actions))? {
-                    Ok(results) => results,
+                let results = match self.batch(stamp, |run| Ok((run.actions(&actions)?, run.needed_time)))? {
+                    Ok((results, None)) => results,
+                    Ok((_, Some(later))) => return self.run(Op::Batch { actions }, later, node),
                     Err(error) => return Ok(Err(error)),
                 };
                 return Ok(Ok(Outcome::Batch(BatchResult {
@@ -464,10 +465,12 @@ impl ApplyRun<'_> {
             Err(Abort::Refused(error)) => return Ok(Err(error)),
             Err(Abort::Failed(error)) => return Err(error),
         };
-        for (key, new) in run.into_changes() {
-            self.change(key, new, stamp)?;
+        if run.needed_time.is_none() {
+            for (key, new) in run.into_changes() {
+                self.change(key, new, stamp)?;
+            }
+            self.state.last = stamp;
         }
-        self.state.last = stamp;
         Ok(Ok(result))
     }
 

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Element, Error, Expect, Expiry,
-    KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test, TxnResult,
-    TypedAction,
+    Hlc, KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test,
+    TxnResult, TypedAction,
     audit::{self, Chain},
     limits, parts,
     portion::PAGE_BYTES,
@@ -60,6 +60,8 @@ pub(super) struct BatchRun<'a> {
     results: Vec<ActionResult>,
     /// The size of the entries in the results.
     size: usize,
+    /// A later time with which the batch must run again, because a cut would hide some of its rows.
+    pub(super) needed_time: Option<Hlc>,
 }
 
 impl<'a> BatchRun<'a> {
@@ -78,6 +80,7 @@ impl<'a> BatchRun<'a> {
             order: Vec::new(),
             results: Vec::new(),
             size: 0,
+            needed_time: None,
         }
     }
 
@@ -97,6 +100,7 @@ impl<'a> BatchRun<'a> {
             order: Vec::new(),
             results: Vec::new(),
             size: 0,
+            needed_time: None,
         }
     }
 
@@ -223,7 +227,9 @@ impl<'a> BatchRun<'a> {
         let rows = self.rows();
         let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed, self.level));
         let result = write(&mut editor)?;
+        let needed_time = editor.needed_time().filter(|_| self.level >= Level::FINAL_DELETES);
         let changes = editor.into_changes();
+        self.needed_time = self.needed_time.max(needed_time);
         self.over.extend(changes);
         Ok(result)
     }

@@ -79,13 +79,22 @@ pub struct Editor<'a> {
     pub(crate) changes: Changes,
     /// Whether the changes only remove rows that readers no longer see.
     pub(crate) sweeps: bool,
+    /// The latest cut of the values that get rows.
+    cut: Hlc,
 }
 
 impl<'a> Editor<'a> {
     /// Begins a write.
     #[must_use]
     pub fn new(rows: &'a dyn Rows, cx: Context) -> Editor<'a> {
-        Editor { rows, cx, changes: Changes::new(), sweeps: false }
+        Editor { rows, cx, changes: Changes::new(), sweeps: false, cut: Hlc::ZERO }
+    }
+
+    /// Returns a later time with which the write must run again, if a cut would hide its rows. Such a cut comes from an
+    /// earlier epoch, or from a member whose clock is ahead.
+    #[must_use]
+    pub fn needed_time(&self) -> Option<Hlc> {
+        (self.cut > self.cx.stamp.hlc).then_some(self.cut)
     }
 
     /// Returns the changes. After an error, they must not be applied.
@@ -317,6 +326,7 @@ impl<'a> Editor<'a> {
             && matches!(record, Some(Record { body: Body::Removal { swept: false, .. }, .. }));
         let record = record.filter(|record| record.live().is_some());
         let life = self.life_from(key, record.as_ref());
+        self.cut = self.cut.max(life.cut);
         if !(is_deleted || life.removed.is_some()) || !self.is_empty(key, life.cut)? {
             return Ok(life);
         }

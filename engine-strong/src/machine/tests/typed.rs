@@ -278,3 +278,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_addition_gets_a_stamp_that_no_cut_hides() {
+    let store = MemoryStore::new();
+    let mut machine = create(&store);
+    let member = Element::member("tags", "a");
+    let batch = |index, action| written(index, Op::Batch { actions: vec![Action::Typed(action)] });
+    apply(&mut machine, &store, &[batch(1, TypedAction::Put(Element::member("other", "a"), Bytes::new()))]);
+    // The value has ended in an eventual epoch, on a member whose clock was ahead. The record keeps its stamp.
+    let (cut, key) = (Hlc::from_millis(5000), row::life_key(b"tags"));
+    let life = Record { stamp: Stamp::default(), body: row::Life { cut, ..row::Life::default() }.body() };
+    let mut rows = Batch::new();
+    rows.put(Family::Data, layout::data_key(SPACE, &key), life.encode(&key));
+    store.write(rows).unwrap();
+
+    let mut machine = Machine::open(&*store, group()).unwrap().unwrap();
+    apply(&mut machine, &store, &[batch(2, TypedAction::Put(member.clone(), Bytes::new()))]);
+    let found = duet_typed::get(&Stored::new(&*store, SPACE), &member).unwrap();
+    assert_eq!(found.map(|item| item.stamp.hlc), Some(cut));
+}
