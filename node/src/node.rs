@@ -223,6 +223,7 @@ impl Node {
             follow_peers(endpoint.peers().clone()),
         );
         let peers = endpoint.peers().clone();
+        peers.refuse_superseded(router.superseded_starts());
         router.set_connected(move || peers.connected());
         let mut metrics = Metrics::new(VERSION, COMMIT, config.node.0, config.cluster.as_str());
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });

@@ -40,6 +40,8 @@ pub enum Planted {
     EndsUnnoticed,
     /// Lets an eventual watch wait for writes that were given up with their member.
     AwaitsLostWrites,
+    /// Admits a node whose disk lacks a registered start, until that node has read the catalog itself.
+    SupersededStartsSpeak,
     /// Lets an administrator's change reach whichever namespace has the name by now.
     ChangesByName,
     /// Changes the catalog for an administrator without an entry in the audit log.

@@ -7,9 +7,9 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, Error, Level, NamespaceId, NamespaceInfo,
-    NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, Topology, UpgradeInfo, Usage,
-    limits, planted_bug,
+    Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, DiskId, Error, Level, NamespaceId,
+    NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, Topology,
+    UpgradeInfo, Usage, limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -328,6 +328,17 @@ impl Router {
              register a new one (duet node add), and start it with the new id and an empty data directory"
         );
         super::system_group::refuse(&self.inner, why).await
+    }
+
+    /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does
+    /// not keep the router alive.
+    pub fn superseded_starts(&self) -> impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static {
+        let inner = Arc::downgrade(&self.inner);
+        move |node, disk, process| {
+            let Some(inner) = inner.upgrade() else { return false };
+            planted_bug!(inner, SupersededStartsSpeak, return false);
+            plan::level::is_superseded(&inner.view(), node, disk, process)
+        }
     }
 
     /// Returns whether this process has to end because another one with the identity of this node

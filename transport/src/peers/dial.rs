@@ -207,6 +207,15 @@ impl Inner {
     fn check_disk(&self, node: NodeId, process: Process, theirs: DiskGreeting) -> Result<Beginning, Refusal> {
         let DiskGreeting { disk, opened, registered, known } = theirs;
         let start = Beginning { disk, process, opened, registered };
+        if !registered && self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, disk, process)) {
+            if self.state().refused.insert(node, Refusal::Behind).is_none() {
+                tracing::error!(
+                    peer = %node, boot = %process.boot,
+                    "the disk of a node lacks a start that the catalog has, so the node is refused"
+                );
+            }
+            return Err(Refusal::Behind);
+        }
         let mut disks = self.disks();
         known.into_iter().for_each(|position| disks.note(position));
         if disks.lost(self.config.me, &self.start()).is_some() {

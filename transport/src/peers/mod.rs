@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Build, ClusterName, Level, NodeId, PeerStatus, Process, limits::PEER_FRAME};
+use duet_proto::{Build, ClusterName, DiskId, Level, NodeId, PeerStatus, Process, limits::PEER_FRAME};
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendDatagramError};
 use tokio::{
@@ -160,6 +160,8 @@ impl Sorter {
 /// Received signals that may wait for their reader. Further ones are dropped.
 const SIGNALS: usize = 256;
 
+type IsSuperseded = dyn Fn(NodeId, DiskId, Process) -> bool + Send + Sync;
+
 struct Inner {
     config: PeersConfig,
     resolver: Resolver,
@@ -179,6 +181,8 @@ struct Inner {
     behind: watch::Sender<bool>,
     /// Whether the catalog contains this start of the node.
     registered: AtomicBool,
+    /// Tells whether the catalog contradicts a start of a node.
+    is_superseded: OnceLock<Box<IsSuperseded>>,
     disks: Mutex<Disks>,
 }
 
@@ -218,6 +222,7 @@ impl Peers {
             copied: watch::Sender::default(),
             behind: watch::Sender::default(),
             registered: AtomicBool::new(false),
+            is_superseded: OnceLock::new(),
             disks: Mutex::default(),
         }))
     }
@@ -292,6 +297,12 @@ impl Peers {
     /// Tells the peers from now on that the catalog contains this start of the node.
     pub fn set_registered(&self) {
         self.0.registered.store(true, Ordering::Relaxed);
+    }
+
+    /// Refuses from now on the processes for which `is_superseded` holds, unless they are registered. Their disks lack a
+    /// start that the catalog has. Only the first call counts.
+    pub fn refuse_superseded(&self, is_superseded: impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static) {
+        let _ = self.0.is_superseded.set(Box::new(is_superseded));
     }
 
     /// Queues a message without waiting.

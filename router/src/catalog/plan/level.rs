@@ -13,7 +13,7 @@
 //!   3 starts with the old build and stops at the command, which it can neither read nor skip
 //! ```
 
-use duet_proto::{Boot, Build, Error, Level, NamespaceName, NodeBuild, NodeId, Process, UpgradeInfo};
+use duet_proto::{Boot, Build, DiskId, Error, Level, NamespaceName, NodeBuild, NodeId, Process, UpgradeInfo};
 
 use super::{Goal, Plan, counters, invalid};
 use crate::catalog::{BuildRecord, ClusterLevel, Key, Secret, View};
@@ -25,6 +25,12 @@ pub(crate) fn report_build(view: &View, me: NodeId, report: &BuildRecord) -> Opt
     let entry = view.builds.get(&me);
     let known = entry.is_some_and(|entry| *entry.record == *report);
     (registered && !known).then(|| Plan::new(Goal::Done).replace(Key::Build(me), entry, report))
+}
+
+/// Returns whether the catalog has a start of a node that the disk of this process lacks, so that it will be refused.
+pub(crate) fn is_superseded(view: &View, node: NodeId, disk: DiskId, process: Process) -> bool {
+    let record = view.nodes.get(&node).map(|entry| &entry.record).filter(|record| record.disk == disk);
+    record.is_some_and(|record| record.boot > process.boot || refuse_copy(view, node, process).is_some())
 }
 
 /// Returns why this process must end, if another process has reported the same start of this node.
