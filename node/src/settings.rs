@@ -20,6 +20,14 @@ pub enum Planted {
     Eventual(duet_engine_eventual::Planted),
     /// A bug in the router.
     Router(duet_router::Planted),
+    /// A bug in etcd's API or in the command line.
+    WayIn(duet_proto::WayInBug),
+}
+
+impl From<duet_proto::WayInBug> for Planted {
+    fn from(bug: duet_proto::WayInBug) -> Planted {
+        Planted::WayIn(bug)
+    }
 }
 
 impl From<duet_engine_strong::Planted> for Planted {
@@ -89,7 +97,7 @@ impl Settings {
             Some(Planted::Strong(bug)) => self.strong.planted = Some(bug),
             Some(Planted::Eventual(bug)) => self.eventual.replica.planted = Some(bug),
             Some(Planted::Router(bug)) => self.router.planted = Some(bug),
-            None => {}
+            Some(Planted::WayIn(_)) | None => {}
         }
         self
     }

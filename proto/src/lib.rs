@@ -59,6 +59,7 @@ pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
 pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
+pub use planted::WayInBug;
 pub use policy::{
     Amount, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards, Usage, WhenFull,
 };

@@ -1,4 +1,35 @@
-//! The macro with which product code marks a bug that a test can plant.
+//! The marks in product code for bugs that a test can plant.
+
+use std::cell::Cell;
+
+thread_local! {
+    static PLANTED: Cell<Option<WayInBug>> = const { Cell::new(None) };
+}
+
+/// A bug of etcd's API or of the command line. These have no settings that could name it, so it belongs to the thread. Only
+/// the simulation plants one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WayInBug {
+    /// Sends a change to a watcher of an eventual namespace before the other members have it.
+    EventBeforeCopies,
+    /// Imports a counter by an addition.
+    ImportsAdd,
+    /// Restores a closed cluster or namespace as an open one.
+    RestoresOpen,
+}
+
+impl WayInBug {
+    /// Sets the bug of this thread.
+    pub fn plant(bug: Option<WayInBug>) {
+        PLANTED.set(bug);
+    }
+
+    /// Returns whether this thread has the bug.
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+}
 
 /// Runs the statement only if a test has planted this bug.
 ///

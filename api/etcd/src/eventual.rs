@@ -46,6 +46,7 @@ use crate::{
     kv::{after, lifetime, read_limit},
     namespace::{Done, EtcdNamespace, ReadPoint, read_consistency, unexpected},
     positions::Positions,
+    spread::Spread,
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
@@ -58,7 +59,7 @@ const LONGEST_S: u64 = (1 << TIME_BITS) - 1;
 /// A client that continues from a revision on, and not after it, wants the changes that it was told with this revision.
 /// They may be so much older, in milliseconds.
 const DELAY_MS: u64 = 1000;
-/// The time for which the delete of a range waits for another member, and then for its writes.
+/// The time for which the delete of a range, or an event, waits for another member, and then for its writes.
 const GATHER: Duration = Duration::from_millis(500);
 /// How many revisions of other nodes are remembered.
 const SOUGHT: usize = 10_000;
@@ -130,6 +131,7 @@ pub(crate) struct Eventual {
     used: Mutex<BTreeSet<LeaseId>>,
     /// Leases that were granted here, each with its end if it is never renewed.
     granted: Mutex<BTreeMap<LeaseId, Instant>>,
+    pub(crate) spread: Spread,
 }
 
 impl Eventual {
@@ -256,20 +258,23 @@ impl EtcdNamespace {
     /// The delete of a range removes only the keys that its member has. A client with several addresses has no session, and
     /// may just have written one through another member.
     pub(crate) async fn gather(&self) -> Option<NodeId> {
-        let ask = async |member, tokens| {
-            let request =
-                DataRequest { tokens, ..DataRequest::new(self.name().clone(), Op::Batch { actions: Vec::new() }) };
-            match self.monitor(Route::Node(member), Operation::Data(request, Constraint::None), GATHER).await {
-                Ok(Response::Data(answer)) => Some((member, answer.meta.token?)),
-                _ => None,
-            }
-        };
+        let ask = async |member, tokens| Some((member, self.token_of(member, tokens).await?));
         let tokens = join_all(self.members().into_iter().map(|member| ask(member, Vec::new()))).await;
         let tokens: BTreeMap<NodeId, Token> = tokens.into_iter().flatten().collect();
         let (&member, own) = tokens.get_key_value(&self.node()).or_else(|| tokens.first_key_value())?;
         let missing = tokens.values().filter(|token| token.epoch == own.epoch && *token != own);
         join_all(missing.map(|token| ask(member, vec![token.clone()]))).await;
         Some(member)
+    }
+
+    /// Waits until a member has the writes of some tokens, and returns its own token. Returns `None` if it does not answer.
+    pub(crate) async fn token_of(&self, member: NodeId, tokens: Vec<Token>) -> Option<Token> {
+        let request =
+            DataRequest { tokens, ..DataRequest::new(self.name().clone(), Op::Batch { actions: Vec::new() }) };
+        match self.monitor(Route::Node(member), Operation::Data(request, Constraint::None), GATHER).await {
+            Ok(Response::Data(answer)) => answer.meta.token,
+            _ => None,
+        }
     }
 
     /// Returns a position before all changes that a client lacks which wants those from the revision `first` on. `None` if

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Consistency, KeyRange, Lifetime, Mode, Op, Outcome, ScanLimit, limits,
+    Action, ActionResult, BatchResult, Consistency, Error, KeyRange, Lifetime, Mode, Op, Outcome, ScanLimit, limits,
     next_key,
 };
 use parking_lot::Mutex;
@@ -345,8 +345,13 @@ impl EtcdNamespace {
         if revision > now.revision {
             return Err(error::future_revision());
         }
-        self.run(Consistency::Linearizable, Op::Compact { revision }).await?;
-        Ok(CompactionResponse { header: self.header(now) })
+        match self.ask(Consistency::Linearizable, Op::Compact { revision }).await {
+            // A new namespace begins at revision 1. In etcd, that does not count as a compaction.
+            Ok(_) | Err(Error::Compacted { first: Some(1), .. }) => {
+                Ok(CompactionResponse { header: self.header(now) })
+            }
+            Err(failed) => Err(error::status(&failed)),
+        }
     }
 }
 

@@ -52,6 +52,7 @@ mod room;
 mod server;
 mod service;
 mod snapshot;
+mod spread;
 mod txn;
 mod wait_queue;
 mod watch;

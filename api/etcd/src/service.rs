@@ -179,7 +179,7 @@ impl Api {
     }
 }
 
-/// The service `KV` of a node without a listener, for the simulation. Each request needs a [`Caller`] as an extension.
+/// The services `KV` and `Watch` of a node without a listener, for the simulation. Each request needs a [`Caller`] as an extension.
 #[derive(Debug)]
 pub struct KvService(Api);
 
@@ -188,6 +188,15 @@ impl KvService {
     #[must_use]
     pub fn new(host: Arc<dyn Host>) -> KvService {
         KvService(Api::new(host, std::env::temp_dir(), Arc::new(Users::new(duet_front::Access::default()))))
+    }
+
+    /// Opens a stream of watches with one request.
+    pub async fn watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> impl Stream<Item = Result<WatchResponse, Status>> + use<> {
+        let space = self.0.of(request.metadata(), request.extensions()).await;
+        self.0.watch(space, futures::stream::iter([Ok(request.into_inner())]), false, &Room::default())
     }
 
     /// Returns the calls of the service.

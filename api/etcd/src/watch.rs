@@ -511,16 +511,20 @@ impl Follower {
             return self.compacted(None).await;
         }
         self.cursor = page.next;
-        let mut events = Vec::with_capacity(page.events.len());
+        let (mut events, mut stamps) = (Vec::with_capacity(page.events.len()), Vec::new());
         for event in page.events {
             let WatchEvent::Changed(change) = event else { continue };
             let kind = if change.value.is_some() { FilterType::Noput } else { FilterType::Nodelete };
             let wanted = self.mode == Mode::Eventual || change.revision >= self.first;
             if wanted && !self.request.filters.contains(&kind.into()) {
+                stamps.extend((self.mode == Mode::Eventual).then_some(change.stamp));
                 // Right after a switch, the namespace has no history yet. An event without its value would be wrong.
                 let Some(event) = self.event(change, now) else { return self.compacted(None).await };
                 events.push(event);
             }
+        }
+        if !stamps.is_empty() && !duet_proto::WayInBug::EventBeforeCopies.is_planted() {
+            Box::pin(self.space.spread(self.epoch, stamps)).await;
         }
         let header = self.space.header(now);
         let response = |events, fragment| WatchResponse {

@@ -580,6 +580,18 @@ fn refused(watch: &Value, reason: &str) -> Result<()> {
 }
 
 #[test]
+fn a_new_namespace_can_be_compacted() -> Result<()> {
+    let (cluster, _ports, urls) = serving("orders")?;
+    duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
+    let ask = |call: &str, document| curl(&[], &format!("{}/v3/kv/{call}", urls[0]), &document);
+    let is_done = |revision: u64| Ok(ask("compaction", json!({ "revision": revision }))?["header"].is_object());
+    until("revision 0 is compacted", || is_done(0))?;
+    ask("put", json!({ "key": "YQ==" }))?;
+    ensure!([is_done(1)?, is_done(2)?, is_done(2)?, is_done(0)?] == [true, true, false, false]);
+    Ok(())
+}
+
+#[test]
 fn a_refused_watch_has_a_header_and_a_reason() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;

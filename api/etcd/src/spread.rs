@@ -1,0 +1,73 @@
+//! Holds back the events of an eventual namespace until the other members have their writes.
+//!
+//! Programs such as Traefik read all their keys again when a watch reports a change. A client with several addresses sends
+//! that read to another member, and has no session that would make this member wait:
+//!
+//! ```text
+//!   without:  put on A ─► event from A ─► read on B: the old value ─► B gets the write, and no event follows
+//! ```
+//!
+//! All watches of a node share one request to each member. A member that does not answer is left out for a while, so that a
+//! partition delays few events.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use duet_proto::{Epoch, Hlc, NodeId, Stamp, Token};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::namespace::EtcdNamespace;
+
+/// The time for which a member is left out after it has not answered.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// The latest write of each node.
+type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
+
+/// The writes that the watches of a namespace have seen on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Spread {
+    wanted: Mutex<Latest>,
+    /// Locked while the members are asked.
+    asked: tokio::sync::Mutex<Asked>,
+}
+
+#[derive(Debug, Default)]
+struct Asked {
+    writes: Latest,
+    /// The members that are left out, with the end of that time.
+    silent: BTreeMap<NodeId, Instant>,
+}
+
+impl EtcdNamespace {
+    /// Waits until all members that answer have these writes of an epoch.
+    pub(crate) async fn spread(&self, epoch: Epoch, mut stamps: Vec<Stamp>) {
+        let spread = &self.eventual().spread;
+        // All members have begun the epoch with the writes of earlier ones.
+        stamps.retain(|stamp| stamp.epoch == epoch);
+        for stamp in &stamps {
+            spread
+                .wanted
+                .lock()
+                .entry(stamp.node)
+                .and_modify(|at| *at = (epoch, stamp.hlc).max(*at))
+                .or_insert((epoch, stamp.hlc));
+        }
+        let mut asked = spread.asked.lock().await;
+        if stamps.iter().all(|stamp| asked.writes.get(&stamp.node) >= Some(&(epoch, stamp.hlc))) {
+            return;
+        }
+        let wanted = spread.wanted.lock().clone();
+        let is_new = |(node, at): &(&NodeId, &(Epoch, Hlc))| at.0 == epoch && asked.writes.get(node) != Some(at);
+        let token =
+            Token { epoch, seen: wanted.iter().filter(is_new).map(|(node, (_, hlc))| (*node, *hlc)).collect() };
+        asked.silent.retain(|_, until| *until > Instant::now());
+        let mut members = self.members();
+        members.retain(|member| *member != self.node() && !asked.silent.contains_key(member));
+        let answers = join_all(members.iter().map(|member| self.token_of(*member, vec![token.clone()]))).await;
+        let silent = members.into_iter().zip(answers).filter(|(_, answer)| answer.is_none());
+        asked.silent.extend(silent.map(|(member, _)| (member, Instant::now() + SILENCE)));
+        asked.writes = wanted;
+    }
+}
