@@ -3,18 +3,23 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
-use duet_proto::{Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention, Safeguards};
+use duet_proto::{
+    KeyRange, LateState, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention, Safeguards,
+};
 use duet_report::{
     collect::report,
     past::{self, Late},
     status::{MemberRow, Report, word},
 };
+use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     args::{History, Ns},
     commands::{switch, terms, verify},
+    entries::next_item,
     failure::{Exit, Failure},
     output::{Printer, counted, span, table},
     prompt::confirm,
@@ -189,13 +194,36 @@ async fn late_writes(client: &Client, switches: &SwitchInfo) -> LateWrites {
         async move { (node, admin.late(name.as_str(), node, LATE).await) }
     });
     let mut late = LateWrites { writes: Vec::new(), unreachable: BTreeMap::new() };
-    for (node, answer) in futures::future::join_all(ask).await {
+    let answers = futures::future::join_all(ask).await;
+    let deadline = Instant::now() + client.options().timeout;
+    for (node, answer) in answers {
         match answer {
-            Ok(writes) => late.writes.extend(writes.into_iter().map(|write| Late::of(node, write))),
+            Ok(writes) => {
+                let judge = async |write: LateWrite| {
+                    let superseded = is_superseded(client, name, &write, deadline).await;
+                    Late::of(node, write, superseded)
+                };
+                late.writes.extend(stream::iter(writes).map(judge).buffered(64).collect::<Vec<_>>().await);
+            }
             Err(error) => drop(late.unreachable.insert(node, error.to_string())),
         }
     }
     late
+}
+
+/// Returns whether a late write was merged, and its key shows a newer write. Returns `None` for a typed value, in which
+/// several writes count, and if the key cannot be read.
+async fn is_superseded(client: &Client, name: &NamespaceName, write: &LateWrite, deadline: Instant) -> Option<bool> {
+    let namespace = client.namespace(name.as_str()).ok().filter(|_| write.state == LateState::Brought)?;
+    let look = async {
+        let mut items = namespace.items(KeyRange::key(write.key.clone())).page(1);
+        if next_item(&mut items).await.ok()?.is_some() {
+            return None;
+        }
+        let found = namespace.get(write.key.clone()).await.ok()?;
+        Some(found.map_or(!write.tombstone, |found| found.stamp > write.stamp))
+    };
+    timeout_at(deadline, look).await.ok()?
 }
 
 impl LateWrites {

@@ -66,6 +66,8 @@ pub struct Late {
     pub version: String,
     pub deletes: bool,
     pub state: duet_proto::LateState,
+    /// Whether it was merged, but a newer write has the key now. `None` if that is not known.
+    pub superseded: Option<bool>,
 }
 
 impl Document {
@@ -126,9 +128,9 @@ impl Past {
 }
 
 impl Late {
-    pub fn of(node: NodeId, write: LateWrite) -> Late {
+    pub fn of(node: NodeId, write: LateWrite, superseded: Option<bool>) -> Late {
         let LateWrite { key, stamp, tombstone, state } = write;
-        Late { node, key: Text(key), version: stamp.to_string(), deletes: tombstone, state }
+        Late { node, key: Text(key), version: stamp.to_string(), deletes: tombstone, state, superseded }
     }
 }
 
@@ -214,7 +216,8 @@ pub fn render(info: &SwitchInfo) -> String {
 pub fn render_late(late: &[Late]) -> String {
     let rows = late.iter().map(|write| {
         let what = if write.deletes { "deletes" } else { "puts" };
-        vec![write.node.to_string(), word(write.state), what.into(), escape(&write.key.0), write.version.clone()]
+        let state = if write.superseded == Some(true) { "superseded".into() } else { word(write.state) };
+        vec![write.node.to_string(), state, what.into(), escape(&write.key.0), write.version.clone()]
     });
     table(&[">NODE", "STATE", "", "KEY", "VERSION"], rows)
 }

@@ -245,6 +245,13 @@ async fn a_member_that_was_left_out_returns() -> Result<()> {
         let mut direct = cluster.direct(3).await?;
         let contested = direct.get(NAMESPACE, "contested", Consistency::Linearizable).await??;
         ensure!(contested.is_some_and(|(_, value)| value == "after"), "a late write has replaced a later one");
+        let shown = cluster.duet(None, &["ns", "show", NAMESPACE, "--late"])?.output()?;
+        let shown = String::from_utf8(shown.stdout)?;
+        let has = |state: &str, key: &str| shown.lines().any(|line| line.contains(state) && line.contains(key));
+        ensure!(
+            has("superseded", "contested") && has("brought", "alone-299") && !has("superseded", "alone"),
+            "{shown}"
+        );
         let keys = ledger.verify(&namespace).await?;
         println!("late writes: {}; {keys} keys verified", ledger.tally());
         Ok(())

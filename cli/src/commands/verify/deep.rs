@@ -15,7 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::MemberRow;
+use super::{MemberRow, mixed::Mixed};
 use crate::{
     commands::records::Name,
     entries::next_item,
@@ -42,6 +42,8 @@ pub(crate) struct Deep {
     pub(crate) differing: u64,
     /// The first of them.
     pub(crate) first: Vec<Difference>,
+    /// The keys with two types. They are no difference between members.
+    pub(crate) two_types: Mixed,
 }
 
 /// A key that is not the same on all members.
@@ -78,7 +80,7 @@ impl Deep {
         if self.differing > self.first.len() as u64 {
             text += &format!("… and {} more\n", count(self.differing - self.first.len() as u64));
         }
-        text
+        text + &self.two_types.render()
     }
 }
 
@@ -139,6 +141,7 @@ pub(super) async fn run(client: &Client, info: &NamespaceInfo, members: &[Member
         left_out: left_out.iter().map(|m| m.node).collect(),
         differing: 0,
         first: Vec::new(),
+        two_types: Mixed::default(),
     };
     let mut doubtful = Vec::new();
     while let Some(key) = cursors.iter().filter_map(|c| c.next.as_ref()).map(|(name, ..)| name.clone()).min() {
@@ -160,6 +163,9 @@ pub(super) async fn run(client: &Client, info: &NamespaceInfo, members: &[Member
         }
     }
     settle(&namespace, &nodes, doubtful, &mut found).await?;
+    if let Some(node) = nodes.first() {
+        found.two_types = Mixed::find(&namespace.on(*node)).await?;
+    }
     bar.finish_and_clear();
     found.records = cursors.iter().map(|c| (c.node, c.read)).collect();
     Ok(found)
@@ -293,7 +299,9 @@ mod tests {
             values_differ: false,
         };
         let records = BTreeMap::from([(NodeId(1), 1200), (NodeId(2), 1199)]);
-        let text = Deep { records, left_out: vec![], differing: 3, first: vec![difference] }.render();
+        let text =
+            Deep { records, left_out: vec![], differing: 3, first: vec![difference], two_types: Mixed::default() }
+                .render();
         assert!(text.contains("2,399 records of 2 members"), "{text}");
         assert!(text.contains("✗ a\\tb\tnode 1: 1-5.0-1, node 2: nothing") && text.contains("and 2 more"), "{text}");
     }

@@ -6,6 +6,7 @@
 
 mod counts;
 mod deep;
+mod mixed;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -72,6 +72,11 @@ fn a_key_with_two_types_is_restored() -> Result<()> {
     let restore = format!("restore {backup} --yes");
     site.all("ops", &["ns delete carts --yes", &restore, &restore, "ns verify carts"])?;
     ensure!(site.succeed("ops", "export carts -")? == saved);
+    site.all("ops", &["put carts a 1", "add carts b 1", "put carts z 1"])?;
+    let found = || Ok::<_, anyhow::Error>(site.json("ops", "ns verify carts --deep")?["deep"]["two_types"].clone());
+    ensure!(found()? == json!({ "keys": 1, "first": ["visits"] }), "{}", found()?);
+    site.succeed("ops", "del carts visits")?;
+    ensure!(found()?["keys"] == 0 && !site.succeed("ops", "export carts -")?.contains("visits"));
     Ok(())
 }
 
