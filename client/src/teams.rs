@@ -218,6 +218,14 @@ impl Admin {
         Ok(head.and_then(|head| audit::Chain::decode(&head.value)).unwrap_or_default())
     }
 
+    /// Notes in the audit log that this client begins a backup of so many namespaces. It needs feature level 4, but no quorum.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn note_backup(&self, namespaces: u64) -> Result<(), ClientError> {
+        self.done(proto::Admin::NoteBackup { namespaces }).await
+    }
+
     fn catalog(&self) -> Result<crate::Namespace, ClientError> {
         Ok(Client { shared: self.shared.clone() }.namespace(NamespaceName::SYSTEM)?.timeout(self.timeout))
     }

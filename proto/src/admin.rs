@@ -193,6 +193,11 @@ pub enum Admin {
         /// The namespace.
         name: NamespaceName,
     },
+    /// Notes in the audit log that the client begins a backup.
+    NoteBackup {
+        /// The number of namespaces that it saves.
+        namespaces: u64,
+    },
 }
 
 impl Admin {
@@ -200,7 +205,11 @@ impl Admin {
     #[must_use]
     pub fn namespace(&self) -> Option<&NamespaceName> {
         match self {
-            Admin::ListNamespaces | Admin::AddNode { .. } | Admin::RemoveNode { .. } | Admin::SetLevel { .. } => None,
+            Admin::ListNamespaces
+            | Admin::AddNode { .. }
+            | Admin::RemoveNode { .. }
+            | Admin::SetLevel { .. }
+            | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
                 name.as_ref()
             }
@@ -245,6 +254,7 @@ impl Admin {
                 | Admin::Recount { .. }
                 | Admin::ShowSafeguards { .. }
                 | Admin::ListComparing { .. }
+                | Admin::NoteBackup { .. }
         )
     }
 
@@ -266,7 +276,8 @@ impl Admin {
             | Admin::SetRestoring { .. }
             | Admin::RaiseRevision { .. }
             | Admin::ShowSafeguards { .. }
-            | Admin::ListComparing { .. } => 4,
+            | Admin::ListComparing { .. }
+            | Admin::NoteBackup { .. } => 4,
             _ => 1,
         }
     }

@@ -35,6 +35,8 @@ impl Level {
     pub const SAFEGUARDS: Level = Level::ABORTS;
     /// The same level, for counters that are set, and for deletes of typed values that hold against late writes.
     pub const FINAL_DELETES: Level = Level::ABORTS;
+    /// A user can be tied to the key of a certificate.
+    pub const TIED_USERS: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;
 

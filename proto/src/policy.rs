@@ -77,7 +77,11 @@ impl fmt::Display for QuotaLimit {
             QuotaLimit::Requests(limit) => write!(f, "requests, {} per second: try again later", count(limit)),
             QuotaLimit::Watches(limit) => write!(f, "watches, {} on each node: end another watch", count(limit)),
             QuotaLimit::Changes(limit) => {
-                write!(f, "administration, {} and then one per second: try again later", counted(limit, "change"))
+                write!(
+                    f,
+                    "administration, {} and then at most one per second: try again later",
+                    counted(limit, "change")
+                )
             }
         }
     }

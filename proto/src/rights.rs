@@ -141,12 +141,30 @@ impl Grant {
     }
 }
 
-/// The hash of a password, of the kind bcrypt. It is empty where a client may not see it.
+/// The hash of a password, of the kind bcrypt. It is empty where a client may not see it. In its place, a user may have
+/// the [hash of a certificate's key](PasswordHash::of_key).
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PasswordHash(pub String);
 
 impl PasswordHash {
+    const KEY: &str = "$key$";
+
+    /// Returns the entry of a user who is tied to a public key with this SHA-256. No password fits it.
+    #[must_use]
+    pub fn of_key(sha256: &[u8; 32]) -> PasswordHash {
+        let digits = sha256.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        PasswordHash(
+            PasswordHash::KEY.chars().chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16))).collect(),
+        )
+    }
+
+    /// Returns whether this is the hash of a public key, which is no secret.
+    #[must_use]
+    pub fn is_of_key(&self) -> bool {
+        self.0.strip_prefix(PasswordHash::KEY).is_some_and(|digits| digits.len() == 64)
+    }
+
     /// Returns a number that changes with the hash.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {

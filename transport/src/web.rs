@@ -34,6 +34,12 @@ impl WebTls {
         names.next().is_none().then(|| name.to_owned())
     }
 
+    /// Returns the public key in a client's certificate, as its `SubjectPublicKeyInfo`.
+    #[must_use]
+    pub fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Option<&'a [u8]> {
+        Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.tbs_certificate.subject_pki.raw)
+    }
+
     /// Reads a certificate and its private key, in the forms that [`Tls::load`](crate::Tls::load) accepts. If there is a
     /// file with authorities for `clients`, each client needs a certificate of one of them.
     ///

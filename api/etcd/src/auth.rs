@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use duet_front::{Caller, Denied, PASSWORD_BYTES};
+use duet_front::{Caller, Denied, PASSWORD_BYTES, tie};
 use duet_proto::{
     Admin, Consistency, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Response, Right,
     RightsChange, RightsFault, RightsTable, Who,
@@ -101,13 +101,17 @@ impl Auth<'_> {
         Ok(pb::AuthDisableResponse { header: self.change(RightsChange::SetClosed(false)).await? })
     }
 
-    pub(crate) async fn user_add(self, request: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse, Status> {
+    pub(crate) async fn user_add(
+        self,
+        caller: &Caller,
+        request: pb::AuthUserAddRequest,
+    ) -> Result<pb::AuthUserAddResponse, Status> {
         self.administer("add user").await?;
         if request.name.is_empty() {
             return Err(error::no_user());
         }
         let password = match request.options.is_some_and(|options| options.no_password) {
-            true => None,
+            true => tie(&*self.api.gate().policy(), &request.name, caller),
             false => Some(self.hash(request.password, &request.hashed_password).await?),
         };
         Ok(pb::AuthUserAddResponse { header: self.change(RightsChange::AddUser(request.name, password)).await? })

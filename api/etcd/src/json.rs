@@ -175,12 +175,12 @@ impl Gateway {
             "maintenance/hash" | "maintenance/hashkv" => {
                 answer("HashKVResponse", &cluster::hash(&space, read("HashKVRequest", &body)?).await?)
             }
-            _ => Box::pin(call_auth(Auth { api, space: &space }, name, &body)).await,
+            _ => Box::pin(call_auth(Auth { api, space: &space }, &self.caller, name, &body)).await,
         }
     }
 }
 
-async fn call_auth(auth: Auth<'_>, name: &str, body: &[u8]) -> Result<Response, Status> {
+async fn call_auth(auth: Auth<'_>, caller: &Caller, name: &str, body: &[u8]) -> Result<Response, Status> {
     macro_rules! call {
         ($message:literal, $call:ident) => {
             answer(concat!($message, "Response"), &auth.$call(read(concat!($message, "Request"), body)?).await?)
@@ -189,7 +189,9 @@ async fn call_auth(auth: Auth<'_>, name: &str, body: &[u8]) -> Result<Response, 
     match name {
         "auth/enable" => call!("AuthEnable", enable),
         "auth/disable" => call!("AuthDisable", disable),
-        "auth/user/add" => call!("AuthUserAdd", user_add),
+        "auth/user/add" => {
+            answer("AuthUserAddResponse", &auth.user_add(caller, read("AuthUserAddRequest", body)?).await?)
+        }
         "auth/user/get" => call!("AuthUserGet", user_get),
         "auth/user/list" => call!("AuthUserList", user_list),
         "auth/user/delete" => call!("AuthUserDelete", user_delete),

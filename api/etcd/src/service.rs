@@ -309,7 +309,6 @@ service! { auth_server::Auth {
         |api, space, request| Auth { api, space }.enable(request);
     auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse =
         |api, space, request| Auth { api, space }.disable(request);
-    user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse = |api, space, request| Auth { api, space }.user_add(request);
     user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse = |api, space, request| Auth { api, space }.user_get(request);
     user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse = |api, space, request| Auth { api, space }.user_list(request);
     user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse =
@@ -336,6 +335,15 @@ service! { auth_server::Auth {
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         auth::authenticate(self, caller(&extensions)?, request).await.map(Response::new)
+    }
+
+    async fn user_add(
+        &self,
+        request: Request<pb::AuthUserAddRequest>,
+    ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let space = &self.of(&metadata, &extensions).await?;
+        Auth { api: self, space }.user_add(caller(&extensions)?, request).await.map(Response::new)
     }
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {

@@ -20,6 +20,8 @@ pub struct Caller {
     pub namespace: Option<NamespaceName>,
     /// The common name in the client's certificate.
     pub certified: Option<Arc<str>>,
+    /// The SHA-256 of the public key in that certificate.
+    pub key: Option<[u8; 32]>,
     contexts: Arc<Mutex<VecDeque<Arc<ClientContext>>>>,
 }
 
@@ -27,7 +29,7 @@ impl Caller {
     /// Returns a client without a certificate.
     #[must_use]
     pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
-        Caller { address, namespace, certified: None, contexts: Arc::default() }
+        Caller { address, namespace, certified: None, key: None, contexts: Arc::default() }
     }
 
     /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.

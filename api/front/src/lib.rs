@@ -16,6 +16,7 @@ mod caller;
 mod certificates;
 mod host;
 mod listener;
+mod tied_roots;
 mod tokens;
 mod users;
 
@@ -23,4 +24,5 @@ pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
 pub use host::{Call, Host, Origin, Route};
 pub use listener::{Front, FrontError, Listener, Protocol, Settings, Stream};
+pub use tied_roots::tie;
 pub use users::{Access, AccessError, Denied, PASSWORD_BYTES, Users, person};

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
 use duet_proto::NamespaceName;
 use duet_transport::WebTls;
 use tokio::{
@@ -278,6 +279,8 @@ impl<S: Protocol> Shared<S> {
         let chain: Vec<_> =
             session.peer_certificates().unwrap_or_default().iter().map(|der| der.clone().into_owned()).collect();
         caller.certified = chain.first().and_then(WebTls::common_name).map(Into::into);
+        let key = chain.first().and_then(WebTls::public_key);
+        caller.key = key.and_then(|key| digest(&SHA256, key).as_ref().try_into().ok());
         let revoked = async move {
             let mut look = interval(LOOK);
             loop {

@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
-    Caller,
+    Caller, tied_roots,
     tokens::{Holder, Token},
 };
 
@@ -155,7 +155,8 @@ impl Access {
             caller.certified.as_deref().and_then(|name| qualified(name, connection, policy))
             && (policy.is_closed(&namespace) || !has_users(&namespace))
         {
-            return Ok(Guest { namespace, user: Some((user.into(), Proof::Certificate)) });
+            let proof = tied_roots::proof(policy, &namespace, user, caller.key.as_ref());
+            return Ok(Guest { namespace, user: Some((user.into(), proof)) });
         }
         match connection {
             // A namespace with users is not open to everybody else.

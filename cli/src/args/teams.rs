@@ -196,6 +196,9 @@ pub(crate) struct Audit {
     /// Only entries of this user; searches the whole log
     #[arg(long)]
     pub(crate) user: Option<String>,
+    /// Also show the steps that nodes take by themselves; JSON always has them
+    #[arg(long)]
+    pub(crate) all: bool,
     /// Wait for further entries until Ctrl-C
     #[arg(long, short)]
     pub(crate) follow: bool,

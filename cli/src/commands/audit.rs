@@ -71,8 +71,9 @@ impl Reader<'_> {
             self.broken.get_or_insert(why);
         }
         (self.first, self.end) = (self.first.or(Some(number)), Chain::after(number, line));
-        let Audit { namespace, user, verify, .. } = self.verb;
+        let Audit { namespace, user, verify, all, .. } = self.verb;
         if !verify
+            && (*all || user.is_some() || self.printer.json() || !is_step_of_node(&event))
             && (namespace.is_none() || *namespace == event.namespace)
             && (user.is_none() || *user == event.user)
         {
@@ -99,13 +100,22 @@ impl Reader<'_> {
     }
 }
 
+fn is_step_of_node(event: &AuditEvent) -> bool {
+    event.address.is_none() && ["report replica", "advance level", "register node"].contains(&&*event.action)
+}
+
+/// Returns whether the keys of an entry are those of a request for data. Other entries name rows of the catalog.
+fn has_keys_of_data(event: &AuditEvent) -> bool {
+    ["get", "scan", "put", "delete", "txn", "write", "read", "watch"].contains(&&*event.action)
+}
+
 /// Returns an entry as one line for people.
 fn render(number: u64, event: &AuditEvent) -> String {
     let AuditEvent { time_ms, user, address, namespace, action, key, range_end, more_keys, outcome, detail, .. } =
         event;
     let mut what = action.clone();
     // The detail of a change or a refusal says more than the key.
-    match (detail, key) {
+    match (detail, key.as_ref().filter(|_| has_keys_of_data(event))) {
         (Some(detail), _) => what += &format!(": {detail}"),
         (None, Some(key)) => {
             what += &format!(" {key}{}", range_end.as_ref().map_or(String::new(), |end| format!("..{end}")));

@@ -70,10 +70,16 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
             verb.dir.display()
         )));
     }
+    let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
+    if let Some(error) =
+        client.admin().note_backup(all.len() as u64).await.err().filter(|error| !is_unsupported(error))
+    {
+        say(format!("warning: the audit log may lack this backup, because {error}"));
+    }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new() };
     let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
     let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
-    for info in all.iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting) {
+    for info in &all {
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
         // Without a majority, the records matter more.
         let safeguards = if verb.local { None } else { Some(client.admin().safeguards(info.name.as_str()).await) };

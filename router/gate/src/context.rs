@@ -16,18 +16,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Gate, Permit, Planted,
+    Gate, Permit, Planted, changes,
     event::{action, describe},
     gate::Tenant,
     needs::{self, AdminNeed},
     privileges::Privileges,
-    rate::Pace,
     whoami,
 };
-
-/// The changes of the catalog that the administrators of one namespace may make. Without a limit, they could push all
-/// other entries out of the audit log.
-const CHANGES: Pace = Pace { period: Duration::from_secs(1), burst: 2000 };
 
 /// Returns the keys of a lease.
 pub type LeaseKeys<'a> = &'a (dyn Fn(LeaseId) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> + Sync);
@@ -393,9 +388,15 @@ impl NamespaceAccess {
     }
 
     fn count_change(&self) -> Result<(), Error> {
-        match self.tenant.as_ref().is_none_or(|tenant| tenant.changes.lock().take(CHANGES, Instant::now())) {
+        let (gate, now) = (&self.client.gate, Instant::now());
+        let nodes = gate.policy().nodes();
+        match self
+            .tenant
+            .as_ref()
+            .is_none_or(|tenant| tenant.changes.lock().take(&mut gate.changes.lock(), nodes, now))
+        {
             true => Ok(()),
-            false => Err(self.exceeded(QuotaLimit::Changes(CHANGES.burst.into()))),
+            false => Err(self.exceeded(QuotaLimit::Changes(changes::OWN.burst.into()))),
         }
     }
 

@@ -23,6 +23,7 @@ use tokio::{
 
 use crate::{
     ClientContext, Demand, Files, Planted, Policy,
+    changes::Changes,
     comparisons::Comparisons,
     event::bounds,
     fair_queue::{Demands, FairQueue},
@@ -75,6 +76,8 @@ pub struct Gate {
     pub(crate) demands: Demands,
     pub(crate) recorder: Recorder,
     pub(crate) delayed: AtomicU64,
+    /// The changes of the catalog that administrators of namespaces have made here.
+    pub(crate) changes: Mutex<Rate>,
     refusals: Mutex<Refusals>,
     refused: Notify,
 }
@@ -85,7 +88,7 @@ pub(crate) struct Tenant {
     id: NamespaceId,
     pub(crate) fair_queue: Arc<FairQueue>,
     pub(crate) requests: Mutex<Rate>,
-    pub(crate) changes: Mutex<Rate>,
+    pub(crate) changes: Mutex<Changes>,
     pub(crate) watches: AtomicU64,
     pub(crate) comparisons: Mutex<Comparisons>,
 }
@@ -117,6 +120,7 @@ impl Gate {
             demands: Demands::default(),
             recorder: Recorder::new(config.files.clone()),
             delayed: AtomicU64::new(0),
+            changes: Mutex::default(),
             refusals: Mutex::default(),
             refused: Notify::new(),
             config,

@@ -20,6 +20,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod changes;
 mod comparisons;
 mod context;
 mod event;

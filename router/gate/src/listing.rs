@@ -78,7 +78,8 @@ fn part(realm: &RightsTable, me: Option<&User>, chosen: impl Fn(&Grant, bool) ->
 }
 
 fn hidden(user: &User) -> User {
-    User { password: user.password.as_ref().map(|_| PasswordHash::default()), roles: user.roles.clone() }
+    let hide = |hash: &PasswordHash| if hash.is_of_key() { hash.clone() } else { PasswordHash::default() };
+    User { password: user.password.as_ref().map(hide), roles: user.roles.clone() }
 }
 
 /// Returns a client's user, and all its grants.

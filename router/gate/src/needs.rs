@@ -119,7 +119,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::SetLevel { .. }
         | Admin::ChangeRights { name: None, .. }
         | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
-        Admin::ShowRights { .. } => AdminNeed::Nothing,
+        Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,
         Admin::ListNamespaces => AdminNeed::SomeGrant,
         Admin::ShowNamespace { name }
         | Admin::ShowSwitch { name }

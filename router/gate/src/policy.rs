@@ -1,6 +1,6 @@
 //! What the gate needs of the catalog.
 
-use duet_proto::{NamespaceId, NamespaceName, NamespacePolicy, RightsTable};
+use duet_proto::{Level, NamespaceId, NamespaceName, NamespacePolicy, RightsTable};
 
 /// The catalog as of one moment.
 pub trait Policy: Send + Sync + 'static {
@@ -23,6 +23,16 @@ pub trait Policy: Send + Sync + 'static {
 
     /// Returns the policy of a namespace.
     fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy;
+
+    /// Returns the number of nodes.
+    fn nodes(&self) -> u32 {
+        1
+    }
+
+    /// Returns the feature level of the cluster.
+    fn level(&self) -> Level {
+        Level::NEWEST
+    }
 
     /// Returns the rights table of the cluster.
     fn cluster(&self) -> Option<&RightsTable> {

@@ -126,7 +126,8 @@ fn check(realm: &RightsTable, name: Option<&NamespaceName>) -> Result<(), Error>
             limits::USER_NAME
         ));
     }
-    if !realm.users.values().filter_map(|user| user.password.as_ref()).all(is_bcrypt) {
+    if !realm.users.values().filter_map(|user| user.password.as_ref()).all(|hash| is_bcrypt(hash) || hash.is_of_key())
+    {
         return invalid(format!("the hash of a password must be of the kind bcrypt, with a cost of at most {COST}"));
     }
     for Grant { namespaces, range, rights } in realm.roles.values().flatten() {

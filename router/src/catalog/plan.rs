@@ -156,6 +156,7 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
         | Admin::ListComparing { .. }
+        | Admin::NoteBackup { .. }
         | Admin::Recount { .. } => Ok(Plan::new(Goal::Done)),
         Admin::ShowNamespace { name } | Admin::ShowSwitch { name } => {
             find(view, name)?;

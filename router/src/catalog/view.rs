@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    History, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable,
+    History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable,
     Safeguards, Stamp,
 };
 use imbl::OrdMap;
@@ -72,11 +72,11 @@ impl View {
     pub fn apply(&mut self, key: &Bytes, value: Option<(Stamp, &[u8])>) {
         let Some(decoded) = Key::decode(key) else { return };
         let id = |view: &View| if let Key::Namespace(name) = &decoded { view.id(name) } else { None };
-        let before = id(self);
+        let before = (id(self), self.nodes.len());
         self.replace(key, decoded.clone(), value);
         self.policy_revision += u64::from(
             matches!(decoded, Key::Rights(_) | Key::Policy(_) | Key::Safeguards(_) | Key::Secret)
-                || id(self) != before,
+                || (id(self), self.nodes.len()) != before,
         );
     }
 
@@ -280,6 +280,14 @@ impl Policy for View {
     fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)> {
         let own = self.realms.iter().filter(|(id, _)| **id != NamespaceId::SYSTEM);
         own.filter_map(|(id, entry)| Some((self.by_id.get(id)?, &*entry.record))).collect()
+    }
+
+    fn nodes(&self) -> u32 {
+        self.active().count() as u32
+    }
+
+    fn level(&self) -> Level {
+        self.cluster_level().level
     }
 
     fn is_restoring(&self, name: &NamespaceName) -> bool {

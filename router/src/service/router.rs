@@ -197,6 +197,13 @@ impl Router {
                 return Ok(Response::Ungranted(self.inner.gate.ungranted(name.as_ref())));
             }
             Admin::ListComparing { name } => return Ok(Response::Clients(self.inner.gate.comparing(name))),
+            Admin::NoteBackup { .. } => {
+                // Like a login, this needs no quorum: a backup matters most when there is none.
+                let (gate, (action, detail)) = (&self.inner.gate, duet_gate::describe(&admin));
+                let event = || duet_proto::audit::AuditEvent { detail, ..gate.event(requester, None, action) };
+                gate.note(requester, None, "ok", event);
+                return Ok(Response::Done);
+            }
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }

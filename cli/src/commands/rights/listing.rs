@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duet_client::Client;
+use duet_client::{Client, User};
 use duet_proto::{Grant, Grantee, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, Role};
 use duet_report::status::word;
 use serde::Serialize;
@@ -54,6 +54,15 @@ pub(in crate::commands) async fn whoami(client: &Client, printer: Printer) -> Re
     })
 }
 
+/// Returns the way in which a user proves its name.
+fn proof(user: &User) -> &'static str {
+    match &user.password {
+        Some(hash) if hash.is_of_key() => "key",
+        Some(_) => "password",
+        None => "certificate",
+    }
+}
+
 /// Runs `duet grant list`.
 pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
     let realms = client.admin().rights(only.map(NamespaceName::as_str)).await?;
@@ -61,7 +70,7 @@ pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer:
         let users = realm
             .users
             .iter()
-            .map(|(name, user)| json!({ "name": name, "password": user.password.is_some(), "roles": user.roles }));
+            .map(|(name, user)| json!({ "name": name, "password": proof(user) == "password", "proof": proof(user), "roles": user.roles }));
         let roles = realm
             .roles
             .iter()
@@ -103,8 +112,7 @@ fn rows(NamedRightsTable { namespace, realm }: &NamedRightsTable) -> Vec<Vec<Str
         );
     };
     for (name, user) in &realm.users {
-        let (proof, own) =
-            (if user.password.is_some() { "password" } else { "certificate" }, Grantee::User(name.clone()).role());
+        let (proof, own) = (proof(user), Grantee::User(name.clone()).role());
         if user.roles.is_empty() {
             add(name, proof, "–", grants(""));
         }

@@ -1,7 +1,9 @@
 //! Plans that change rights and policies.
 
 use duet_gate::Policy;
-use duet_proto::{Error, Level, NamespaceId, NamespaceName, NamespacePolicy, RightsChange, RightsTable};
+use duet_proto::{
+    Error, Level, NamespaceId, NamespaceName, NamespacePolicy, PasswordHash, RightsChange, RightsTable,
+};
 
 use super::{Goal, Plan, find, level, protect, safeguards};
 use crate::catalog::{Key, View};
@@ -25,6 +27,9 @@ fn change_table(
     let nothing = RightsTable::default();
     let before = view.rights_table(id).unwrap_or(&nothing);
     let after = duet_gate::changed(before, name, change)?;
+    if after.users.values().filter_map(|user| user.password.as_ref()).any(PasswordHash::is_of_key) {
+        level::needs(view, Level::TIED_USERS, "users that are tied to a key")?;
+    }
     let plan = if after == *before { plan } else { plan.replace(Key::Rights(id), view.realms.get(&id), &after) };
     Ok(match before.closed && !after.closed {
         true => safeguards::end_tokens(plan, view, name.unwrap_or(&NamespaceName::system())),

@@ -39,6 +39,11 @@ fn changes_and_refusals_are_in_a_chain() -> Result<()> {
     ensure!(refusals.len() < 30 && first == ["team-a.shop", "put", "k", "permission_denied"], "{refusals:?}");
     ensure!(refusals[0]["address"].as_str().is_some_and(|address| address.contains("127.0.0.1")));
 
+    site.all("ops", &["ns pin team-a.shop", &format!("backup {}", site.cluster.path("backup").display())])?;
+    until("the backup is noted", || Ok(site.succeed("ops", "audit --user ops")?.contains("back up: ")))?;
+    let (text, all) = (site.succeed("ops", "audit --from 1")?, site.succeed("ops", "audit --from 1 --all")?);
+    ensure!(text.contains("  pin\n") && !text.contains("register node") && all.contains("register node\n"), "{all}");
+
     site.cluster.kill(1)?;
     let log = site.succeed("ops", "-o json audit --from 1")?;
     ensure!(["create namespace", "add user", "wrong_password"].iter().all(|part| log.contains(part)), "{log}");

@@ -23,10 +23,11 @@ fn certificates_name_the_users_of_kamaji_and_cilium() -> Result<()> {
     }
     // Each client is its own authority, so that its common name is free.
     let mut authorities = String::new();
-    for user in ["root", "tenant-1", "remote"] {
+    for user in ["root", "root.other", "tenant-1", "remote"] {
         let key = rcgen::KeyPair::generate()?;
         let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name.push(rcgen::DnType::CommonName, user);
+        params.distinguished_name.push(rcgen::DnType::CommonName, user.trim_end_matches(".other"));
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, user);
         let certificate = params.self_signed(&key)?.pem();
         fs::write(folder.join(format!("{user}.pem")), format!("{certificate}{}", key.serialize_pem()))?;
         authorities += &certificate;
@@ -84,12 +85,24 @@ fn certificates_name_the_users_of_kamaji_and_cilium() -> Result<()> {
         let answer = ask(user, port, call, json!({ "key": base64(key) }))?;
         ensure!(answer == expected, "{user}: {call} {key}: {answer}");
     }
+    // A renewed certificate may have another key, until another team's root has one of its own.
+    let users = |user, port| ask(user, port, "auth/user/list", json!({}));
+    ensure!(users("root.other", 0)? == "ok");
+    site.all("ops", &["grant mesh --open", "user delete root --in mesh"])?;
+    for (call, document) in [
+        ("auth/user/add", json!({ "name": "root", "options": { "no_password": true } })),
+        ("auth/user/grant", json!({ "user": "root", "role": "root" })),
+        ("auth/enable", json!({})),
+    ] {
+        ensure!(ask("root.other", 1, call, document)? == "ok", "{call}");
+    }
+    let answers = [users("root", 0)?, users("root", 1)?, users("root.other", 0)?, users("root.other", 1)?];
+    ensure!(answers == ["ok", denied, denied, "ok"], "{answers:?}");
+    site.succeed("ops", "user password root --in mesh --none")?;
+    ensure!(users("root", 1)? == "ok");
     // A password keeps others from using a certificate with the same name.
     site.succeed("ops", "user password root --in mesh")?;
-    ensure!(
-        [ask("root", 0, "auth/user/list", json!({}))?, ask("root", 1, "auth/user/list", json!({}))?]
-            == ["ok", denied]
-    );
+    ensure!([users("root", 0)?, users("root", 1)?] == ["ok", denied]);
     for (call, document) in
         [("auth/role/delete", json!({ "role": "tenant-1" })), ("auth/user/delete", json!({ "name": "tenant-1" }))]
     {

@@ -1,0 +1,36 @@
+//! The `root` of a namespace that has no password.
+//!
+//! Each team sets up its namespace as it did its etcd: with a certificate whose common name is `root`. The name cannot tell
+//! two teams apart, so a `root` that has added itself is tied to the key of its certificate. A renewed certificate often has
+//! another key. The key therefore counts only while some other namespace has a `root` with a different one.
+
+use duet_gate::Policy;
+use duet_proto::{Level, NamespaceName, PasswordHash, Proof, RightsTable};
+
+use crate::Caller;
+
+/// Returns the entry for a new user without a password, if its client is adding itself as `root`.
+#[must_use]
+pub fn tie(policy: &dyn Policy, user: &str, caller: &Caller) -> Option<PasswordHash> {
+    let is_itself = user == RightsTable::ROOT && caller.certified.as_deref() == Some(user);
+    caller.key.as_ref().filter(|_| is_itself && policy.level() >= Level::TIED_USERS).map(PasswordHash::of_key)
+}
+
+/// Returns what a certificate with the name of a user proves in a namespace.
+pub(crate) fn proof(policy: &dyn Policy, namespace: &NamespaceName, user: &str, key: Option<&[u8; 32]>) -> Proof {
+    let Some(own) = policy.rights_table_of(namespace).and_then(|table| tied_key(table, user)) else {
+        return Proof::Certificate;
+    };
+    let is_contested = || {
+        policy.rights_tables().into_iter().filter_map(|(_, table)| tied_key(table, user)).any(|other| other != own)
+    };
+    if key.is_some_and(|key| PasswordHash::of_key(key) == *own) || !is_contested() {
+        Proof::Password(own.fingerprint())
+    } else {
+        Proof::Certificate
+    }
+}
+
+fn tied_key<'a>(table: &'a RightsTable, user: &str) -> Option<&'a PasswordHash> {
+    table.users.get(user)?.password.as_ref().filter(|hash| hash.is_of_key())
+}
