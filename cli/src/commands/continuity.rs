@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::{Client, ClientError, Namespace};
-use duet_proto::{Error, Level, NamespaceName, Op, Outcome, RightsChange, RightsTable};
+use duet_proto::{Error, Level, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
 use tokio::time::{Instant, sleep};
 
 use crate::{connection::open, failure::Failure, output::say, text::escape};
@@ -37,7 +37,7 @@ impl Access<'_> {
         let own = of(self.name).filter(|table| table.revision > 0 && !is_new);
         let mut table = own.or(self.table).cloned().unwrap_or_default();
         let must_close = self.closed && !table.closed && !of(None).is_some_and(|cluster| cluster.closed);
-        table.closed |= must_close;
+        table.closed = (table.closed || must_close) && !WayInBug::RestoresOpen.is_planted();
         if own.is_some() {
             if self.table.is_some() {
                 say(format!("{whose} keeps its present users and roles"));

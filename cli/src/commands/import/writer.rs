@@ -75,6 +75,9 @@ impl Elements {
         let value = sum.map_or(value, |sum| sum.to_string().into());
         match (self, sum) {
             (Elements::Restore, _) => vec![TypedAction::Restore(element, value)],
+            (_, Some(sum)) if duet_proto::WayInBug::ImportsAdd.is_planted() => {
+                vec![TypedAction::Add(element, sum as i64)]
+            }
             (Elements::RemoveAndAdd, Some(sum)) => {
                 let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
                 vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]

@@ -175,6 +175,14 @@ impl Chronicle {
         Ok(())
     }
 
+    /// Notes that a client has given up its write of `value`, and then written the key as `later`.
+    ///
+    /// # Errors
+    /// If `value` has a higher version.
+    pub fn overtaken(&mut self, value: Value, later: Stamp) -> Result<(), String> {
+        self.journal.overtaken(value, later)
+    }
+
     /// Notes a record that was found on a disk.
     ///
     /// # Errors
@@ -308,15 +316,7 @@ impl Chronicle {
     /// # Errors
     /// The first fault.
     pub fn complete(&self, epochs: &Epochs, holding: &Holding) -> Result<(), String> {
-        for (stamp, write) in self.journal.writes().filter(|(_, write)| write.acknowledged) {
-            if !epochs.given_up(stamp) && !self.journal.held(holding, stamp, write) {
-                let found = holding.records.get(&write.key);
-                let what =
-                    if write.value.is_none() { "a delete was undone" } else { "an acknowledged write is lost" };
-                return Err(format!("{what}: {stamp} ({write:?}), found {found:?}"));
-            }
-        }
-        Ok(())
+        self.journal.complete(holding, |stamp| epochs.given_up(stamp))
     }
 }
 

@@ -380,9 +380,9 @@ impl Journal {
     ///
     /// # Errors
     /// The first wrong key.
-    pub fn complete(&self, holding: &Holding) -> Result<(), String> {
+    pub fn complete(&self, holding: &Holding, is_given_up: impl Fn(Stamp) -> bool) -> Result<(), String> {
         for (stamp, write) in self.writes.iter().filter(|(_, write)| write.acknowledged) {
-            if !self.held(holding, *stamp, write) {
+            if !is_given_up(*stamp) && !self.held(holding, *stamp, write) {
                 let found = holding.records.get(&write.key);
                 let what =
                     if write.value.is_none() { "a delete was undone" } else { "an acknowledged write is lost" };
@@ -393,7 +393,7 @@ impl Journal {
     }
 
     /// Returns whether a replica has a write or a later one of the same key.
-    pub(super) fn held(&self, holding: &Holding, stamp: Stamp, write: &Write) -> bool {
+    fn held(&self, holding: &Holding, stamp: Stamp, write: &Write) -> bool {
         match holding.records.get(&write.key) {
             Some((held, _)) => *held >= stamp,
             // The replica may have forgotten a tombstone.

@@ -128,7 +128,7 @@ fn acknowledged_writes_are_counted_on_disks() {
     let disks = BTreeMap::from([(NodeId(1), with.clone()), (NodeId(2), without.clone())]);
     assert!(story.0.copies_hold(1, &disks).is_ok());
     assert!(story.0.copies_hold(2, &disks).is_err());
-    assert!(story.0.complete(&with).is_ok() && story.0.complete(&without).is_err());
+    assert!(story.0.complete(&with, |_| false).is_ok() && story.0.complete(&without, |_| false).is_err());
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn deletes_stay_done() {
     let mut story = Story::default();
     story.write(1, 1, Some(10), Some(at(5, 1)));
     story.write(1, 1, None, Some(at(6, 1)));
-    assert!(story.0.complete(&holding(&[], &[])).is_ok());
-    assert!(story.0.complete(&holding(&[], &[(1, at(5, 1), Some(10))])).is_err());
+    assert!(story.0.complete(&holding(&[], &[]), |_| false).is_ok());
+    assert!(story.0.complete(&holding(&[], &[(1, at(5, 1), Some(10))]), |_| false).is_err());
     let mut memory = Memory::default();
     memory.look(&holding(&[], &[(1, at(6, 1), None)])).unwrap();
     memory.look(&holding(&[], &[])).unwrap();

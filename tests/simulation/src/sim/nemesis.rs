@@ -58,6 +58,19 @@ impl World {
                 self.crash_voters().await?;
                 None
             }
+            Fault::WrongClocks { nodes, ahead_ms, heal } => {
+                let machines = nodes.iter().filter_map(|node| self.machines.get(node));
+                machines.for_each(|machine| machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed));
+                Some((heal, Undo::SetClocksRight))
+            }
+            Fault::WrongStart { node, ahead_ms, down } => self.crash(node).then(|| {
+                self.machines[&node].clock.ahead_at_start_ms.store(ahead_ms, Ordering::Relaxed);
+                (down, Undo::Restart(node))
+            }),
+            Fault::Stop { node, down } => {
+                self.shut_down(node).await;
+                Some((down, Undo::Restart(node)))
+            }
             Fault::Clock { node, by_ms } => {
                 if let Some(machine) = self.machines.get(&node) {
                     machine.clock.offset_ms.fetch_add(by_ms, Ordering::Relaxed);

@@ -97,6 +97,31 @@ pub enum Fault {
         /// The jump in milliseconds. A negative value sets the clock back.
         by_ms: i64,
     },
+    /// The wall clocks of some nodes are far off for a while. If the time is over, all clocks are set right.
+    WrongClocks {
+        /// The nodes.
+        nodes: Vec<u32>,
+        /// Their error in milliseconds.
+        ahead_ms: i64,
+        /// The duration.
+        heal: Duration,
+    },
+    /// A node crashes, and starts again without asking a time server.
+    WrongStart {
+        /// The node.
+        node: u32,
+        /// The error of its clock in milliseconds.
+        ahead_ms: i64,
+        /// The time until it starts again.
+        down: Duration,
+    },
+    /// A node is stopped cleanly. It starts again later.
+    Stop {
+        /// The node.
+        node: u32,
+        /// The time until it starts again.
+        down: Duration,
+    },
 }
 
 impl Plan {

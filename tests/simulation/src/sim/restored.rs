@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use duet_client::{Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId};
+use duet_proto::{Mode, NodeId, Role};
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, World, simulate};
+use super::{Bug, Finding, Plan, World, simulate, text, until};
 
 /// The time in which a node with such a disk must end.
 const NOTICE: Duration = Duration::from_secs(10);
@@ -88,6 +88,52 @@ pub fn run_restored(seed: u64, mode: Mode, planted: Option<Bug>) -> Result<(), F
         if ended.is_none() {
             return Err(format!("node {restored} runs, although its disk has gone back in time"));
         }
+        world.stop();
+        Ok(())
+    })
+}
+
+/// Stops all nodes, and starts one of them from a copy of its disk that lacks a start and an addition. It takes another
+/// addition before it meets the others, which no longer know the position of its disk.
+///
+/// # Errors
+/// If its older sum spreads, or the node continues to run.
+pub fn run_restored_alone(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let (_, shop) = world.create("shop", NewNamespace::eventual()).await?;
+        let restored = 1 + (seed % 3) as u32;
+        let (there, others) = (shop.on(NodeId(restored)), (1..=3).filter(|node| *node != restored));
+        let add = async |amount| {
+            until(async || there.counter("n").get().await.map_err(text)).await?;
+            // Reads need no time of the cluster, and a write whose outcome is unknown cannot be repeated.
+            until(async || there.put("ready", "").await.map_err(text)).await?;
+            there.counter("n").add(amount).await.map_err(text)?;
+            sleep(NOTICE).await;
+            Ok::<_, String>(())
+        };
+        add(10).await?;
+        world.crash(restored);
+        let copy = world.copy_disk(restored).ok_or("the node has no disk")?;
+        world.boot(restored).await?;
+        add(1000).await?;
+        (1..=3).for_each(|node| _ = world.crash(node));
+        world.replace_disk(restored, copy);
+        world.cut(&[restored], false, true);
+        for node in 1..=3 {
+            world.boot(node).await?;
+        }
+        let alone = world.client(2, Role::Client).await?.namespace("shop").map_err(text)?.on(NodeId(restored));
+        until(async || alone.counter("n").add(1).await.map_err(text)).await?;
+        world.cut(&[restored], false, false);
+        sleep(EXCHANGE).await;
+        for node in others {
+            let sum = until(async || shop.on(NodeId(node)).counter("n").get().await.map_err(text)).await?;
+            if sum != Some(1010) {
+                return Err(format!("the counter was 1010, and is {sum:?} on node {node}"));
+            }
+        }
+        world.failure(restored).ok_or("the node runs, although its disk has gone back in time")?;
         world.stop();
         Ok(())
     })

@@ -15,7 +15,7 @@ use duet_client::{Client, Namespace, NewNamespace};
 use duet_engine_strong::Offload;
 use duet_etcd::KvService;
 use duet_node::{Node, Parts, config::Resolved};
-use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role};
+use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, WayInBug};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
 use duet_transport::{
     CertificateAuthority, Identity, Principal, Tls, Validity,
@@ -30,7 +30,7 @@ pub use duet_node::Planted as Bug;
 
 use super::{
     RECOVERY,
-    audit::Disks,
+    disks::Disks,
     plan::{Fault, Plan},
     text,
     watch::Watch,
@@ -53,6 +53,8 @@ pub struct World {
     /// The network.
     pub net: SimNet,
     began: Instant,
+    /// The offset of a clock that is right.
+    ahead_ms: i64,
     rng: ChaCha8Rng,
     cluster: ClusterName,
     authority: CertificateAuthority,
@@ -111,6 +113,7 @@ pub(super) enum Undo {
     Power(Vec<u32>),
     Reopen { side: Vec<u32>, one_way: bool },
     Calm,
+    SetClocksRight,
 }
 
 impl World {
@@ -131,6 +134,7 @@ impl World {
         if planted.is_some() && !cfg!(feature = "planted") {
             return Err("bugs are planted only with the feature `planted`".into());
         }
+        WayInBug::plant(if let Some(Bug::WayIn(bug)) = planted { Some(bug) } else { None });
         let cluster = ClusterName::new("sim").map_err(|e| e.to_string())?;
         let mut authority = CertificateAuthority::from_seed(&cluster, plan.seed).map_err(|e| e.to_string())?;
         let net = SimNet::new(plan.seed);
@@ -157,6 +161,7 @@ impl World {
         let mut world = World {
             net,
             began,
+            ahead_ms,
             rng,
             cluster,
             authority,
@@ -213,11 +218,13 @@ impl World {
     pub(super) async fn boot(&mut self, id: u32) -> Result<(), String> {
         let seed: u64 = self.rng.random();
         let founders = self.founders.clone();
-        let Some(machine) = self.machines.get_mut(&id) else { return Ok(()) };
+        let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.node.is_none()) else {
+            return Ok(());
+        };
         let config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
         if machine.starts > 0 {
             // A machine asks a time server when it starts, but the answer can be wrong.
-            let ahead_ms = machine.clock.ahead_at_start_ms.load(Ordering::Relaxed);
+            let ahead_ms = machine.clock.ahead_at_start_ms.swap(self.ahead_ms, Ordering::Relaxed);
             machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
         }
         machine.starts += 1;
@@ -411,6 +418,10 @@ impl World {
                 self.cut(&side, one_way, false);
                 Ok(())
             }
+            Undo::SetClocksRight => {
+                self.machines.values().for_each(|machine| machine.clock.offset_ms.store(0, Ordering::Relaxed));
+                Ok(())
+            }
             Undo::Calm => {
                 self.net.set_default(self.calm.clone());
                 Ok(())
@@ -504,7 +515,7 @@ impl World {
         for (id, machine) in &self.machines {
             let Some(node) = &machine.node else { return Err(format!("node {id} is down")) };
             for status in node.status().await.namespaces.into_iter().filter(|s| s.mode == Mode::Strong) {
-                replicas.entry(status.name.to_string()).or_default().push((*id, status));
+                replicas.entry(format!("{} ({})", status.name, status.id)).or_default().push((*id, status));
             }
         }
         for (name, members) in &replicas {

@@ -114,7 +114,8 @@ impl Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.runs, if self.runs == 1 { "run" } else { "runs" })?;
-        self.events.iter().try_for_each(|(event, count)| write!(f, ", {count} {event}"))
+        let mut events = self.events.iter().filter(|(_, count)| **count > 0);
+        events.try_for_each(|(event, count)| write!(f, ", {count} {event}"))
     }
 }
 
@@ -135,5 +136,5 @@ fn features_that_never_meet_do_not_pass() {
     let simulation = Simulation { least: &[], ..*Simulation::named("product") };
     let pairs = [((Feature::Plain, Feature::Typed), 1)].into();
     let total = Progress { runs: RUNS_FOR_PAIRS, pairs, ..Progress::default() };
-    assert_eq!(simulation.is_enough(&total), Err("Plain and Lifetimes have not met in 50 runs".into()));
+    assert_eq!(simulation.is_enough(&total), Err("Plain and Transactions have not met in 50 runs".into()));
 }

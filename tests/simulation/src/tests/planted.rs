@@ -1,4 +1,4 @@
-//! The simulations must find the bugs that are planted in the engines, the router and the gate.
+//! The simulations must find the bugs that are planted in the engines, the router, the gate and the ways in.
 //! `engine-eventual/tests/model` finds the other bugs of that engine.
 //!
 //! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches the
@@ -6,6 +6,7 @@
 
 use duet_engine_eventual::Planted as Eventual;
 use duet_engine_strong::Planted as Strong;
+use duet_proto::WayInBug as WayIn;
 use duet_router::{GatePlanted as Gate, Planted as Router};
 use duet_typed::Planted as Typed;
 
@@ -61,8 +62,9 @@ planted! {
     an_eventual_disk_that_goes_back_in_time: eventual_old_disk, Router::RestoredDisksRun, ["gets no others"];
     a_copy_that_runs_beside_the_original: copied_node, Router::CopiesRun, ["with the same identity has to end"];
     a_command_that_comes_before_its_level: upgrades, Router::CommandsBeforeLevel, ["has failed"];
-    a_revision_from_before_a_switch: continued_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
-    a_revision_of_a_deleted_namespace: continued_watches, Router::RevisionsAgain, ["missed changes"];
+    an_old_sum_that_spreads: old_disk_after_a_stop, Router::SupersededStartsSpeak, ["the counter was 1010"];
+    a_revision_from_before_a_switch: resumed_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
+    a_revision_of_a_deleted_namespace: reused_name, Router::RevisionsAgain, ["missed changes"];
     an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
     a_watch_that_waits_for_a_lost_write: lost_write, Router::AwaitsLostWrites, ["knows a lost write"];
     a_gap_between_two_pages: watches, Router::GapAfterSnapshot, ["a watcher of"];
@@ -71,6 +73,10 @@ planted! {
     the_rights_of_the_first_request: teams, Router::Gate(Gate::RightsOfFirstRequest), ["outlives its right"];
     a_watch_that_outlives_its_right: teams, Router::Gate(Gate::WatchesOutliveRights), ["outlives its right"];
     a_call_of_a_watch_that_is_not_checked: routes, Router::Gate(Gate::WatchesOutliveRights), ["is not refused"];
+
+    an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
+    an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
+    a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 
 /// Returns the name of a bug for `BUG=`, such as `ForgetVote`.

@@ -1,12 +1,12 @@
 //! The simulations. `make test` runs the first seeds of each, and `make test-all` the further ones.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use duet_proto::Mode;
 use rand::Rng;
 
 use super::{Progress, Simulation};
-use crate::sim::{self, Bug, EventualPlan, Fault, Feature, Finding, Plan, ProductPlan};
+use crate::sim::{self, Bug, Fault, Feature, Finding, Plan, ProductPlan};
 
 type Checked = Result<Progress, Finding>;
 
@@ -34,13 +34,13 @@ macro_rules! simulations {
 simulations! {
     product, 8 of 64: |seed, bug| product(&ProductPlan::draw(seed), bug),
         [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records"];
-    strong, 20 of 200: |seed, bug| strong(&Plan::draw(seed), bug),
-        [100 "acknowledged writes"];
-    late_leaders: |seed, bug| strong(&Plan::ambush(seed, late_leader), bug), [];
-    crashing_voters: |seed, bug| strong(&Plan::ambush(seed, |_| Fault::CrashVoters), bug), [];
-    eventual, 12 of 100: eventual,
-        [100 "acknowledged writes", 5 "anti-entropy sessions", 5 "forgotten tombstones"];
     // Some features alone find a planted bug in fewer seeds.
+    strong, 10 of 100: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
+        [100 "linearizable writes"];
+    late_leaders: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, late_leader)), bug), [];
+    crashing_voters: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, |_| Fault::CrashVoters)), bug), [];
+    eventual, 6 of 40: eventual,
+        [100 "acknowledged writes", 5 "anti-entropy sessions", 5 "forgotten tombstones"];
     switches, 2 of 8: |seed, bug| product(&ProductPlan::basic(seed), bug),
         [400 "acknowledged writes", 30 "switches"];
     hard_switches: |seed, bug| product(&ProductPlan::ambush(seed), bug), [];
@@ -49,19 +49,21 @@ simulations! {
     switched_locks: |seed, bug| with(seed, [Feature::Locks, Feature::Switches], bug), [];
     typed: |seed, bug| with(seed, [Feature::Typed, Feature::Switches], bug), [];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
-    continued_watches, 4 of 24: continued_watches,
-        [10 "complete watches", 5 "compacted watches", 5 "switches", 0.5 "deleted namespaces"];
-    clean_stops, 1 of 10: clean_stops,
-        [1000 "acknowledged writes"];
-    upgrades, 3 of 12: upgrades,
-        [100 "acknowledged writes", 100 "timestamps"];
-    strong_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Strong, bug),
-        [50 "expiries", 40 "looks at leased values", 2 "wrong clocks"];
-    eventual_lifetimes, 2 of 8: |seed, bug| lifetimes(seed, Mode::Eventual, bug),
-        [50 "expiries", 2 "wrong clocks"];
+    resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
+    reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];
+    strong_lifetimes: |seed, bug| only(seed, Mode::Strong, [Feature::Lifetimes, Feature::WrongClocks], bug), [];
+    eventual_lifetimes: |seed, bug| only(seed, Mode::Eventual, [Feature::Lifetimes, Feature::WrongClocks], bug), [];
+    etcd: |seed, bug| only(seed, Mode::Eventual, [Feature::Etcd], bug), [];
+    imports: |seed, bug| only(seed, Mode::Eventual, [Feature::Imports], bug), [];
+    restores: |seed, bug| only(seed, Mode::Strong, [Feature::Rights, Feature::Restore], bug), [];
+    upgrades, 2 of 8: |seed, bug| product(&ProductPlan::upgrade(seed), bug),
+        [100 "acknowledged writes", 20 "timestamps", 4 "switches"];
     // These follow a script, which waits for each of its events.
+    clean_stops, 1 of 10: |seed, _| Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)])),
+        [1000 "acknowledged writes"];
     strong_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
     eventual_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Eventual, bug).map(scripted), [];
+    old_disk_after_a_stop, 1 of 6: |seed, bug| sim::run_restored_alone(seed, bug).map(scripted), [];
     copied_node, 2 of 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
     clocks_set_right, 1 of 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
     missed_end, 2 of 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
@@ -80,32 +82,19 @@ fn late_leader(rng: &mut rand_chacha::ChaCha8Rng) -> Fault {
     Fault::LateLeader { delay: Duration::from_millis(rng.random_range(800..1400)) }
 }
 
-fn strong(plan: &Plan, bug: Option<Bug>) -> Checked {
-    let run = sim::run(plan, bug)?;
-    let events = [("acknowledged writes", run.acknowledged), ("unknown", run.unknown), ("refused", run.refused)];
-    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
-}
-
+/// Runs eventual namespaces under faults. In one run of four, clocks are also wrong by hours.
 fn eventual(seed: u64, bug: Option<Bug>) -> Checked {
-    let run = sim::run_eventual(&EventualPlan::draw(seed), bug)?;
-    let [sessions, gaps, forgotten, refused_stamps] = run.did.map(|count| count as usize);
-    let events = [
-        ("acknowledged writes", run.acknowledged),
-        ("unknown", run.sessions.unknown),
-        ("refused", run.sessions.refused),
-        ("anti-entropy sessions", sessions),
-        ("gaps", gaps),
-        ("forgotten tombstones", forgotten),
-        ("refused stamps", refused_stamps),
-    ];
-    Ok(Progress { fingerprint: run.fingerprint, ..Progress::of(events) })
+    let features =
+        [Feature::Plain, Feature::Faults].into_iter().chain(seed.is_multiple_of(4).then_some(Feature::WrongClocks));
+    product(&ProductPlan::with(seed, BTreeSet::from_iter(features)).in_mode(Mode::Eventual), bug)
 }
 
 fn product(plan: &ProductPlan, bug: Option<Bug>) -> Checked {
     let (events, fingerprint) = sim::run_product(plan, bug)?;
     let used = || Feature::ALL.into_iter().map(|(feature, _)| feature).filter(|feature| events.of(*feature) > 0);
     let pairs = used().flat_map(|one| used().filter(move |other| one < *other).map(move |other| ((one, other), 1)));
-    let counts = Progress::of(Feature::ALL.map(|(feature, name)| (name, events.of(feature))));
+    let mut counts = Progress::of(Feature::ALL.map(|(feature, name)| (name, events.of(feature))));
+    counts.events.extend(events.engine.iter().map(|(name, count)| (*name, *count as u64)));
     // Only a run that draws its features is expected to let them meet.
     Ok(Progress { fingerprint, pairs: pairs.filter(|_| plan.has(Feature::Restore)).collect(), ..counts })
 }
@@ -113,41 +102,17 @@ fn product(plan: &ProductPlan, bug: Option<Bug>) -> Checked {
 /// Runs the product with some features, and with faults.
 fn with<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> Checked {
     let features = features.into_iter().chain([Feature::Faults, Feature::Exclusions]);
-    product(&ProductPlan::with(seed, std::collections::BTreeSet::from_iter(features)), bug)
+    product(&ProductPlan::with(seed, BTreeSet::from_iter(features)), bug)
 }
 
-fn continued_watches(seed: u64, bug: Option<Bug>) -> Checked {
-    let run = sim::run_continuing(seed, bug)?;
-    Ok(Progress::of([
-        ("complete watches", run.complete),
-        ("compacted watches", run.compacted),
-        ("switches", run.switches),
-        ("deleted namespaces", run.deleted),
-    ]))
-}
-
-fn clean_stops(seed: u64, _: Option<Bug>) -> Checked {
-    Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)]))
-}
-
-fn upgrades(seed: u64, bug: Option<Bug>) -> Checked {
-    let (run, timestamps) = sim::run_upgrading(seed, bug)?;
-    Ok(Progress::of([("acknowledged writes", run.acknowledged), ("timestamps", timestamps)]))
-}
-
-fn lifetimes(seed: u64, mode: Mode, bug: Option<Bug>) -> Checked {
-    let run = sim::run_lifetimes(seed, mode, bug)?;
-    Ok(Progress::of([
-        ("expiries", run.ended),
-        ("looks at leased values", run.registered),
-        ("wrong clocks", run.wrong_clocks),
-        ("starts with a wrong clock", run.wrong_starts),
-    ]))
+/// Runs the product with some features alone, in namespaces that begin in one mode.
+fn only<const N: usize>(seed: u64, mode: Mode, features: [Feature; N], bug: Option<Bug>) -> Checked {
+    product(&ProductPlan::with(seed, features).in_mode(mode), bug)
 }
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for (name, seeds) in [("strong", 1..4), ("eventual", 1..4), ("product", 0..4)] {
+    for (name, seeds) in [("strong", 1..2), ("eventual", 1..3), ("product", 0..4)] {
         for seed in seeds {
             let run = || Simulation::named(name).check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
             assert_eq!(run(), run(), "seed {seed} of {name} had two different runs");

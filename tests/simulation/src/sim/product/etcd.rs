@@ -2,11 +2,16 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use duet_etcd::wire::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, kv_server::Kv};
+use bytes::Bytes;
+use duet_etcd::wire::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, kv_server::Kv,
+    watch_request::RequestUnion,
+};
 use duet_front::Caller;
 use duet_proto::{Entry, NamespaceName};
+use futures::StreamExt;
 use rand::{Rng, seq::IteratorRandom};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Request};
 
 use super::{Task, model::Outcome};
@@ -79,6 +84,37 @@ impl EtcdClient {
             Err(Code::Unavailable | Code::Unknown) => Outcome::Unknown,
             Err(_) => Outcome::Refused,
         }
+    }
+
+    /// Watches a key through one node, and reads it through the others as soon as its event comes. This needs members that
+    /// answer in time. Returns the number of events.
+    pub(super) async fn read_after_events(self, mut task: Task) -> Result<usize, String> {
+        let (services, mut seen) = (Vec::from_iter(self.services.lock().values().cloned()), 0);
+        while task.pause(600).await {
+            let (key, kv) =
+                (Bytes::from(task.new_key("announced")), &services[task.rng.random_range(0..services.len())]);
+            let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key.clone(), ..Default::default() });
+            let mut answers = kv.watch(self.request(WatchRequest { request_union: Some(create) })).await.boxed();
+            answers.next().await;
+            let put = kv.calls().put(self.request(PutRequest {
+                key: key.clone(),
+                value: "x".into(),
+                ..Default::default()
+            }));
+            let read = async {
+                let Ok(Some(Ok(answer))) = timeout(APART, answers.next()).await else { return Ok(0) };
+                for kv in services.iter().filter(|_| !answer.events.is_empty()) {
+                    let found =
+                        kv.calls().range(self.request(RangeRequest { key: key.clone(), ..Default::default() }));
+                    if found.await.is_ok_and(|found| found.get_ref().kvs.is_empty()) {
+                        return Err(format!("a read of {key:?} is older than its event"));
+                    }
+                }
+                Ok(answer.events.len())
+            };
+            seen += futures::join!(put, read).1?;
+        }
+        Ok(seen)
     }
 
     /// Checks that each node lists these entries. A strong namespace needs a history for that.

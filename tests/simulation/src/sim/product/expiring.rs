@@ -4,12 +4,70 @@ use std::time::Duration;
 
 use duet_client::Namespace;
 use rand::Rng;
-use tokio::time::sleep;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
 
 use super::{Task, model::Outcome};
 
 /// A lifetime that outlasts the run.
 const LONG: Duration = Duration::from_secs(100 * 3600);
+/// The part by which the time of the cluster may be faster or slower: 5 % while it is corrected, and 2 % of drift.
+const CORRECTION: f64 = 0.07;
+/// The greatest difference between the times of two nodes.
+const DIFFERENCE: Duration = Duration::from_millis(600);
+/// The time for which a value may be late: an election, or the restart of a member.
+const LATE: Duration = Duration::from_secs(10);
+
+/// Writes values, and follows each of them to its end. `is_prompt` says that no long fault can delay an end.
+pub(super) async fn to_their_ends(namespace: Namespace, mut task: Task, is_prompt: bool) -> Result<usize, String> {
+    let (mut values, mut ended) = (JoinSet::new(), 0);
+    while task.pause(800).await {
+        let (key, lifetime) = (task.new_key("timed"), Duration::from_millis(task.rng.random_range(2000..7000)));
+        task.model.note(&key, None, Outcome::Done);
+        values.spawn(follow(namespace.clone(), key, lifetime, is_prompt));
+    }
+    while let Some(value) = values.join_next().await {
+        ended += usize::from(value.map_err(|error| format!("a client ended badly: {error}"))??);
+    }
+    Ok(ended)
+}
+
+/// Writes a value, and checks that it is there for its lifetime and not much longer. Returns whether it was written.
+async fn follow(namespace: Namespace, key: String, lifetime: Duration, is_prompt: bool) -> Result<bool, String> {
+    let called = Instant::now();
+    if namespace.put_for(key.clone(), "x", lifetime).await.is_err() {
+        return Ok(false);
+    }
+    let written = Instant::now();
+    let early = called + lifetime.mul_f64(1.0 - CORRECTION).saturating_sub(DIFFERENCE);
+    while Instant::now() < early {
+        // A read that a fault delays beyond the end of the value proves nothing.
+        if let Ok(Ok(None)) = timeout_at(early, namespace.get(key.clone())).await {
+            return Err(format!("{key} was written for {lifetime:?}, but is gone after {:?}", written.elapsed()));
+        }
+        sleep(Duration::from_millis(700)).await;
+    }
+    let late = written + lifetime.mul_f64(1.0 + CORRECTION) + DIFFERENCE + LATE;
+    if !is_prompt {
+        return Ok(true);
+    }
+    loop {
+        sleep_until((written + lifetime).max(Instant::now() + Duration::from_millis(300))).await;
+        let asked = Instant::now();
+        match namespace.get(key.clone()).await {
+            Ok(None) => return Ok(true),
+            found if asked > late => {
+                return Err(format!(
+                    "{key} was written for {lifetime:?}, but is {found:?} after {:?}",
+                    written.elapsed()
+                ));
+            }
+            _ => {}
+        }
+    }
+}
 
 /// Writes values with lifetimes. Returns the number of acknowledged ones.
 pub(super) async fn with_lifetimes(namespace: Namespace, mut task: Task) -> Result<usize, String> {
@@ -42,7 +100,11 @@ pub(super) async fn with_leases(namespace: Namespace, mut task: Task) -> Result<
             let answer = lease.put(key.clone(), "leased").await;
             task.model.note(&key, None, Outcome::of(&answer));
             written += usize::from(answer.is_ok());
-            if task.pause(200).await && task.rng.random() {
+            let goes_on = task.pause(600).await;
+            if answer.is_ok() && matches!(namespace.get(key.clone()).await, Ok(None)) && !lease.is_lost() {
+                return Err(format!("{key} is gone, although the holder of its lease renews it"));
+            }
+            if goes_on && task.rng.random() {
                 let answer = namespace.put(key.clone(), "free").await;
                 task.model.note(&key, Some("free"), Outcome::of(&answer));
             }

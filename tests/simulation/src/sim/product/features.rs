@@ -9,6 +9,10 @@ use rand::Rng;
 pub enum Feature {
     /// Reads, writes, comparisons and transactions on shared keys.
     Plain,
+    /// Transactions on pairs of keys, which only strong epochs write.
+    Transactions,
+    /// Timestamps of the cluster.
+    Timestamps,
     /// Counters, sets and maps.
     Typed,
     /// Plain values with lifetimes.
@@ -21,6 +25,8 @@ pub enum Feature {
     History,
     /// A watcher of all keys.
     Watches,
+    /// Watches that continue after a revision, as those of etcd's clients do.
+    ResumedWatches,
     /// A closed cluster, changes of rights, and a stranger.
     Rights,
     /// A quota of keys.
@@ -33,12 +39,18 @@ pub enum Feature {
     Exclusions,
     /// Changes of the members.
     Members,
+    /// A further namespace that is deleted and created again under its watchers.
+    ReusedName,
     /// A node that loses its disk, and a new one in its place.
     NewDisk,
     /// `duet import`, interrupted and repeated.
     Imports,
-    /// Crashes, partitions, storms and wrong clocks.
+    /// Crashes, partitions, storms, and clocks that jump by seconds.
     Faults,
+    /// Clocks that are wrong by hours.
+    WrongClocks,
+    /// Nodes that are stopped cleanly, and started again.
+    CleanStops,
     /// Pages, chunks, windows and caches of one or two entries.
     SmallPortions,
     /// `duet backup`, and `duet restore` into a new cluster, both interrupted and repeated.
@@ -47,23 +59,29 @@ pub enum Feature {
 
 impl Feature {
     /// All features, each with the name of its events.
-    pub const ALL: [(Feature, &'static str); 18] = [
+    pub const ALL: [(Feature, &'static str); 24] = [
         (Feature::Plain, "acknowledged writes"),
+        (Feature::Transactions, "linearizable writes"),
+        (Feature::Timestamps, "timestamps"),
         (Feature::Typed, "judged additions"),
         (Feature::Lifetimes, "values with lifetimes"),
         (Feature::Leases, "values with leases"),
         (Feature::Locks, "turns of locks"),
         (Feature::History, "reads of the past"),
         (Feature::Watches, "watched changes"),
+        (Feature::ResumedWatches, "resumed watches"),
         (Feature::Rights, "denials"),
         (Feature::Quotas, "refusals by quotas"),
         (Feature::Etcd, "etcd writes"),
         (Feature::Switches, "switches"),
         (Feature::Exclusions, "switches without a member"),
         (Feature::Members, "changes of members"),
+        (Feature::ReusedName, "deleted namespaces"),
         (Feature::NewDisk, "replaced disks"),
         (Feature::Imports, "imports"),
         (Feature::Faults, "faults"),
+        (Feature::WrongClocks, "wrong clocks"),
+        (Feature::CleanStops, "clean stops"),
         (Feature::SmallPortions, "runs with small portions"),
         (Feature::Restore, "restored records"),
     ];
@@ -82,16 +100,20 @@ impl Feature {
 /// The number of events of each feature. Two features have met if both have events in one run, because all clients of a
 /// run share its namespaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Events(BTreeMap<Feature, usize>);
+pub struct Events {
+    features: BTreeMap<Feature, usize>,
+    /// Counters of the eventual engine since the last start of each node, by name.
+    pub engine: BTreeMap<&'static str, usize>,
+}
 
 impl Events {
     pub(super) fn add(&mut self, feature: Feature, count: usize) {
-        *self.0.entry(feature).or_default() += count;
+        *self.features.entry(feature).or_default() += count;
     }
 
     /// Returns the number of events of a feature.
     #[must_use]
     pub fn of(&self, feature: Feature) -> usize {
-        self.0.get(&feature).copied().unwrap_or(0)
+        self.features.get(&feature).copied().unwrap_or(0)
     }
 }

@@ -8,6 +8,7 @@
 //! Each kind of client has its own prefix of keys. Keys with one writer are judged by the [`model`]. Shared keys have
 //! rules for concurrent writes: the chronicle for plain values, and the ledger for typed ones.
 
+mod audit;
 mod etcd;
 mod expiring;
 mod features;
@@ -18,10 +19,15 @@ mod model;
 mod past;
 mod plain;
 mod plan;
+mod resuming;
+mod reused;
 mod settling;
 mod switches;
 mod teams;
+mod timestamps;
+mod transactions;
 mod typed;
+mod upgrading;
 mod watchers;
 
 use std::{
@@ -33,7 +39,7 @@ use std::{
 };
 
 use duet_client::{Client, KeyRange, Namespace, Retention};
-use duet_proto::{Role, portion::Shrunk};
+use duet_proto::{Mode, Role, portion::Shrunk};
 use duet_typed::ledger::SHORT_MS;
 use futures::{TryStreamExt, future::join_all};
 use rand::{Rng, SeedableRng};
@@ -44,12 +50,14 @@ use tokio::{
 };
 
 use self::{
+    audit::Auditor,
     etcd::EtcdClient,
     files::{Backup, Import},
     locks::Lockers,
     model::Model,
     plain::SwitchedSpace,
     switches::Switches,
+    transactions::Transactors,
     watchers::Watcher,
 };
 pub use self::{
@@ -62,6 +70,8 @@ use super::{Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, t
 const PROMPT: Duration = Duration::from_secs(20);
 /// The number of the administrator's client.
 const ADMIN: u32 = 100;
+/// The numbers of the clients that take timestamps.
+const TAKERS: [u32; 2] = [110, 111];
 
 /// Runs one seed. Returns its events, and a number that depends on every packet and every answer.
 ///
@@ -121,6 +131,9 @@ struct Clients {
     etcd: Vec<EtcdClient>,
     imports: Vec<Import>,
     teams: Option<teams::Teams>,
+    transactors: Option<Transactors>,
+    follower: Option<reused::Follower>,
+    auditors: Vec<Auditor>,
 }
 
 /// The part of a run that a simple client needs.
@@ -156,57 +169,104 @@ impl Run<'_> {
 
     /// Gives the namespaces their settings, and starts the clients of each feature.
     async fn set_up(&mut self) -> Result<(), String> {
-        let (plan, admin, stop) = (self.plan, self.operator.admin(), self.clients.stop.clone());
+        let plan = self.plan;
         if plan.has(Feature::Rights) || plan.has(Feature::Quotas) {
             self.clients.teams = Some(teams::Teams::set_up(self).await?);
         }
-        for (at, space) in self.spaces.clone().iter().enumerate() {
-            let first = plan.client_numbers().start + 20 * at as u32;
-            if plan.has(Feature::History) {
-                let kept = Some(Retention::Revisions(self.rng.random_range(2..200)));
-                until(async || admin.set_history(&space.name, kept).await.map_err(text)).await?;
-                let work = past::read(self.open(first, space).await?, self.task(at));
-                self.spawn(Feature::History, work);
+        let mut numbers = plan.client_numbers().step_by(20);
+        for ((at, space), first) in self.spaces.clone().iter().enumerate().zip(&mut numbers) {
+            self.start_readers(at, space, first).await?;
+            self.start_writers(at, space, first + 5).await?;
+        }
+        if let Some(first) = numbers.next() {
+            self.clients.follower = Some(reused::Follower::start(self, first).await?);
+        }
+        if plan.has(Feature::Transactions) {
+            self.clients.transactors = Some(Transactors::start(self).await?);
+        }
+        if plan.has(Feature::Timestamps) {
+            let mut takers = Vec::new();
+            for number in TAKERS {
+                takers.push((self.world.client(number, Role::Client).await?, self.task(0)));
             }
-            if plan.has(Feature::Lifetimes) {
-                let work = expiring::with_lifetimes(self.open(first + 1, space).await?, self.task(at));
-                self.spawn(Feature::Lifetimes, work);
-            }
-            if plan.has(Feature::Leases) {
-                let work = expiring::with_leases(self.open(first + 2, space).await?, self.task(at));
-                self.spawn(Feature::Leases, work);
-            }
-            if plan.has(Feature::Etcd) {
-                let name = self.open(first + 3, space).await?.name().clone();
-                let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 3));
-                let jumps = plan.base.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
-                let is_ordered = !jumps && !plan.has(Feature::Switches);
-                let work = client.clone().write(self.task(at), is_ordered);
+            self.spawn(Feature::Timestamps, timestamps::take(takers, self.world.clock()));
+        }
+        Ok(())
+    }
+
+    /// Starts the clients that follow the changes of a namespace. They have up to five numbers from `first` on.
+    async fn start_readers(&mut self, at: usize, space: &Arc<SwitchedSpace>, first: u32) -> Result<(), String> {
+        let (plan, admin) = (self.plan, self.operator.admin());
+        if plan.has(Feature::History) || plan.has(Feature::ResumedWatches) {
+            let kept = Some(Retention::Revisions(
+                self.rng.random_range(2..if plan.has(Feature::History) { 200 } else { 2000 }),
+            ));
+            until(async || admin.set_history(&space.name, kept).await.map_err(text)).await?;
+        }
+        if plan.has(Feature::History) {
+            let work = past::read(self.open(first, space).await?, self.task(at));
+            self.spawn(Feature::History, work);
+        }
+        if plan.has(Feature::Watches) {
+            let namespace = self.open(first + 1, space).await?;
+            self.clients.watchers.push(Watcher::start(namespace, plan.keys, plan.has(Feature::Members)).await?);
+        }
+        if plan.has(Feature::ResumedWatches) {
+            let namespace = self.open(first + 2, space).await?.session(false);
+            let (write, resume) = (self.task(at), self.task(at));
+            self.spawn(Feature::ResumedWatches, resuming::write(namespace.clone(), write));
+            self.spawn(Feature::ResumedWatches, resuming::resume(namespace, resume));
+        }
+        if plan.has(Feature::Plain) && plan.stays(at, Mode::Eventual) && !plan.has(Feature::Members) {
+            self.clients.auditors.push(Auditor::start(self.world.disks(), space.clone()));
+        }
+        Ok(())
+    }
+
+    /// Starts the clients and operators that change a namespace. They have up to fifteen numbers from `first` on.
+    async fn start_writers(&mut self, at: usize, space: &Arc<SwitchedSpace>, first: u32) -> Result<(), String> {
+        let plan = self.plan;
+        if plan.has(Feature::Lifetimes) {
+            let (namespace, task, timed) = (self.open(first, space).await?, self.task(at), self.task(at));
+            self.spawn(Feature::Lifetimes, expiring::with_lifetimes(namespace.clone(), task));
+            let is_prompt = !plan.has(Feature::Faults) && !plan.has(Feature::Switches);
+            self.spawn(Feature::Lifetimes, expiring::to_their_ends(namespace, timed, is_prompt));
+        }
+        if plan.has(Feature::Leases) {
+            let work = expiring::with_leases(self.open(first + 1, space).await?, self.task(at));
+            self.spawn(Feature::Leases, work);
+        }
+        if plan.has(Feature::Etcd) {
+            let name = self.open(first + 2, space).await?.name().clone();
+            let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 2));
+            let is_ordered = plan.wrong_clocks() == 0 && !plan.has(Feature::Switches);
+            let work = client.clone().write(self.task(at), is_ordered);
+            self.spawn(Feature::Etcd, work);
+            let is_calm = plan.base.faults.is_empty() && plan.base.loss_permille == 0;
+            if is_calm && is_ordered && !plan.has(Feature::Members) {
+                let work = client.clone().read_after_events(self.task(at));
                 self.spawn(Feature::Etcd, work);
-                self.clients.etcd.push(client);
             }
-            if plan.has(Feature::Members) {
-                let work = members::change(admin.clone(), space.name.clone(), plan.base.nodes, self.task(at));
-                self.spawn(Feature::Members, work);
+            self.clients.etcd.push(client);
+        }
+        if plan.has(Feature::Members) {
+            let work = members::change(self.operator.admin(), space.name.clone(), plan.base.nodes, self.task(at));
+            self.spawn(Feature::Members, work);
+        }
+        if plan.has(Feature::Imports) {
+            self.clients.imports.push(Import::new(self.operator.clone(), space.name.clone())?);
+        }
+        if plan.has(Feature::Locks) {
+            let mut lockers = Lockers::new(plan);
+            for number in first + 3..first + 6 {
+                lockers.start(self.open(number, space).await?, self.task(at).rng);
             }
-            if plan.has(Feature::Imports) {
-                self.clients.imports.push(Import::new(self.operator.clone(), space.name.clone())?);
-            }
-            if plan.has(Feature::Watches) {
-                let namespace = self.open(first + 4, space).await?;
-                self.clients.watchers.push(Watcher::start(namespace, plan.keys).await?);
-            }
-            if plan.has(Feature::Locks) {
-                let mut lockers = Lockers::new(plan);
-                for number in first + 5..first + 8 {
-                    lockers.start(self.open(number, space).await?, self.task(at).rng);
-                }
-                self.clients.lockers.push(lockers);
-            }
-            if plan.has(Feature::Typed) {
-                let clients = typed::Clients::start(self, first + 10, space, &stop).await?;
-                self.clients.typed.push(clients);
-            }
+            self.clients.lockers.push(lockers);
+        }
+        if plan.has(Feature::Typed) {
+            let stop = self.clients.stop.clone();
+            let clients = typed::Clients::start(self, first + 6, space, &stop).await?;
+            self.clients.typed.push(clients);
         }
         Ok(())
     }
@@ -223,9 +283,12 @@ impl Run<'_> {
         let switching = switches::start(&mut self.world, plan, &self.spaces).await?;
         let tasks = Vec::from_iter((0..self.clients.imports.len()).map(|at| self.task(at)));
         let Clients { imports, stop, .. } = &self.clients;
-        let world = &mut self.world;
+        let (world, operator, rng) = (&mut self.world, &self.operator, &mut self.rng);
         let faults = async {
-            let survived = world.run_faults(&plan.base).await;
+            let survived = match plan.upgrade {
+                true => upgrading::roll(world, &plan.base, operator, rng).await,
+                false => world.run_faults(&plan.base).await,
+            };
             stop.store(true, Ordering::Relaxed);
             survived?;
             switching.finish().await?;
@@ -240,7 +303,14 @@ impl Run<'_> {
         self.events.add(Feature::Imports, imported.iter().sum());
         let complete = self.clients.imports.drain(..).zip(imported).filter(|(_, imported)| *imported > 0);
         self.clients.imports = complete.map(|(import, _)| import).collect();
-        self.events.add(Feature::Faults, plan.base.faults.len());
+        for (_, fault) in &plan.base.faults {
+            let feature = match fault {
+                Fault::WrongClocks { .. } | Fault::WrongStart { .. } => Feature::WrongClocks,
+                Fault::Stop { .. } => Feature::CleanStops,
+                _ => Feature::Faults,
+            };
+            self.events.add(feature, 1);
+        }
         self.events.add(Feature::SmallPortions, plan.has(Feature::SmallPortions).into());
         for lockers in self.clients.lockers.drain(..) {
             self.events.add(Feature::Locks, lockers.finish()?);
@@ -269,7 +339,17 @@ impl Run<'_> {
         if !self.clients.typed.is_empty() {
             sleep(Duration::from_millis(2 * SHORT_MS)).await;
         }
+        for auditor in self.clients.auditors.drain(..) {
+            auditor.finish().await?;
+        }
         self.agree().await?;
+        let replicas = self.world.statuses().await.into_values().flatten();
+        let counters = Vec::from_iter(replicas.filter_map(|status| Some(status.eventual?.counters)));
+        self.events.engine = [
+            ("anti-entropy sessions", counters.iter().map(|of| of.sessions as usize).sum()),
+            ("forgotten tombstones", counters.iter().map(|of| of.forgotten as usize).sum()),
+        ]
+        .into();
         if self.plan.has(Feature::NewDisk) {
             members::replace_disk(&mut self.world, &self.operator.admin(), &self.spaces, &mut self.rng).await?;
             self.events.add(Feature::NewDisk, 1);
@@ -297,6 +377,13 @@ impl Run<'_> {
                 let entries = async || namespace.scan(KeyRange::all()).try_collect::<Vec<_>>().await.map_err(text);
                 until(async || client.lists(&entries().await?).await).await?;
             }
+        }
+        if let Some(transactors) = self.clients.transactors.take() {
+            let written = transactors.judge(self).await?;
+            self.events.add(Feature::Transactions, written);
+        }
+        if let Some(follower) = self.clients.follower.take() {
+            follower.finish().await?;
         }
         for import in &self.clients.imports {
             until(async || import.judge().await).await?;

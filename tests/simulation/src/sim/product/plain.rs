@@ -21,18 +21,20 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
-use super::ProductPlan;
+use super::{Feature, ProductPlan};
 use crate::checker::{
     Expected, Key, Operation, Step, Value,
     epochs::{Chronicle, Ended, Epochs, Told},
 };
-use crate::sim::{World, sessions::parse_value};
+use crate::sim::{World, disks::parse_value};
 
 /// The timeout of a request. Most switches are shorter.
 const PATIENCE: Duration = Duration::from_millis(2500);
+/// The size of a value that travels on a stream of its own, in bytes.
+const LARGE: usize = 100_000;
 /// The number of the client that creates the namespaces and reads them at the end.
 pub(super) const OBSERVER: u32 = 101;
 
@@ -41,7 +43,7 @@ pub(super) struct SwitchedSpace {
     pub(super) name: String,
     pub(super) id: NamespaceId,
     members: Mutex<Vec<NodeId>>,
-    copies: u32,
+    pub(super) copies: u32,
     chronicle: Mutex<Chronicle>,
     epochs: Mutex<(Epoch, Epochs)>,
     /// The members that an operator left out, with the first epoch without them. Their messages may
@@ -167,7 +169,7 @@ pub(super) async fn start(
     let stop = Arc::new(AtomicBool::new(false));
     let mut workers = Vec::new();
     let mut number = 0;
-    for space in spaces {
+    for (at, space) in spaces.iter().enumerate() {
         for _ in 0..plan.clients {
             number += 1;
             let client = world.client(number, Role::Client).await?;
@@ -180,6 +182,10 @@ pub(super) async fn start(
                 space: space.clone(),
                 clock: Box::new(world.clock()),
                 known: BTreeMap::new(),
+                // The first release stamps a write whenever it arrives. Large values slow the other features down.
+                gives_up: plan.stays(at, Mode::Eventual) && !plan.base.first_release && !plan.has(Feature::Restore),
+                stays_eventual: plan.stays(at, Mode::Eventual),
+                abandoned: Vec::new(),
                 values: 0,
             };
             workers.push(tokio::spawn(worker.work(stop.clone())));
@@ -251,6 +257,11 @@ struct Worker {
     clock: Box<dyn Fn() -> i64 + Send + Sync>,
     /// The last version of each key that this client has seen, from any epoch.
     known: BTreeMap<Key, (Stamp, Value)>,
+    /// Whether the client drops some requests before their answer, as browsers do.
+    gives_up: bool,
+    stays_eventual: bool,
+    /// The values of such requests, which must not replace a later write of this client.
+    abandoned: Vec<(Key, Value)>,
     values: u64,
 }
 
@@ -272,6 +283,11 @@ impl Worker {
                 30..35 => self.get(key, false).await,
                 35..40 => self.scan().await,
                 40..75 => self.write(key).await,
+                75..85 if self.gives_up => self.abandon(key).await,
+                75..96 if self.stays_eventual => {
+                    self.hand_over();
+                    self.get(key, true).await
+                }
                 75..88 => self.compare_and_set(key).await,
                 88..96 => self.transaction(key).await,
                 _ => {
@@ -351,10 +367,36 @@ impl Worker {
         match told {
             Ok(stamp) => {
                 self.learn(key, value.map(|value| (stamp, value)));
+                for (_, value) in self.abandoned.extract_if(.., |(of, _)| *of == key) {
+                    self.space.chronicle().overtaken(value, stamp)?;
+                }
                 self.answered(asked, stamp.epoch, Some(stamp), Vec::new())
             }
             Err(error) => self.failed(asked, &error),
         }
+    }
+
+    /// Gives a write up, and writes its key again. A large value travels on a stream of its own, so it may arrive later.
+    async fn abandon(&mut self, key: Key) -> Result<(), String> {
+        let (value, width) = (self.value(), if self.rng.random() { LARGE } else { 0 });
+        let asked = self.ask(Step::write(key, Some(value)), true);
+        let patience = Duration::from_micros(self.rng.random_range(0..5_000));
+        match timeout(patience, self.namespace.put(name(key), format!("{}{value}", " ".repeat(width)))).await {
+            Ok(Ok(stamp)) => self.answered(asked, stamp.epoch, Some(stamp), Vec::new())?,
+            Ok(Err(error)) => self.failed(asked, &error)?,
+            Err(_) => {
+                let Asked { called, step, .. } = asked;
+                self.space.chronicle().lost(Operation {
+                    client: self.number,
+                    called,
+                    returned: None,
+                    step,
+                    stamp: None,
+                });
+                self.abandoned.push((key, value));
+            }
+        }
+        self.write(key).await
     }
 
     /// Compares with the last version that it knows, also if that is from another epoch and mode.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_proto::Mode;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::Feature;
@@ -21,7 +21,11 @@ pub struct ProductPlan {
     pub spaces: Vec<SwitchedSpacePlan>,
     /// The number of clients of each namespace.
     pub clients: u32,
-    /// The number of keys that they share.
+    /// The number of clients that run transactions in the first namespace. Their numbers follow those of the others.
+    pub transactors: u32,
+    /// Whether this build replaces that of an earlier release during the run.
+    pub upgrade: bool,
+    /// The number of keys that the clients of a namespace share.
     pub keys: u16,
     /// The percentage of deletes among the writes.
     pub deletes_percent: u32,
@@ -73,14 +77,87 @@ impl ProductPlan {
         if !plan.has(Feature::Faults) {
             plan.base.faults.clear();
         }
+        plan.add_faults(&mut ChaCha8Rng::seed_from_u64(seed ^ 0xc10c));
         plan.clients *= u32::from(plan.has(Feature::Plain));
+        plan.transactors = 2 * u32::from(plan.has(Feature::Transactions));
+        plan.base.clients = plan.base.clients.max(plan.clients * plan.spaces.len() as u32 + plan.transactors);
         plan.without_percent *= u32::from(plan.has(Feature::Exclusions));
         plan
     }
 
-    /// Returns the numbers of the clients of all features but the plain values. Each namespace has twenty.
+    /// Adds wrong clocks and clean stops.
+    fn add_faults(&mut self, rng: &mut ChaCha8Rng) {
+        let millis = |rng: &mut ChaCha8Rng, range| Duration::from_millis(rng.random_range(range));
+        let (nodes, mut at) = (self.base.nodes, millis(rng, 300..3000));
+        while self.has(Feature::WrongClocks) && at < self.base.work {
+            let ahead_ms = [10_000, 3_600_000, 8 * 3_600_000].choose(rng).copied().unwrap_or_default();
+            let ahead_ms = if rng.random() { ahead_ms } else { -ahead_ms };
+            let (node, heal) = (rng.random_range(1..=nodes), millis(rng, 500..6000));
+            let fault = match rng.random_range(0..4) {
+                0 => Fault::WrongClocks { nodes: (1..=nodes).collect(), ahead_ms, heal },
+                // A node that starts alone has to trust its clock.
+                1 if !self.has(Feature::Faults) && !self.has(Feature::CleanStops) => {
+                    Fault::WrongStart { node, ahead_ms, down: heal / 3 }
+                }
+                _ => Fault::WrongClocks { nodes: vec![node], ahead_ms, heal },
+            };
+            self.base.faults.push((at, fault));
+            at += heal + millis(rng, 100..2000);
+        }
+        for _ in (0..2).filter(|_| self.features.contains(&Feature::CleanStops)) {
+            let fault = Fault::Stop { node: rng.random_range(1..=nodes), down: millis(rng, 50..2000) };
+            self.base.faults.push((millis(rng, 300..8000), fault));
+        }
+    }
+
+    /// Returns a plan with only transactions in one strong namespace, for these machines, clients and faults.
+    #[must_use]
+    pub fn strong(base: Plan) -> ProductPlan {
+        ProductPlan {
+            spaces: vec![SwitchedSpacePlan { mode: Mode::Strong, copies: 1, replicas: base.replicas }],
+            transactors: base.clients,
+            drift_ppm: Vec::new(),
+            base: base.clone(),
+            ..ProductPlan::with(base.seed, [Feature::Transactions, Feature::Faults])
+        }
+    }
+
+    /// Returns this plan for namespaces that all begin in one mode.
+    #[must_use]
+    pub fn in_mode(mut self, mode: Mode) -> ProductPlan {
+        self.spaces.truncate(2);
+        self.spaces.iter_mut().for_each(|space| space.mode = mode);
+        self
+    }
+
+    /// Draws a plan for a rolling upgrade from the first or the second release. The faults repeat before each step.
+    #[must_use]
+    pub fn upgrade(seed: u64) -> ProductPlan {
+        let features = BTreeSet::from_iter(BASIC.into_iter().chain([Feature::Transactions, Feature::Timestamps]));
+        let mut plan = ProductPlan { upgrade: true, ..ProductPlan::with(seed, features) };
+        (plan.base.first_release, plan.base.second_release) = (seed.is_multiple_of(2), true);
+        plan.base.work = Duration::from_millis(1500);
+        plan
+    }
+
+    /// Returns the numbers of the clients of all features but the shared keys. Each namespace has twenty.
     pub(super) fn client_numbers(&self) -> std::ops::Range<u32> {
-        130..130 + 20 * self.spaces.len() as u32
+        130..130 + 20 * (self.spaces.len() as u32 + u32::from(self.has(Feature::ReusedName)))
+    }
+
+    /// Returns whether a namespace has one mode throughout.
+    pub(super) fn stays(&self, space: usize, mode: Mode) -> bool {
+        !self.has(Feature::Switches) && self.spaces[space].mode == mode
+    }
+
+    /// Returns the number of nodes whose clock is wrong at some time. If it is only one, the others correct it.
+    pub(super) fn wrong_clocks(&self) -> usize {
+        let nodes = self.base.faults.iter().flat_map(|(_, fault)| match fault {
+            Fault::Clock { node, .. } | Fault::WrongStart { node, .. } => std::slice::from_ref(node),
+            Fault::WrongClocks { nodes, .. } => nodes,
+            _ => &[],
+        });
+        BTreeSet::from_iter(nodes).len()
     }
 
     /// Returns whether the run uses a feature.
@@ -112,6 +189,8 @@ impl ProductPlan {
         ProductPlan {
             spaces,
             clients,
+            transactors: 0,
+            upgrade: false,
             keys: rng.random_range(2..=8),
             deletes_percent: rng.random_range(5..40),
             pause_ms: rng.random_range(50..600),

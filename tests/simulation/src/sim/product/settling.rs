@@ -10,13 +10,17 @@ use duet_proto::{NamespaceStatus, NodeId, Phase};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    ProductPlan,
+    Feature, ProductPlan,
     plain::{self, SwitchedSpace},
 };
 use crate::{
     checker::eventual::Holding,
     sim::{RECOVERY, World},
 };
+
+/// The distance in microseconds from which on the newer of two writes must win. Below it, the difference of the clocks may
+/// decide.
+const APART_US: i64 = 1_500_000;
 
 /// Waits until all members are in the last epoch and have no replica of an earlier one, and all
 /// have the same data.
@@ -94,6 +98,9 @@ pub(super) async fn judge(world: &mut World, plan: &ProductPlan, space: &Switche
         let holding = Holding { frontier: BTreeMap::<NodeId, _>::new(), records };
         let complete = space.chronicle().complete(&space.epochs(), &holding);
         complete.map_err(|what| told(format!("node {node}: {what}")))?;
+    }
+    if !plan.has(Feature::Switches) && plan.wrong_clocks() <= 1 {
+        space.chronicle().journal().newer_wins(APART_US).map_err(told)?;
     }
     space.chronicle().judge(&space.epochs()).map_err(told)
 }

@@ -1,4 +1,5 @@
-//! Clients that use a few keys, and record their requests and answers.
+//! Clients that run transactions on pairs of keys. Only strong epochs write these keys, so all strong answers together are
+//! linearizable, across any switches.
 //!
 //! They are the real client library, on hosts of their own. The history omits refused operations.
 //! If a refused write took effect all the same, no operation explains the reads that see it.
@@ -13,115 +14,63 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_client::{Change, Class, Client, ClientError, Entry, Expect, KeyRange, Namespace, NewNamespace, ScanLimit};
-use duet_proto::{Error, Role, Stamp};
-use rand::{Rng, SeedableRng};
+use duet_client::{Change, Class, ClientError, Entry, Expect, KeyRange, Namespace, ScanLimit};
+use duet_proto::{Error, Mode, Op, Outcome, Stamp};
+use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep},
+use tokio::{task::JoinHandle, time::sleep};
+
+use super::Run;
+use crate::{
+    checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable, stamps_rise},
+    sim::{disks::parse_value, text, until},
 };
 
-use super::{Plan, World};
-use crate::checker::{Expected, History, Key, Operation, Step, Value};
+/// The clients of the first namespace.
+pub(super) struct Transactors(Vec<JoinHandle<Worker>>);
 
-const NAMESPACE: &str = "orders";
-/// The number of the client that creates the namespace and reads it at the end.
-const OBSERVER: u32 = 100;
-
-/// Creates the namespace of the clients, before the first fault.
-pub(super) async fn create_namespace(world: &mut World, plan: &Plan) -> Result<(), String> {
-    let client = world.client(OBSERVER, Role::Admin).await?;
-    let admin = client.admin().timeout(Duration::from_secs(30));
-    let deadline = Instant::now() + Duration::from_secs(30);
-    // The catalog needs a moment to learn which nodes have started.
-    loop {
-        let new = NewNamespace { replicas: Some(plan.replicas), ..NewNamespace::strong() };
-        match admin.create_namespace(NAMESPACE, new).await {
-            Ok(_) => return Ok(()),
-            Err(error) if Instant::now() >= deadline => return Err(format!("create: {error}")),
-            Err(_) => sleep(Duration::from_millis(100)).await,
+impl Transactors {
+    pub(super) async fn start(run: &mut Run<'_>) -> Result<Transactors, String> {
+        let (plan, space, mut workers) = (run.plan, run.spaces[0].clone(), Vec::new());
+        for at in 0..plan.transactors {
+            let number = plan.clients * plan.spaces.len() as u32 + 1 + at;
+            let worker = Worker {
+                number,
+                keys: plan.base.keys,
+                reads: at < plan.base.readers,
+                stays_strong: plan.stays(0, Mode::Strong),
+                rng: run.task(0).rng,
+                namespace: run.open(number, &space).await?,
+                clock: Box::new(run.world.clock()),
+                known: BTreeMap::new(),
+                values: 0,
+                history: Vec::new(),
+            };
+            workers.push(tokio::spawn(worker.work(run.clients.stop.clone())));
         }
+        Ok(Transactors(workers))
     }
-}
 
-/// The running clients.
-pub(super) struct Clients {
-    stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Worker>>,
-}
-
-/// Starts the clients of a plan.
-pub(super) async fn start(world: &mut World, plan: &Plan) -> Result<Clients, String> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut workers = Vec::new();
-    for number in 1..=plan.clients {
-        let client = world.client(number, Role::Client).await?;
-        let worker = Worker {
-            number,
-            keys: plan.keys,
-            reads: number <= plan.readers,
-            rng: ChaCha8Rng::seed_from_u64(plan.seed.wrapping_mul(1000) + u64::from(number)),
-            namespace: client.namespace(NAMESPACE).map_err(|e| e.to_string())?,
-            clock: Box::new(world.clock()),
-            known: BTreeMap::new(),
-            values: 0,
-            history: Vec::new(),
-            refused: 0,
-        };
-        workers.push(tokio::spawn(worker.work(stop.clone())));
-    }
-    Ok(Clients { stop, workers })
-}
-
-impl Clients {
-    /// Lets each client complete its current request. Returns their history, and the number of
-    /// refused requests.
-    pub(super) async fn finish(self) -> Result<(History, usize), String> {
-        self.stop.store(true, Ordering::Relaxed);
-        let (mut history, mut refused) = (History::default(), 0);
-        for worker in self.workers {
+    /// Reads all keys once more, and judges all answers. Returns the number of acknowledged writes.
+    pub(super) async fn judge(self, run: &Run<'_>) -> Result<usize, String> {
+        let mut history = History::default();
+        for worker in self.0 {
             let worker = worker.await.map_err(|error| format!("a client ended badly: {error}"))?;
-            refused += worker.refused;
             worker.history.into_iter().for_each(|operation| history.push(operation));
         }
-        Ok((history, refused))
-    }
-}
-
-/// Reads all keys, and adds the answers to the history. Each acknowledged write must then be
-/// present, or replaced by a later one.
-pub(super) async fn read_everything(
-    world: &mut World,
-    plan: &Plan,
-    history: &mut History,
-    deadline: Instant,
-) -> Result<(), String> {
-    let client: Client = loop {
-        match world.client(OBSERVER, Role::Client).await {
-            Ok(client) => break client,
-            Err(error) if Instant::now() >= deadline => return Err(format!("after everything healed: {error}")),
-            Err(_) => sleep(Duration::from_millis(100)).await,
+        let (namespace, clock) = (run.operator.namespace(&run.spaces[0].name).map_err(text)?, run.world.clock());
+        for key in 0..run.plan.base.keys {
+            let (called, found) = (clock(), until(async || namespace.get(name(key)).await.map_err(text)).await?);
+            let step = Step::read(key, found.map(|found| parse_value(&found.value)).transpose()?);
+            history.push(Operation { client: 0, called, returned: Some(clock()), step, stamp: None });
         }
-    };
-    let namespace = client.namespace(NAMESPACE).map_err(|e| e.to_string())?;
-    let clock = world.clock();
-    for key in 0..plan.keys {
-        loop {
-            let called = clock();
-            match namespace.get(name(key)).await {
-                Ok(found) => {
-                    let value = found.map(|found| parse(&found.value)).transpose()?;
-                    let (step, returned) = (Step::read(key, value), Some(clock()));
-                    history.push(Operation { client: OBSERVER, called, returned, step, stamp: None });
-                    break;
-                }
-                Err(error) if Instant::now() >= deadline => return Err(format!("after everything healed: {error}")),
-                Err(_) => sleep(Duration::from_millis(100)).await,
-            }
+        match linearizable(&history) {
+            Verdict::Linearizable => stamps_rise(&history)?,
+            Verdict::Undecided => return Err("the checker could not decide within its steps".into()),
+            Verdict::Broken(told) => return Err(format!("not linearizable:\n  {}", told.join("\n  "))),
         }
+        Ok(history.operations().iter().filter(|operation| operation.stamp.is_some()).count())
     }
-    Ok(())
 }
 
 /// One client.
@@ -130,6 +79,8 @@ struct Worker {
     keys: u16,
     /// Whether the client only reads.
     reads: bool,
+    /// Whether the namespace stays strong. Otherwise each write needs a comparison, which an eventual epoch refuses.
+    stays_strong: bool,
     rng: ChaCha8Rng,
     namespace: Namespace,
     clock: Box<dyn Fn() -> i64 + Send + Sync>,
@@ -137,7 +88,6 @@ struct Worker {
     known: BTreeMap<Key, (Stamp, Value)>,
     values: u64,
     history: Vec<Operation>,
-    refused: usize,
 }
 
 /// The result of a request, as the history needs it.
@@ -155,14 +105,15 @@ impl Worker {
             let (unknown, told) = match self.rng.random_range(0..100) {
                 _ if self.reads => (None, self.get(key).await),
                 0..40 => (None, self.get(key).await),
-                40..70 => self.put(key).await,
-                70..76 => self.delete(key).await,
-                76..88 => self.compare_and_set(key).await,
-                88..95 => self.transaction(key).await,
+                40..70 if self.stays_strong => self.put(key).await,
+                70..76 if self.stays_strong => self.delete(key).await,
+                70..76 => self.compare_and_set(key, true).await,
+                76..88 => self.compare_and_set(key, false).await,
+                40..95 => self.transaction(key).await,
                 _ => (None, self.scan(key).await),
             };
             self.note(called, unknown, told);
-            let pause = self.rng.random_range(0..30_000);
+            let pause = self.rng.random_range(0..if self.stays_strong { 30_000 } else { 100_000 });
             sleep(Duration::from_micros(pause)).await;
         }
         self
@@ -177,7 +128,7 @@ impl Worker {
             (Err(error), Some(step)) if error.class() == Class::Unknown => {
                 self.history.push(Operation { client, called, returned: None, step, stamp: None });
             }
-            (Err(_), _) => self.refused += 1,
+            (Err(_), _) => {}
         }
     }
 
@@ -187,10 +138,18 @@ impl Worker {
     }
 
     async fn get(&mut self, key: Key) -> Result<Told, ClientError> {
-        let found = self.namespace.get(name(key)).await?;
-        let found = found.map(|found| Ok::<_, ClientError>((found.stamp, read(&found.value)?))).transpose()?;
+        let Outcome::Value(found) = self.read_strong(Op::Get { key: name(key) }).await? else {
+            return Err(unusable());
+        };
+        let found = found.map(|(stamp, value)| Ok::<_, ClientError>((stamp, read(&value)?))).transpose()?;
         self.learn(key, found);
         Ok(Told { step: Step::read(key, found.map(|(_, value)| value)), stamp: None })
+    }
+
+    /// Runs a read. The answer of an eventual epoch may be old, and counts as a refusal.
+    async fn read_strong(&self, op: Op) -> Result<Outcome, ClientError> {
+        let answer = self.namespace.run(op).await?;
+        answer.meta.token.is_none().then_some(answer.outcome).ok_or_else(unusable)
     }
 
     async fn put(&mut self, key: Key) -> (Option<Step>, Result<Told, ClientError>) {
@@ -212,16 +171,17 @@ impl Worker {
         (Some(step), told)
     }
 
-    async fn compare_and_set(&mut self, key: Key) -> (Option<Step>, Result<Told, ClientError>) {
+    async fn compare_and_set(&mut self, key: Key, deletes: bool) -> (Option<Step>, Result<Told, ClientError>) {
         let (expect, expected) = match self.known.get(&key) {
             Some((stamp, value)) => (Expect::Stamp(*stamp), Expected::Value(*value)),
             None => (Expect::Absent, Expected::Absent),
         };
-        let value = self.value();
-        let step = |held| Step::compare_and_set(key, expected, Some(value), held);
-        let told = match self.namespace.cas(name(key), expect, Change::Put(value.to_string().into())).await {
+        let value = (!deletes || expected == Expected::Absent).then(|| self.value());
+        let step = |held| Step::compare_and_set(key, expected, value, held);
+        let change = value.map_or(Change::Delete, |value| Change::Put(value.to_string().into()));
+        let told = match self.namespace.cas(name(key), expect, change).await {
             Ok(stamp) => {
-                self.learn(key, Some((stamp, value)));
+                self.learn(key, value.map(|value| (stamp, value)));
                 Ok(Told { step: step(Some(true)), stamp: Some(stamp) })
             }
             Err(ClientError::Cluster(Error::CompareFailed { .. })) => {
@@ -268,8 +228,9 @@ impl Worker {
     /// Reads both keys of a pair in one request.
     async fn scan(&mut self, key: Key) -> Result<Told, ClientError> {
         let (first, second) = (key & !1, (key & !1) + 1);
-        let range = KeyRange::prefix(format!("{}/", first / 2));
-        let (entries, _) = self.namespace.scan_page(range, ScanLimit::default(), None).await?;
+        let range = KeyRange::prefix(format!("pair/{}/", first / 2));
+        let scan = Op::Scan { range, limit: ScanLimit::default(), cursor: None };
+        let Outcome::Page { entries, next: None } = self.read_strong(scan).await? else { return Err(unusable()) };
         let mut reads = Vec::new();
         for key in [first, second] {
             let found = entries.iter().find(|entry: &&Entry| entry.key == name(key));
@@ -290,14 +251,13 @@ impl Worker {
 
 /// The two keys of a pair have a common prefix.
 fn name(key: Key) -> Bytes {
-    format!("{}/{}", key / 2, key % 2).into()
+    format!("pair/{}/{}", key / 2, key % 2).into()
 }
 
-fn parse(value: &Bytes) -> Result<Value, String> {
-    let text = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-    text.ok_or_else(|| format!("a value that no client wrote: {value:?}"))
+fn unusable() -> ClientError {
+    ClientError::Unexpected { from: "a read".into(), what: "it is eventual, or has several pages".into() }
 }
 
 fn read(value: &Bytes) -> Result<Value, ClientError> {
-    parse(value).map_err(|what| ClientError::Unexpected { from: "a read".into(), what })
+    parse_value(value).map_err(|what| ClientError::Unexpected { from: "a read".into(), what })
 }
