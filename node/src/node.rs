@@ -582,7 +582,7 @@ async fn keep_out_old_builds(node: Node) -> String {
             }
         }
     };
-    tokio::select! { why = peers.outdated() => why, why = follow => why }
+    tokio::select! { biased; why = peers.outdated() => why, why = follow => why }
 }
 
 /// Ends the process if another process with the identity of this node is running and the catalog
@@ -607,6 +607,7 @@ async fn refuse_old_disk(node: Node) -> String {
         std::future::pending().await
     };
     tokio::select! {
+        biased;
         () = peers.behind() => node.router().refuse_disk().await.to_string(),
         never = registered => never,
     }
