@@ -6,11 +6,13 @@ use std::{
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
+    time::Duration,
 };
 
 use duet_client::Client;
 use duet_proto::{
     ClusterName, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention, Role,
+    Safeguards,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +28,9 @@ use crate::{
 pub(super) const LIST: &str = "backup.json";
 /// The name of the file with the table of rights. It exists only if the table has entries.
 pub(super) const RIGHTS: &str = "rights.json";
+/// The time that a backup with `--local` waits for a pin, which needs a majority.
+const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
+
 /// The contents of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct List {
@@ -81,10 +86,7 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
     for info in &all {
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
-        // Without a majority, the records matter more.
-        let safeguards = if verb.local { None } else { Some(client.admin().safeguards(info.name.as_str()).await) };
-        let safeguards =
-            safeguards.filter(|found| !found.as_ref().is_err_and(is_unsupported)).transpose()?.unwrap_or_default();
+        let safeguards = safeguards(client, verb, &info.name).await?;
         if safeguards.restoring {
             say(format!("{} is left out, because it is being restored and may lack records", info.name));
             continue;
@@ -151,6 +153,20 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         closed: false,
         pinned: false,
     })
+}
+
+/// Returns whether a namespace is pinned or being restored, if the cluster can tell.
+async fn safeguards(client: &Client, verb: &Backup, name: &NamespaceName) -> Result<Safeguards, Failure> {
+    let timeout = if verb.local { LOCAL_PATIENCE } else { client.options().timeout };
+    match client.admin().timeout(timeout).safeguards(name.as_str()).await {
+        Err(error) if is_unsupported(&error) => Ok(Safeguards::default()),
+        // Without a majority, the records matter more.
+        Err(error) if verb.local => {
+            say(format!("{name}: the backup does not tell whether the mode is pinned, because {error}"));
+            Ok(Safeguards::default())
+        }
+        safeguards => Ok(safeguards?),
+    }
 }
 
 /// Returns how long a namespace keeps earlier values, if the cluster can tell.

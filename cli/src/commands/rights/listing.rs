@@ -67,10 +67,13 @@ fn proof(user: &User) -> &'static str {
 pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
     let realms = client.admin().rights(only.map(NamespaceName::as_str)).await?;
     let document = |NamedRightsTable { namespace, realm }: &NamedRightsTable| {
-        let users = realm
-            .users
-            .iter()
-            .map(|(name, user)| json!({ "name": name, "password": proof(user) == "password", "proof": proof(user), "roles": user.roles }));
+        let users = realm.users.iter().map(|(name, user)| {
+            let mut document = json!({ "name": name, "password": proof(user) == "password", "roles": user.roles });
+            if proof(user) == "key" {
+                document["tied_to_key"] = true.into();
+            }
+            document
+        });
         let roles = realm
             .roles
             .iter()

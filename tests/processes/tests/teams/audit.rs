@@ -39,7 +39,8 @@ fn changes_and_refusals_are_in_a_chain() -> Result<()> {
     ensure!(refusals.len() < 30 && first == ["team-a.shop", "put", "k", "permission_denied"], "{refusals:?}");
     ensure!(refusals[0]["address"].as_str().is_some_and(|address| address.contains("127.0.0.1")));
 
-    site.all("ops", &["ns pin team-a.shop", &format!("backup {}", site.cluster.path("backup").display())])?;
+    site.all("ops", &["ns pin team-a.shop", &format!("backup --local {}", site.cluster.path("backup").display())])?;
+    ensure!(fs::read_to_string(site.cluster.path("backup/backup.json"))?.contains("\"pinned\": true"));
     until("the backup is noted", || Ok(site.succeed("ops", "audit --user ops")?.contains("back up: ")))?;
     let (text, all) = (site.succeed("ops", "audit --from 1")?, site.succeed("ops", "audit --from 1 --all")?);
     ensure!(text.contains("  pin\n") && !text.contains("register node") && all.contains("register node\n"), "{all}");
