@@ -94,7 +94,7 @@ fn product(plan: &ProductPlan, bug: Option<Bug>) -> Checked {
     let used = || Feature::ALL.into_iter().map(|(feature, _)| feature).filter(|feature| events.of(*feature) > 0);
     let pairs = used().flat_map(|one| used().filter(move |other| one < *other).map(move |other| ((one, other), 1)));
     let mut counts = Progress::of(Feature::ALL.map(|(feature, name)| (name, events.of(feature))));
-    counts.events.extend(events.engine.iter().map(|(name, count)| (*name, *count as u64)));
+    counts.events.extend(events.others.iter().map(|(name, count)| (*name, *count as u64)));
     // Only a run that draws its features is expected to let them meet.
     Ok(Progress { fingerprint, pairs: pairs.filter(|_| plan.has(Feature::Restore)).collect(), ..counts })
 }

@@ -102,8 +102,8 @@ impl Feature {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     features: BTreeMap<Feature, usize>,
-    /// Counters of the eventual engine since the last start of each node, by name.
-    pub engine: BTreeMap<&'static str, usize>,
+    /// Further counts, by name. Those of the eventual engine begin with the last start of each node.
+    pub others: BTreeMap<&'static str, usize>,
 }
 
 impl Events {

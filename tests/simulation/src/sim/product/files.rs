@@ -9,7 +9,10 @@ use futures::TryStreamExt;
 use rand::Rng;
 use tokio::time::timeout;
 
-use super::{ADMIN, Task, model::Outcome};
+use super::{
+    ADMIN, Task,
+    model::{Model, Outcome},
+};
 use crate::sim::{World, text, until};
 
 /// The number of records of each type in the file of an import.
@@ -77,6 +80,45 @@ impl Import {
         let member = |number: i64| (Element::member("import/set", number.to_string()), Bytes::new());
         let right = Vec::from_iter((0..RECORDS).map(counter).chain((0..RECORDS).map(member)));
         if found == right { Ok(()) } else { Err(format!("the imports have left {found:?}")) }
+    }
+}
+
+/// Takes backups while the faults last. Most fail or are interrupted. If the first namespace is `strong` throughout, a
+/// complete one must have all values that were acknowledged before it, and never changed afterwards.
+pub(super) async fn back_up_meanwhile(
+    client: &Client,
+    strong: Option<&str>,
+    mut task: Task,
+) -> Result<Saves, String> {
+    let mut saves = Vec::new();
+    while task.pause(3000).await {
+        let (folder, before) = (tempfile::tempdir().map_err(text)?, task.model.certain());
+        let is_complete = duet(client, &["backup"], folder.path(), moment(&mut task.rng, 3000)).await.is_ok();
+        if let Some(name) = strong.filter(|_| is_complete) {
+            saves.push((before, fs::read_to_string(folder.path().join(format!("{name}.jsonl"))).map_err(text)?));
+        }
+    }
+    Ok(Saves(saves))
+}
+
+/// The values before each complete backup, and its file.
+#[derive(Default)]
+pub(super) struct Saves(Vec<(BTreeMap<Bytes, Bytes>, String)>);
+
+impl Saves {
+    /// Returns the number of backups. No client may be writing any more.
+    pub(super) fn judge(&self, model: &Model) -> Result<usize, String> {
+        let lasting = model.certain();
+        for (before, file) in &self.0 {
+            let rows = file.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+            let field = |row: &serde_json::Value, name: &str| Some(Bytes::from(row[name].as_str()?.to_owned()));
+            let saved = BTreeMap::from_iter(rows.filter_map(|row| field(&row, "key").zip(field(&row, "value"))));
+            let mut kept = before.iter().filter(|(key, value)| lasting.get(*key) == Some(value));
+            if let Some((key, value)) = kept.find(|(key, value)| saved.get(*key) != Some(value)) {
+                return Err(format!("{key:?} was {value:?} before a backup, which has {:?}", saved.get(key)));
+            }
+        }
+        Ok(self.0.len())
     }
 }
 

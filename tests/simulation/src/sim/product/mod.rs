@@ -41,7 +41,10 @@ use std::{
 use duet_client::{Client, KeyRange, Namespace, Retention};
 use duet_proto::{Mode, Role, portion::Shrunk};
 use duet_typed::ledger::SHORT_MS;
-use futures::{TryStreamExt, future::join_all};
+use futures::{
+    TryStreamExt,
+    future::{OptionFuture, join_all},
+};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -282,6 +285,7 @@ impl Run<'_> {
         let writing = plain::start(&mut self.world, plan, &self.spaces).await?;
         let switching = switches::start(&mut self.world, plan, &self.spaces).await?;
         let tasks = Vec::from_iter((0..self.clients.imports.len()).map(|at| self.task(at)));
+        let saver = plan.has(Feature::Restore).then(|| self.task(0));
         let Clients { imports, stop, .. } = &self.clients;
         let (world, operator, rng) = (&mut self.world, &self.operator, &mut self.rng);
         let faults = async {
@@ -298,7 +302,9 @@ impl Run<'_> {
             Ok::<_, String>(())
         };
         let importing = join_all(imports.iter().zip(tasks).map(|(import, task)| import.repeat(task)));
-        let (healed, imported) = futures::join!(faults, importing);
+        let strong = plan.stays(0, Mode::Strong).then_some(&*self.spaces[0].name);
+        let saving = OptionFuture::from(saver.map(|task| files::back_up_meanwhile(operator, strong, task)));
+        let (healed, imported, saves) = futures::join!(faults, importing, saving);
         healed?;
         self.events.add(Feature::Imports, imported.iter().sum());
         let complete = self.clients.imports.drain(..).zip(imported).filter(|(_, imported)| *imported > 0);
@@ -321,6 +327,8 @@ impl Run<'_> {
         for clients in &mut self.clients.typed {
             clients.stop().await?;
         }
+        let saves = saves.transpose()?.unwrap_or_default().judge(&self.models[0])?;
+        self.events.others.insert("judged backups under load", saves);
         Ok(())
     }
 
@@ -345,11 +353,10 @@ impl Run<'_> {
         self.agree().await?;
         let replicas = self.world.statuses().await.into_values().flatten();
         let counters = Vec::from_iter(replicas.filter_map(|status| Some(status.eventual?.counters)));
-        self.events.engine = [
+        self.events.others.extend([
             ("anti-entropy sessions", counters.iter().map(|of| of.sessions as usize).sum()),
             ("forgotten tombstones", counters.iter().map(|of| of.forgotten as usize).sum()),
-        ]
-        .into();
+        ]);
         if self.plan.has(Feature::NewDisk) {
             members::replace_disk(&mut self.world, &self.operator.admin(), &self.spaces, &mut self.rng).await?;
             self.events.add(Feature::NewDisk, 1);

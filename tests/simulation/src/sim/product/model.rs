@@ -52,6 +52,13 @@ impl Model {
         }
     }
 
+    /// Returns the keys that certainly have a value now.
+    pub(super) fn certain(&self) -> BTreeMap<Bytes, Bytes> {
+        let keys = self.0.lock();
+        let certain = keys.iter().filter(|(_, possible)| possible.unknown.is_empty());
+        certain.filter_map(|(key, possible)| Some((key.clone(), possible.acknowledged.clone()?))).collect()
+    }
+
     /// Compares a namespace with the model, after all short lifetimes and leases have ended.
     pub(super) async fn judge(&self, namespace: &Namespace) -> Result<(), String> {
         let scan = namespace.scan(KeyRange::all()).map_ok(|entry| (entry.key, entry.value));
