@@ -61,7 +61,7 @@ pub(crate) struct ClientService {
 }
 
 /// All open connections, so that the endpoint can close those of a revoked certificate, and ask all
-/// clients to leave.
+/// clients to leave. They are numbered by arrival: an order by address would differ between two runs of a simulation.
 #[derive(Debug, Default)]
 struct Registry(Mutex<BTreeMap<usize, Registered>>);
 
@@ -74,6 +74,14 @@ struct Registered {
 }
 
 impl Registry {
+    /// Adds a connection, and returns its number.
+    fn add(&self, registered: Registered) -> usize {
+        let mut all = self.lock();
+        let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
+        all.insert(number, registered);
+        number
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Registered>> {
         self.0.lock()
     }
@@ -131,13 +139,14 @@ struct ConnectionSlot {
     connection: Connection,
     counters: Arc<Counters>,
     registry: Arc<Registry>,
+    number: usize,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.counters.clients.fetch_sub(1, Relaxed);
-        self.registry.lock().remove(&self.connection.stable_id());
+        self.registry.lock().remove(&self.number);
     }
 }
 
@@ -473,12 +482,13 @@ pub(crate) async fn admit(
     });
     let (stay, told) = oneshot::channel();
     let registered = Registered { connection: connection.clone(), flow: queue.flow.clone(), stay: Some(stay) };
-    service.registry.lock().insert(connection.stable_id(), registered);
+    let number = service.registry.add(registered);
     add(&service.counters.clients, 1);
     let slot = ConnectionSlot {
         connection: connection.clone(),
         counters: service.counters.clone(),
         registry: service.registry.clone(),
+        number,
         _slot: slot,
     };
     let began = Instant::now();

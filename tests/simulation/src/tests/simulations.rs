@@ -112,7 +112,7 @@ fn only<const N: usize>(seed: u64, mode: Mode, features: [Feature; N], bug: Opti
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for (name, seeds) in [("strong", 1..2), ("eventual", 1..3), ("product", 0..4)] {
+    for (name, seeds) in [("strong", 1..2), ("eventual", 1..3), ("upgrades", 0..1), ("product", 0..4)] {
         for seed in seeds {
             let run = || Simulation::named(name).check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
             assert_eq!(run(), run(), "seed {seed} of {name} had two different runs");
