@@ -22,7 +22,7 @@ use quinn::{Connection, SendStream};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot},
     task::JoinSet,
     time::{Instant, Sleep, sleep, sleep_until, timeout},
 };
@@ -204,33 +204,12 @@ struct AnswerQueue {
     small: Arc<Outbox>,
     large: mpsc::UnboundedSender<Bytes>,
     flow: Arc<FlowControl>,
-    /// Whether all answers are due, because the client leaves.
-    leaving: Leaving,
+    /// Whether all answers are due, because the client leaves. A `watch` channel would wake the held requests in a random
+    /// order, and a simulation could not be repeated.
+    leaving: SetOnce<()>,
     counters: Arc<Counters>,
     /// Dropped with the queue, to tell the writer that no further answer will come.
     _more: oneshot::Sender<()>,
-}
-
-/// A flag that many requests wait for. A `watch` channel would wake them in a random order, and a simulation could not be
-/// repeated.
-#[derive(Debug, Default)]
-struct Leaving {
-    is_set: std::sync::atomic::AtomicBool,
-    waiting: Notify,
-}
-
-impl Leaving {
-    fn set(&self) {
-        self.is_set.store(true, SeqCst);
-        self.waiting.notify_waiters();
-    }
-
-    async fn wait(&self) {
-        let notified = self.waiting.notified();
-        if !self.is_set.load(SeqCst) {
-            notified.await;
-        }
-    }
 }
 
 /// The load of a connection, which decides whether its reader must wait.
@@ -344,7 +323,7 @@ impl ClientConnection {
     pub async fn next(&mut self) -> Option<Incoming> {
         let next = self.read().await;
         if !matches!(next, Ok(Some(_))) {
-            self.queue.leaving.set();
+            self.queue.leaving.set(()).ok();
         }
         match next {
             Ok(Some(Request { body, memory, withdrawn })) => {
@@ -392,7 +371,7 @@ impl ClientConnection {
                     Some(body) => return Ok(Some(Request::small(body))),
                     None => {
                         self.stream_ended = true;
-                        self.queue.leaving.set();
+                        self.queue.leaving.set(()).ok();
                     }
                 },
                 Some(large) = self.large.recv(), if room => return Ok(Some(large)),
@@ -405,7 +384,7 @@ impl ClientConnection {
     /// Asks the client to leave now, because the node stops.
     fn ask_to_leave(&mut self) {
         let (now, connection) = (Instant::now(), &self.queue.connection);
-        self.queue.leaving.set();
+        self.queue.leaving.set(()).ok();
         self.goodbye = None;
         self.ends = self.ends.min(now + LEAVE_TIMEOUT);
         self.sign_of_life = Some((now + SILENCE + 4 * connection.rtt(), connection.stats().udp_rx.datagrams));
@@ -476,7 +455,7 @@ pub(crate) async fn admit(
         small: Arc::default(),
         large: large_out,
         flow: Arc::default(),
-        leaving: Leaving::default(),
+        leaving: SetOnce::new(),
         counters: service.counters.clone(),
         _more: more,
     });
