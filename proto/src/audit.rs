@@ -3,13 +3,11 @@
 //! The catalog has one such log for its changes and for refusals. Each node has one for the requests of each namespace that
 //! records them. `specs/teams.md` has the format.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{KeyRange, NamespaceName, NodeId};
+use crate::{KeyRange, NamespaceName, NodeId, digest::hex};
 
 /// The first bytes of the keys that the log has in the catalog. They follow all other keys of the catalog.
 pub const PREFIX: &str = "z/";
@@ -105,10 +103,7 @@ impl Chain {
     /// Returns the hash in hexadecimal digits.
     #[must_use]
     pub fn hex(&self) -> String {
-        self.hash.iter().fold(String::with_capacity(64), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        hex(&self.hash)
     }
 
     /// Returns the value of [`HEAD`].

@@ -153,10 +153,7 @@ impl PasswordHash {
     /// Returns the entry of a user who is tied to a public key with this SHA-256. No password fits it.
     #[must_use]
     pub fn of_key(sha256: &[u8; 32]) -> PasswordHash {
-        let digits = sha256.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        PasswordHash(
-            PasswordHash::KEY.chars().chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16))).collect(),
-        )
+        PasswordHash(format!("{}{}", PasswordHash::KEY, crate::digest::hex(sha256)))
     }
 
     /// Returns whether this is the hash of a public key, which is no secret.
