@@ -40,20 +40,23 @@ struct Asked {
     silent: BTreeMap<NodeId, Instant>,
 }
 
+impl Spread {
+    fn want(&self, stamps: &[Stamp]) {
+        let mut wanted = self.wanted.lock();
+        for stamp in stamps {
+            let latest = wanted.entry(stamp.node).or_default();
+            *latest = (stamp.epoch, stamp.hlc).max(*latest);
+        }
+    }
+}
+
 impl EtcdNamespace {
     /// Waits until all members that answer have these writes of an epoch.
     pub(crate) async fn spread(&self, epoch: Epoch, mut stamps: Vec<Stamp>) {
         let spread = &self.eventual().spread;
         // All members have begun the epoch with the writes of earlier ones.
         stamps.retain(|stamp| stamp.epoch == epoch);
-        for stamp in &stamps {
-            spread
-                .wanted
-                .lock()
-                .entry(stamp.node)
-                .and_modify(|at| *at = (epoch, stamp.hlc).max(*at))
-                .or_insert((epoch, stamp.hlc));
-        }
+        spread.want(&stamps);
         let mut asked = spread.asked.lock().await;
         if stamps.iter().all(|stamp| asked.writes.get(&stamp.node) >= Some(&(epoch, stamp.hlc))) {
             return;
