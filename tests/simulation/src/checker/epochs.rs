@@ -99,12 +99,6 @@ impl Chronicle {
         &self.journal
     }
 
-    /// Returns the operations with an unknown outcome.
-    #[must_use]
-    pub fn unknown(&self) -> &[Operation] {
-        &self.unknown
-    }
-
     /// Returns the answers in the order of their arrival.
     #[must_use]
     pub fn told(&self) -> &[Told] {

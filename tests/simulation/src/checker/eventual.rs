@@ -91,12 +91,6 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// The events, in the order in which they were added.
-    #[must_use]
-    pub fn events(&self) -> &[Event] {
-        &self.events
-    }
-
     /// Returns all writes that are known to have happened, ordered by version.
     pub(super) fn writes(&self) -> impl DoubleEndedIterator<Item = (Stamp, &Write)> {
         self.writes.iter().map(|(stamp, write)| (*stamp, write))

@@ -419,7 +419,8 @@ impl World {
                 Ok(())
             }
             Undo::SetClocksRight => {
-                self.machines.values().for_each(|machine| machine.clock.offset_ms.store(0, Ordering::Relaxed));
+                let clocks = self.machines.values().map(|machine| &machine.clock);
+                clocks.for_each(|clock| clock.offset_ms.store(self.ahead_ms, Ordering::Relaxed));
                 Ok(())
             }
             Undo::Calm => {
