@@ -148,8 +148,10 @@ async fn revoke(cluster: &mut Cluster, load: &Load) -> Result<()> {
         cluster.wait_metric(node, "duet_peers_connected", |peers| peers == 1.0)?;
         cluster.wait_metric(node, "duet_certificates_revoked", |count| count == 2.0)?;
     }
+    // QUIC does not promise the reason: if a packet of the client reaches the node after the close, a reset replaces it.
+    // The tests of the transport check the reason on a simulated network.
     let ended = tokio::time::timeout(PATIENCE, connection.closed()).await?;
-    assert_eq!(ended.refusal, Some(Refusal::Revoked), "{ended}");
+    assert!(ended.refusal == Some(Refusal::Revoked) || ended.to_string().contains("reset by peer"), "{ended}");
     let again = stolen.connect(&cluster.address(2)?, Some(NodeId(2))).await;
     assert!(matches!(again, Err(ConnectError::Refused { refusal: Refusal::Revoked, .. })), "{again:?}");
     cluster.wait_metric(3, "duet_peers_connected", |peers| peers == 0.0)?;
