@@ -90,6 +90,7 @@ impl Api {
                 select().map_err(|denied| auth::refuse(self, caller, "request", None, denied))?
             }
         };
+        caller.note_other_key(self.gate(), &guest);
         Ok(self.named(&guest.namespace).on_behalf_of(caller.context(self.gate(), guest)))
     }
 

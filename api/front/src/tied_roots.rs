@@ -4,8 +4,8 @@
 //! two teams apart, so a `root` that has added itself is tied to the key of its certificate. A renewed certificate often has
 //! another key. The key therefore counts only while some other namespace has a `root` with a different one.
 
-use duet_gate::Policy;
-use duet_proto::{Level, NamespaceName, PasswordHash, Proof, RightsTable};
+use duet_gate::{Gate, Policy};
+use duet_proto::{Guest, Level, NamespaceName, PasswordHash, Proof, Requester, RightsTable, Who, audit::AuditEvent};
 
 use crate::Caller;
 
@@ -28,6 +28,25 @@ pub(crate) fn proof(policy: &dyn Policy, namespace: &NamespaceName, user: &str, 
         Proof::Password(own.fingerprint())
     } else {
         Proof::Certificate
+    }
+}
+
+impl Caller {
+    /// Notes in the audit log if the client's certificate names a tied user, but has another key. The client itself only gets
+    /// etcd's "permission denied", whose text programs compare.
+    pub fn note_other_key(&self, gate: &Gate, guest: &Guest) {
+        let Some((user, Proof::Certificate)) = &guest.user else { return };
+        let namespace = &guest.namespace;
+        if **user != *RightsTable::ROOT
+            || gate.policy().rights_table_of(namespace).and_then(|table| tied_key(table, user)).is_none()
+        {
+            return;
+        }
+        let requester = Requester { who: Who::Guest(guest.clone()), address: Some(self.address) };
+        gate.note(&requester, Some(namespace), "other_key", || AuditEvent {
+            detail: Some(format!("{namespace}/{user} is tied to another key than that of this certificate")),
+            ..gate.event(&requester, Some(namespace), "log in")
+        });
     }
 }
 
