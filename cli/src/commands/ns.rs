@@ -230,7 +230,11 @@ impl LateWrites {
     fn render(&self, switches: &SwitchInfo) -> String {
         let mut text = String::from("\n");
         if self.writes.is_empty() {
-            text += "no late writes\n";
+            text += if self.unreachable.is_empty() {
+                "no late writes\n"
+            } else {
+                "the nodes that answer have no late writes\n"
+            };
         } else {
             text += &past::render_late(&self.writes);
         }

@@ -219,7 +219,11 @@ pub fn render_late(late: &[Late]) -> String {
         let state = if write.superseded == Some(true) { "superseded".into() } else { word(write.state) };
         vec![write.node.to_string(), state, what.into(), escape(&write.key.0), write.version.clone()]
     });
-    table(&[">NODE", "STATE", "", "KEY", "VERSION"], rows)
+    let mut text = table(&[">NODE", "STATE", "", "KEY", "VERSION"], rows);
+    if late.iter().any(|write| write.state == duet_proto::LateState::Brought && write.superseded.is_none()) {
+        text += "a brought change of a counter, a set or a map has no effect if the value was set or deleted after the switch\n";
+    }
+    text
 }
 
 #[cfg(test)]
