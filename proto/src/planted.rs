@@ -16,6 +16,8 @@ pub enum WayInBug {
     ImportsAdd,
     /// Restores a closed cluster or namespace as an open one.
     RestoresOpen,
+    /// Reads the records of a backup from a member that may be behind.
+    BackupsReadLocally,
 }
 
 impl WayInBug {

@@ -9,16 +9,20 @@ use std::{
     time::Duration,
 };
 
-use duet_client::Client;
+use duet_client::{Client, ClientError};
 use duet_proto::{
-    ClusterName, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention, Role,
-    Safeguards,
+    ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention,
+    Role, WayInBug,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{continuity::is_unsupported, export::export_file};
+use super::{
+    continuity::{is_unsupported, revision},
+    export::export_file,
+};
 use crate::{
     args::{Backup, Export, ExportFormat, Range},
+    connection::open,
     failure::{Failure, about},
     files::replace,
     output::{Printer, count, say, table},
@@ -28,7 +32,7 @@ use crate::{
 pub(super) const LIST: &str = "backup.json";
 /// The name of the file with the table of rights. It exists only if the table has entries.
 pub(super) const RIGHTS: &str = "rights.json";
-/// The time that a backup with `--local` waits for a pin, which needs a majority.
+/// The time that a backup with `--local` waits for a setting, which needs a majority.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The contents of a backup.
@@ -61,6 +65,9 @@ pub(super) struct Kept {
     pub(super) closed: bool,
     #[serde(default)]
     pub(super) pinned: bool,
+    /// The revision of a strong namespace when its last record was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revision: Option<u64>,
 }
 
 /// Runs the command.
@@ -84,9 +91,10 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new() };
     let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
     let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
+    let admin = client.admin().timeout(patience(client, verb));
     for info in &all {
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
-        let safeguards = safeguards(client, verb, &info.name).await?;
+        let safeguards = setting(verb, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
         if safeguards.restoring {
             say(format!("{} is left out, because it is being restored and may lack records", info.name));
             continue;
@@ -134,12 +142,18 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         format: Some(ExportFormat::Jsonl),
         range: Range::default(),
         resume: false,
-        local: verb.local,
+        local: verb.local || WayInBug::BackupsReadLocally.is_planted(),
     };
     create_private(&export.file)?;
     let done = export_file(client, &export).await.map_err(|failure| failure.context(&info.name))?;
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
-    let history = history(client, verb, &info.name).await.map_err(|failure| failure.context(&info.name))?;
+    let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
+    let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
+    let history = setting(verb, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
+    let revision = match info.mode {
+        Mode::Strong => setting(verb, &info.name, "revision", revision(&namespace)).await?,
+        Mode::Eventual => None,
+    };
     let (name, mode, copies) = (info.name.clone(), info.mode, info.copies);
     Ok(Kept {
         name,
@@ -152,34 +166,33 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         leased: done.leased,
         closed: false,
         pinned: false,
+        revision,
     })
 }
 
-/// Returns whether a namespace is pinned or being restored, if the cluster can tell.
-async fn safeguards(client: &Client, verb: &Backup, name: &NamespaceName) -> Result<Safeguards, Failure> {
-    let timeout = if verb.local { LOCAL_PATIENCE } else { client.options().timeout };
-    match client.admin().timeout(timeout).safeguards(name.as_str()).await {
-        Err(error) if is_unsupported(&error) => Ok(Safeguards::default()),
-        // Without a majority, the records matter more.
-        Err(error) if verb.local => {
-            say(format!("{name}: the backup does not tell whether the mode is pinned, because {error}"));
-            Ok(Safeguards::default())
-        }
-        safeguards => Ok(safeguards?),
-    }
+/// Returns the timeout for the settings of a namespace.
+fn patience(client: &Client, verb: &Backup) -> Duration {
+    if verb.local { LOCAL_PATIENCE } else { client.options().timeout }
 }
 
-/// Returns how long a namespace keeps earlier values, if the cluster can tell.
-async fn history(client: &Client, verb: &Backup, name: &NamespaceName) -> Result<Option<Retention>, Failure> {
-    match client.admin().history(name.as_str()).await {
-        // A cluster of this level keeps no history.
-        Err(error) if is_unsupported(&error) => Ok(None),
-        // Without a majority, the records matter more.
-        Err(error) if verb.local => {
-            say(format!("{name}: the backup lacks the setting of the history, because {error}"));
-            Ok(None)
+/// Returns a setting of a namespace, or its default if the cluster does not tell it.
+async fn setting<T: Default>(
+    verb: &Backup,
+    name: &NamespaceName,
+    what: &str,
+    answer: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, Failure> {
+    match answer.await {
+        // A cluster of this level has no such setting.
+        Err(error) if is_unsupported(&error) => Ok(T::default()),
+        // Without a majority, or without the right to see the settings, the records matter more.
+        Err(error)
+            if verb.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>
+        {
+            say(format!("{name}: the backup lacks the {what} ({error})"));
+            Ok(T::default())
         }
-        history => Ok(history?),
+        answer => answer.map_err(|error| Failure::from(error).context(name)),
     }
 }
 

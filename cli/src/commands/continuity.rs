@@ -12,6 +12,8 @@ use crate::{connection::open, failure::Failure, output::say, text::escape};
 pub(super) const START_TIME: Duration = Duration::from_secs(30);
 /// The pause between two looks at a cluster that is not ready.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The number of revisions that a strong namespace is assumed to make at most after a backup.
+const UNSAVED_REVISIONS: u64 = 1_000_000_000;
 
 /// The access to a namespace, or to the cluster, when it was saved.
 pub(super) struct Access<'a> {
@@ -90,9 +92,31 @@ pub(super) async fn revision(namespace: &Namespace) -> Result<Option<u64>, Clien
     })
 }
 
-/// Raises the revision of a namespace above all that clients may know, and waits until later writes get such a revision.
+/// Raises the revision of a restored namespace above all that its clients may know. The revision of the present time is
+/// enough, unless the time of the saved cluster was ahead.
+pub(super) async fn continue_revisions(client: &Client, name: &NamespaceName, saved: u64) -> Result<(), Failure> {
+    let admin = client.admin();
+    let mut first = admin.raise_revision(name.as_str(), 0).await?.first_revision;
+    if first <= saved {
+        match admin.raise_revision(name.as_str(), saved.saturating_add(UNSAVED_REVISIONS)).await {
+            Err(ClientError::Cluster(Error::InvalidRequest { .. })) => say(format!(
+                "warning: the revision of {name} falls from {saved} to {first}, because the time of the saved cluster was too \
+                 far ahead; restart the etcd clients of {name}"
+            )),
+            raised => first = raised?.first_revision,
+        }
+    }
+    wait_for_revision(client, name, first).await
+}
+
+/// Raises the revision of a namespace above `above`, and above that of the present time.
 pub(super) async fn raise_revision(client: &Client, name: &NamespaceName, above: u64) -> Result<(), Failure> {
     let first = client.admin().raise_revision(name.as_str(), above).await?.first_revision;
+    wait_for_revision(client, name, first).await
+}
+
+/// Waits until later writes get a revision from `first` on.
+async fn wait_for_revision(client: &Client, name: &NamespaceName, first: u64) -> Result<(), Failure> {
     let (namespace, deadline) = (open(client, name, false)?, Instant::now() + START_TIME);
     while revision(&namespace).await?.is_some_and(|revision| revision < first) {
         if Instant::now() >= deadline {

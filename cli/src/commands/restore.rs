@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{
     backup::{Kept, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, has_safeguards, is_unsupported, once_supported, raise_revision},
+    continuity::{Access, START_TIME, continue_revisions, has_safeguards, is_unsupported, once_supported},
     import::{Trust, import_file},
 };
 use crate::{
@@ -134,7 +134,7 @@ impl Restorer<'_> {
             set_history(client, name, history).await?;
         }
         if self.has_safeguards && is_empty {
-            raise_revision(client, name, 0).await?;
+            continue_revisions(client, name, kept.revision.unwrap_or(0)).await?;
         }
         self.records_and_terms(kept).await?;
         if self.has_safeguards && (is_empty || was_interrupted) {

@@ -119,7 +119,7 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
             (if *restoring { "begin restore" } else { "end restore" }, String::new())
         }
         Admin::RaiseRevision { .. } => ("raise revision", String::new()),
-        Admin::NoteBackup { namespaces } => ("back up", counted(*namespaces, "namespace")),
+        Admin::NoteBackup { namespaces } => ("begin backup", counted(*namespaces, "namespace")),
         Admin::ChangeRights { change, .. } => describe_change(change),
         Admin::SetQuota { quota, .. } => {
             let [bytes, keys, requests, watches] =

@@ -1,13 +1,15 @@
 //! Plans that change the [`Safeguards`] of a namespace.
 
-use duet_proto::{Error, Level, NamespaceName, Safeguards, revision};
+use duet_proto::{Error, Level, Mode, NamespaceName, Safeguards, revision};
 
 use super::{Goal, Plan, changing, find, invalid, level, protect};
 use crate::catalog::{Key, NamespaceState, View};
 
-/// A revision may be this far ahead of the cluster's time, in milliseconds. Until that time, the revisions of an eventual
-/// epoch would stand still.
-const AHEAD_MS: u64 = 60_000;
+/// The revision of an eventual namespace may be this far ahead of the cluster's time, in milliseconds. It stands still until
+/// that time.
+const EVENTUAL_AHEAD_MS: u64 = 60_000;
+/// The same for a strong namespace, which goes on counting. A day covers clocks that were set to a wrong time zone.
+const STRONG_AHEAD_MS: u64 = 86_400_000;
 
 /// Plans to forbid or to allow switches.
 pub(super) fn pin(view: &View, name: &NamespaceName, pinned: bool) -> Result<Plan, Error> {
@@ -28,8 +30,11 @@ pub(super) fn set_restoring(view: &View, name: &NamespaceName, restoring: bool) 
 /// Plans to raise the revision of a namespace above `above`, and above that of the present time.
 pub(super) fn raise_revision(view: &View, name: &NamespaceName, above: u64, now_ms: u64) -> Result<Plan, Error> {
     level::needs(view, Level::SAFEGUARDS, "raised revisions")?;
-    find(view, name)?;
-    let most = revision::of_time(now_ms.saturating_add(AHEAD_MS));
+    let ahead_ms = match find(view, name)?.record.mode {
+        Mode::Strong => STRONG_AHEAD_MS,
+        Mode::Eventual => EVENTUAL_AHEAD_MS,
+    };
+    let most = revision::of_time(now_ms.saturating_add(ahead_ms));
     if above > most {
         return Err(invalid(format!(
             "revision {above} is too high; at this time, the highest possible one is {most}"

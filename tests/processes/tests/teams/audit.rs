@@ -41,7 +41,7 @@ fn changes_and_refusals_are_in_a_chain() -> Result<()> {
 
     site.all("ops", &["ns pin team-a.shop", &format!("backup --local {}", site.cluster.path("backup").display())])?;
     ensure!(fs::read_to_string(site.cluster.path("backup/backup.json"))?.contains("\"pinned\": true"));
-    until("the backup is noted", || Ok(site.succeed("ops", "audit --user ops")?.contains("back up: ")))?;
+    until("the backup is noted", || Ok(site.succeed("ops", "audit --user ops")?.contains("begin backup: ")))?;
     let (text, all) = (site.succeed("ops", "audit --from 1")?, site.succeed("ops", "audit --from 1 --all")?);
     ensure!(text.contains("  pin\n") && !text.contains("register node") && all.contains("register node\n"), "{all}");
 

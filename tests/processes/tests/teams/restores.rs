@@ -1,6 +1,6 @@
 //! A restore and an import from etcd give what was saved: the records, who has access, and revisions that do not fall.
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use duet_processes::EtcdApi;
@@ -51,6 +51,32 @@ fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<
     new.all("ops", &["role add on-call", &format!("restore {} --yes", backup.display())])?;
     new.settle()?;
     new.refuse("app-b", "get team-b.shop k", 1, "permission denied")
+}
+
+#[test]
+fn a_backup_needs_no_role_and_its_revision_counts_up_to_a_day_ahead() -> Result<()> {
+    let site = Site::with_namespaces()?;
+    site.all("ops", &["put team-a.shop k v", "grant team-b.shop --to app-a --read"])?;
+    site.settle()?;
+    let backup = site.cluster.path("backup");
+    let output = site.command("app-a", &format!("backup {}", backup.display()))?.output()?;
+    let said = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success() && said.contains("team-a.shop: the backup lacks the pin"), "{said}");
+    let (file, restore) = (backup.join("backup.json"), format!("restore {} team-a.shop", backup.display()));
+    let mut list: serde_json::Value = serde_json::from_slice(&fs::read(&file)?)?;
+    ensure!(list["namespaces"][0]["revision"] == site.revision(1)?, "{list}");
+
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as u64;
+    for (hours, is_kept) in [(48, false), (8, true)] {
+        let saved = duet_proto::revision::of_time(now_ms + hours * 3_600_000);
+        list["namespaces"][0]["revision"] = saved.into();
+        fs::write(&file, list.to_string())?;
+        site.succeed("ops", "ns delete team-a.shop --yes")?;
+        let said = site.messages(&restore)?;
+        site.settle()?;
+        ensure!((site.revision(1)? > saved, !said.contains("falls from")) == (is_kept, is_kept), "{hours}: {said}");
+    }
+    Ok(())
 }
 
 #[test]
