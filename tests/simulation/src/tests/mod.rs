@@ -70,7 +70,9 @@ impl Simulation {
         if let Some((one, other)) = total.unmet() {
             return Err(format!("{one:?} and {other:?} have not met in {} runs", total.runs));
         }
-        let lacks = |(event, least): &&(&str, f64)| (total.events[event] as f64) < least * total.runs as f64;
+        let lacks = |(event, least): &&(&str, f64)| {
+            (*total.events.get(event).unwrap_or(&0) as f64) < least * total.runs as f64
+        };
         match self.least.iter().find(lacks) {
             Some((event, least)) => {
                 Err(format!("{} needs {least} {event} for each seed, but has {total}", self.name))

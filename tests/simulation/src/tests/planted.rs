@@ -76,6 +76,7 @@ planted! {
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
+    a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 

@@ -33,7 +33,8 @@ macro_rules! simulations {
 
 simulations! {
     product, 8 of 64: |seed, bug| product(&ProductPlan::draw(seed), bug),
-        [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records"];
+        [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records",
+         1 "resumed watches", 1 "watches that read again", 0.3 "deleted namespaces"];
     // Some features alone find a planted bug in fewer seeds.
     strong, 10 of 100: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
         [100 "linearizable writes"];
@@ -55,6 +56,7 @@ simulations! {
     eventual_lifetimes: |seed, bug| only(seed, Mode::Eventual, [Feature::Lifetimes, Feature::WrongClocks], bug), [];
     etcd: |seed, bug| only(seed, Mode::Eventual, [Feature::Etcd], bug), [];
     imports: |seed, bug| only(seed, Mode::Eventual, [Feature::Imports], bug), [];
+    backups: |seed, bug| only(seed, Mode::Strong, [Feature::Etcd, Feature::Faults, Feature::Restore], bug), [];
     restores: |seed, bug| only(seed, Mode::Strong, [Feature::Rights, Feature::Restore], bug), [];
     upgrades, 2 of 8: |seed, bug| product(&ProductPlan::upgrade(seed), bug),
         [100 "acknowledged writes", 20 "timestamps", 4 "switches"];

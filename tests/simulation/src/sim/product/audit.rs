@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::{Config, Replica};
-use duet_proto::{Boot, Digest, Epoch, Hlc, NamespaceId, NodeId, Stamp, row};
+use duet_proto::{Boot, Digest, Epoch, Hlc, NamespaceId, NodeId, Stamp};
 use duet_store::{Family, View, layout};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -55,8 +55,7 @@ fn holding(view: &dyn View, node: NodeId, id: NamespaceId, epoch: Epoch) -> Resu
     }
     let (told, found) =
         ((status.summary.digest, status.summary.keys, status.summary.tombstones), (digest, keys, tombstones));
-    // The rows of typed values count in another way.
-    if told != found && !rows.iter().any(|(key, _)| row::is_reserved(key)) {
+    if told != found {
         return Err(format!("its digest and counts are {told:?}, but those of its records are {found:?}"));
     }
     let records = shared(&rows)?;

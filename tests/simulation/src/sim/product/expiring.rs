@@ -9,24 +9,48 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use super::{Task, model::Outcome};
+use super::{Feature, ProductPlan, Task, model::Outcome};
 
 /// A lifetime that outlasts the run.
 const LONG: Duration = Duration::from_secs(100 * 3600);
-/// The part by which the time of the cluster may be faster or slower: 5 % while it is corrected, and 2 % of drift.
-const CORRECTION: f64 = 0.07;
+/// A lifetime that outlasts most faults of a run.
+const FIRST: Duration = Duration::from_secs(25);
+/// The part by which the time of the cluster may be faster or slower while it is corrected.
+const CORRECTION: f64 = 0.05;
 /// The greatest difference between the times of two nodes.
 const DIFFERENCE: Duration = Duration::from_millis(600);
 /// The time for which a value may be late: an election, or the restart of a member.
 const LATE: Duration = Duration::from_secs(10);
 
-/// Writes values, and follows each of them to its end. `is_prompt` says that no long fault can delay an end.
-pub(super) async fn to_their_ends(namespace: Namespace, mut task: Task, is_prompt: bool) -> Result<usize, String> {
+/// The precision that a run promises for the end of a value.
+#[derive(Clone, Copy)]
+pub(super) struct Precision {
+    /// The part by which the time of the cluster may be faster or slower.
+    error: f64,
+    /// Whether no long fault can delay an end.
+    is_prompt: bool,
+}
+
+impl Precision {
+    pub(super) fn of(plan: &ProductPlan) -> Precision {
+        let drift_ppm = plan.drift_ppm.iter().map(|ppm| ppm.abs()).max().unwrap_or(0);
+        let is_prompt = !plan.has(Feature::Faults) && !plan.has(Feature::Switches);
+        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, is_prompt }
+    }
+}
+
+/// Writes values, and follows each of them to its end.
+pub(super) async fn to_their_ends(
+    namespace: Namespace,
+    mut task: Task,
+    precision: Precision,
+) -> Result<usize, String> {
     let (mut values, mut ended) = (JoinSet::new(), 0);
     while task.pause(800).await {
         let (key, lifetime) = (task.new_key("timed"), Duration::from_millis(task.rng.random_range(2000..7000)));
+        let lifetime = if values.is_empty() { FIRST } else { lifetime };
         task.model.note(&key, None, Outcome::Done);
-        values.spawn(follow(namespace.clone(), key, lifetime, is_prompt));
+        values.spawn(follow(namespace.clone(), key, lifetime, precision));
     }
     while let Some(value) = values.join_next().await {
         ended += usize::from(value.map_err(|error| format!("a client ended badly: {error}"))??);
@@ -35,13 +59,14 @@ pub(super) async fn to_their_ends(namespace: Namespace, mut task: Task, is_promp
 }
 
 /// Writes a value, and checks that it is there for its lifetime and not much longer. Returns whether it was written.
-async fn follow(namespace: Namespace, key: String, lifetime: Duration, is_prompt: bool) -> Result<bool, String> {
+async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision: Precision) -> Result<bool, String> {
+    let Precision { error, is_prompt } = precision;
     let called = Instant::now();
     if namespace.put_for(key.clone(), "x", lifetime).await.is_err() {
         return Ok(false);
     }
     let written = Instant::now();
-    let early = called + lifetime.mul_f64(1.0 - CORRECTION).saturating_sub(DIFFERENCE);
+    let early = called + lifetime.mul_f64(1.0 - error).saturating_sub(DIFFERENCE);
     while Instant::now() < early {
         // A read that a fault delays beyond the end of the value proves nothing.
         if let Ok(Ok(None)) = timeout_at(early, namespace.get(key.clone())).await {
@@ -49,8 +74,10 @@ async fn follow(namespace: Namespace, key: String, lifetime: Duration, is_prompt
         }
         sleep(Duration::from_millis(700)).await;
     }
-    let late = written + lifetime.mul_f64(1.0 + CORRECTION) + DIFFERENCE + LATE;
+    let late = written + lifetime.mul_f64(1.0 + error) + DIFFERENCE + LATE;
     if !is_prompt {
+        // The model expects that the value is gone.
+        sleep_until(written + lifetime).await;
         return Ok(true);
     }
     loop {

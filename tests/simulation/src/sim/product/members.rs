@@ -1,24 +1,34 @@
 //! Operators who change the members of namespaces, and replace a node that has lost its disk.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_client::Admin;
 use duet_proto::{Mode, NodeId, Phase};
+use parking_lot::Mutex;
 use rand::{Rng, seq::IteratorRandom};
 use tokio::time::sleep;
 
 use super::{Task, plain::SwitchedSpace};
 use crate::sim::{World, text, until, world::address};
 
+/// The nodes that may have left a namespace at some time.
+pub(super) type Leavers = Arc<Mutex<BTreeSet<NodeId>>>;
+
 /// Replaces one member after another, also while the last change is under way. Returns the number of accepted changes.
-pub(super) async fn change(admin: Admin, name: String, nodes: u32, mut task: Task) -> Result<usize, String> {
+pub(super) async fn change(
+    admin: Admin,
+    space: Arc<SwitchedSpace>,
+    nodes: u32,
+    mut task: Task,
+) -> Result<usize, String> {
     let mut changes = 0;
     while task.pause(3000).await {
-        let Ok(info) = admin.namespace(&name).await else { continue };
+        let Ok(info) = admin.namespace(&space.name).await else { continue };
         let mut members = (1..=nodes).map(NodeId).choose_multiple(&mut task.rng, 3);
         members.sort_unstable();
+        space.leavers.lock().extend((1..=nodes).map(NodeId).filter(|node| !members.contains(node)));
         // The catalog refuses it during a switch.
-        changes += usize::from(members != info.members && admin.set_members(&name, members).await.is_ok());
+        changes += usize::from(members != info.members && admin.set_members(&space.name, members).await.is_ok());
     }
     Ok(changes)
 }

@@ -33,7 +33,7 @@ mod watchers;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -126,6 +126,8 @@ struct Run<'a> {
 #[derive(Default)]
 struct Clients {
     stop: Arc<AtomicBool>,
+    /// The number of resumed watches that could not continue after their revision.
+    read_again: Arc<AtomicUsize>,
     /// Each returns the number of its feature's events.
     tasks: Vec<(Feature, JoinHandle<Result<usize, String>>)>,
     typed: Vec<typed::Clients>,
@@ -212,13 +214,13 @@ impl Run<'_> {
         }
         if plan.has(Feature::Watches) {
             let namespace = self.open(first + 1, space).await?;
-            self.clients.watchers.push(Watcher::start(namespace, plan.keys, plan.has(Feature::Members)).await?);
+            self.clients.watchers.push(Watcher::start(namespace, plan.keys, space.leavers.clone()).await?);
         }
         if plan.has(Feature::ResumedWatches) {
             let namespace = self.open(first + 2, space).await?.session(false);
             let (write, resume) = (self.task(at), self.task(at));
             self.spawn(Feature::ResumedWatches, resuming::write(namespace.clone(), write));
-            self.spawn(Feature::ResumedWatches, resuming::resume(namespace, resume));
+            self.spawn(Feature::ResumedWatches, resuming::resume(namespace, resume, self.clients.read_again.clone()));
         }
         if plan.has(Feature::Plain) && plan.stays(at, Mode::Eventual) && !plan.has(Feature::Members) {
             self.clients.auditors.push(Auditor::start(self.world.disks(), space.clone()));
@@ -232,8 +234,7 @@ impl Run<'_> {
         if plan.has(Feature::Lifetimes) {
             let (namespace, task, timed) = (self.open(first, space).await?, self.task(at), self.task(at));
             self.spawn(Feature::Lifetimes, expiring::with_lifetimes(namespace.clone(), task));
-            let is_prompt = !plan.has(Feature::Faults) && !plan.has(Feature::Switches);
-            self.spawn(Feature::Lifetimes, expiring::to_their_ends(namespace, timed, is_prompt));
+            self.spawn(Feature::Lifetimes, expiring::to_their_ends(namespace, timed, expiring::Precision::of(plan)));
         }
         if plan.has(Feature::Leases) {
             let work = expiring::with_leases(self.open(first + 1, space).await?, self.task(at));
@@ -253,7 +254,7 @@ impl Run<'_> {
             self.clients.etcd.push(client);
         }
         if plan.has(Feature::Members) {
-            let work = members::change(self.operator.admin(), space.name.clone(), plan.base.nodes, self.task(at));
+            let work = members::change(self.operator.admin(), space.clone(), plan.base.nodes, self.task(at));
             self.spawn(Feature::Members, work);
         }
         if plan.has(Feature::Imports) {
@@ -329,6 +330,7 @@ impl Run<'_> {
         }
         let saves = saves.transpose()?.unwrap_or_default().judge(&self.models[0])?;
         self.events.others.insert("judged backups under load", saves);
+        self.events.others.insert("watches that read again", self.clients.read_again.load(Ordering::Relaxed));
         Ok(())
     }
 

@@ -24,6 +24,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use super::members::Leavers;
 use super::{Feature, ProductPlan};
 use crate::checker::{
     Expected, Key, Operation, Step, Value,
@@ -49,6 +50,8 @@ pub(super) struct SwitchedSpace {
     /// The members that an operator left out, with the first epoch without them. Their messages may
     /// still arrive later.
     excluded: Mutex<BTreeMap<NodeId, Epoch>>,
+    /// The members that an operator has asked to leave.
+    pub(super) leavers: Leavers,
     /// Tokens of sessions, for other sessions to continue from.
     tokens: Mutex<Vec<Token>>,
 }
@@ -148,6 +151,7 @@ pub(super) async fn create(world: &mut World, plan: &ProductPlan) -> Result<Vec<
             chronicle: Mutex::default(),
             epochs: Mutex::new(epochs),
             excluded: Mutex::default(),
+            leavers: Leavers::default(),
             tokens: Mutex::default(),
         }));
     }

@@ -1,7 +1,14 @@
 //! Clients that continue a watch after a revision, as etcd's clients do. After some answers, such a client must know the
 //! complete data again, or the cluster must tell it to read everything.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use duet_client::{ActionResult, ClientError, KeyRange, Namespace};
@@ -33,15 +40,23 @@ pub(super) async fn write(namespace: Namespace, mut task: Task) -> Result<usize,
     Ok(0)
 }
 
-/// Continues after a revision again and again. Returns the number of watches that got all changes.
-pub(super) async fn resume(namespace: Namespace, mut task: Task) -> Result<usize, String> {
+/// Continues after a revision again and again. Returns the number of watches that got all changes, and counts the
+/// others in `read_again`.
+pub(super) async fn resume(
+    namespace: Namespace,
+    mut task: Task,
+    read_again: Arc<AtomicUsize>,
+) -> Result<usize, String> {
     let (mut known, mut complete) = (None::<(u64, Entries)>, 0);
     while task.pause(if known.is_some() { 1500 } else { 200 }).await {
         let Some((revision, mut entries)) = known.take() else {
             known = read(&namespace).await;
             continue;
         };
-        let Some(reached) = continue_after(&namespace, revision, &mut entries).await else { continue };
+        let Some(reached) = continue_after(&namespace, revision, &mut entries).await else {
+            read_again.fetch_add(1, Ordering::Relaxed);
+            continue;
+        };
         let Ok(found) = entries_of(&namespace.at(reached)).await else { continue };
         if found != entries {
             let first = revision + 1;

@@ -36,7 +36,7 @@ impl Follower {
         let work = resuming::write(namespace.clone(), run.task(0));
         run.spawn(Feature::ReusedName, work);
         for _ in 0..3 {
-            let work = resuming::resume(namespace.clone(), run.task(0));
+            let work = resuming::resume(namespace.clone(), run.task(0), run.clients.read_again.clone());
             run.spawn(Feature::ReusedName, async { work.await.map(|_| 0) });
         }
         let namespace =

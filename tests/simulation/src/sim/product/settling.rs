@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     checker::eventual::Holding,
-    sim::{RECOVERY, World},
+    sim::{RECOVERY, World, until},
 };
 
 /// The distance in microseconds from which on the newer of two writes must win. Below it, the difference of the clocks may
@@ -98,6 +98,14 @@ pub(super) async fn judge(world: &mut World, plan: &ProductPlan, space: &Switche
         let holding = Holding { frontier: BTreeMap::<NodeId, _>::new(), records };
         let complete = space.chronicle().complete(&space.epochs(), &holding);
         complete.map_err(|what| told(format!("node {node}: {what}")))?;
+    }
+    if plan.wrong_clocks() <= 1 {
+        until(async || {
+            let statuses = world.statuses().await.into_values().flatten().filter(|status| status.id == space.id);
+            let fault = statuses.filter_map(|status| status.eventual).find_map(|eventual| eventual.clock);
+            fault.map_or(Ok(()), |fault| Err(told(format!("a member still reports {fault:?}"))))
+        })
+        .await?;
     }
     if !plan.has(Feature::Switches) && plan.wrong_clocks() <= 1 {
         space.chronicle().journal().newer_wins(APART_US).map_err(told)?;

@@ -11,6 +11,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use super::members::Leavers;
 use crate::sim::{text, until};
 
 type Entries = BTreeMap<Bytes, (Stamp, Bytes)>;
@@ -31,8 +32,8 @@ struct Known {
     revision: u64,
     changes: usize,
     restarts: usize,
-    /// Whether members leave. A write that only such a member has may never be acknowledged, and vanish with a restart.
-    members_leave: bool,
+    /// A write that only one of these nodes has may never be acknowledged, and vanish with a restart.
+    leavers: Leavers,
     /// The keys that were returned since the watch has restarted.
     again: Option<Entries>,
     events: Vec<Event>,
@@ -59,10 +60,9 @@ impl Known {
         match event {
             Event::Restarted => {
                 self.restarts += 1;
-                if self.members_leave {
-                    self.entries.clear();
-                    self.deleted.clear();
-                }
+                let leavers = self.leavers.lock();
+                self.entries.retain(|_, (stamp, _)| !leavers.contains(&stamp.node));
+                self.deleted.retain(|_, stamp| !leavers.contains(&stamp.node));
                 self.again = Some(Entries::new());
             }
             Event::Present(entry) => {
@@ -121,13 +121,13 @@ impl Known {
 
 impl Watcher {
     /// Starts a watcher of a namespace with about this many keys.
-    pub(super) async fn start(namespace: Namespace, keys: u16, members_leave: bool) -> Result<Watcher, String> {
+    pub(super) async fn start(namespace: Namespace, keys: u16, leavers: Leavers) -> Result<Watcher, String> {
         // The pages are small, so that the namespace changes between them.
         let bytes = 1 + u32::from(keys) * 4;
         let watch = namespace.watch(KeyRange::all()).with_present().with_previous().restarting().page(bytes);
         // Watches need a feature level that the cluster reaches after a moment.
         let changes = until(async || watch.clone().start().await.map_err(text)).await?;
-        let known = Arc::new(Mutex::new(Known { members_leave, ..Known::default() }));
+        let known = Arc::new(Mutex::new(Known { leavers, ..Known::default() }));
         let task = tokio::spawn(follow(changes, known.clone()));
         Ok(Watcher { namespace, known, task })
     }
