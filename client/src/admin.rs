@@ -303,11 +303,11 @@ impl Admin {
             self.shared.refresh(policy.deadline).await;
         }
         loop {
-            policy.id = self.shared.namespace_id(name);
+            policy.precondition.id = self.shared.namespace_id(name);
             let answer = self.shared.run(policy, Request::Admin(request.clone())).await;
             // A request that does not find its namespace fetches the topology.
             let refused = matches!(answer, Err(ClientError::Cluster(proto::Error::NamespaceNotFound { .. })));
-            if !refused || self.shared.namespace_id(name).is_none_or(|id| Some(id) == policy.id) {
+            if !refused || self.shared.namespace_id(name).is_none_or(|id| Some(id) == policy.precondition.id) {
                 return answer;
             }
         }

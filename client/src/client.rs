@@ -26,6 +26,7 @@ use tokio::{
 
 use crate::{
     Admin, Builder, ClientError, LocalNamespace, LocalNode, LocalTerm, Namespace, Options,
+    data::Precondition,
     large::LargeWrites,
     pool::Pool,
     request::{NodeAnswer, RequestPolicy, RequestRun},
@@ -337,7 +338,7 @@ impl Shared {
             safe: true,
             repeatable: false,
             waits_for_change: true,
-            id: None,
+            precondition: Precondition::NONE,
             only_node: None,
             favourite: None,
             home: None,

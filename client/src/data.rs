@@ -18,18 +18,34 @@ use crate::{
     state::SharedNamespace,
 };
 
+/// The conditions under which a namespace may run an operation.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Precondition {
+    /// The only namespace that may answer, if another one could have its name by now.
+    pub(crate) id: Option<NamespaceId>,
+    /// Whether the operation must not reach an eventual epoch.
+    pub(crate) strong: bool,
+}
+
+impl Precondition {
+    pub(crate) const NONE: Precondition = Precondition { id: None, strong: false };
+
+    pub(crate) fn id(id: Option<NamespaceId>) -> Precondition {
+        Precondition { id, ..Precondition::NONE }
+    }
+}
+
 impl Shared {
-    /// Runs an operation on a namespace, within the limit of requests in flight. With an `id`, a later namespace of
-    /// the same name does not answer.
+    /// Runs an operation on a namespace, within the limit of requests in flight.
     pub(crate) async fn data(
         &self,
         namespace: &SharedNamespace,
-        id: Option<NamespaceId>,
+        precondition: Precondition,
         op: Op,
         options: CallOptions,
     ) -> Result<(Outcome, Meta), ClientError> {
         if let Some(revision) = options.revision {
-            return Box::pin(self.past(namespace, id, op, revision, options)).await;
+            return Box::pin(self.past(namespace, precondition, op, revision, options)).await;
         }
         op.validate(self.options.value_bytes)?;
         let timeout = options.timeout.unwrap_or(self.options.timeout);
@@ -97,7 +113,7 @@ impl Shared {
             namespace: Some(namespace),
             write,
             repeatable,
-            id,
+            precondition,
             only_node: options.node,
             favourite,
             home,
@@ -165,7 +181,7 @@ impl Shared {
     async fn past(
         &self,
         namespace: &SharedNamespace,
-        id: Option<NamespaceId>,
+        precondition: Precondition,
         op: Op,
         revision: u64,
         options: CallOptions,
@@ -174,7 +190,7 @@ impl Shared {
         let (range, limit) = match &op {
             Op::Items(scan) => {
                 let scan = ItemScan { revision: Some(revision), ..ItemScan::clone(scan) };
-                return self.data(namespace, id, Op::Items(Box::new(scan)), options).await;
+                return self.data(namespace, precondition, Op::Items(Box::new(scan)), options).await;
             }
             Op::Get { key } => (KeyRange::key(key.clone()), ScanLimit::default()),
             Op::Scan { range, limit, cursor } => {
@@ -192,7 +208,7 @@ impl Shared {
             }
         };
         let (outcome, meta) =
-            self.data(namespace, id, Op::Past { range, limit, revision, count: false }, options).await?;
+            self.data(namespace, precondition, Op::Past { range, limit, revision, count: false }, options).await?;
         let Outcome::Batch(mut result) = outcome else { return Ok((outcome, meta)) };
         let outcome = match (op, result.results.pop()) {
             (Op::Get { .. }, Some(ActionResult::Read { entries, .. })) => {

@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use crate::{ClientError, Namespace};
+use crate::{ClientError, Namespace, data::Precondition};
 
 /// The pause after a renewal that has failed.
 const RETRY: Duration = Duration::from_millis(100);
@@ -63,15 +63,23 @@ impl Namespace {
         Ok(Lease { namespace: self.clone(), id, ends, keeper, revoked: false })
     }
 
+    /// Changes a lease, unless the namespace is eventual. A member would then write the values of the lease as it knows
+    /// them, and so undo a newer write that has not reached it yet.
     async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(), ClientError> {
-        let answer = self.run(Op::Lease { id, change }).await?;
-        // Only the members of eventual namespaces tell what a session has seen.
-        if answer.meta.token.is_none() {
-            return Ok(());
+        if self.state.with(|state| state.mode == Some(Mode::Eventual)) {
+            // The answer tells whether it is still eventual.
+            self.session(false).run(Op::Batch { actions: Vec::new() }).await?;
         }
-        // The values still end with their last deadline, but nobody watches over the lease.
-        let why = "leases need a strong namespace".into();
-        Err(Error::Unsupported { mode: Mode::Eventual, why }.into())
+        let precondition = Precondition { strong: true, ..Precondition::NONE };
+        match self.shared.data(&self.state, precondition, Op::Lease { id, change }, self.options).await {
+            Ok((_, meta)) if meta.token.is_none() => Ok(()),
+            // A token shows an eventual member, whose mode the client did not know.
+            Ok(_) | Err(ClientError::Cluster(Error::Unsupported { mode: Mode::Eventual, .. })) => {
+                let why = "leases need a strong namespace".into();
+                Err(Error::Unsupported { mode: Mode::Eventual, why }.into())
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use duet_proto::{
 use crate::{
     CallOptions, ClientError, NewWatch, Scan, SessionToken, Txn,
     client::{Shared, deadline, unexpected},
+    data::Precondition,
     request::{NodeAnswer, RequestPolicy},
     state::SharedNamespace,
 };
@@ -236,7 +237,11 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`].
     pub async fn get_with_epoch(&self, key: impl IntoBytes) -> Result<(Option<Value>, Epoch), ClientError> {
-        match self.shared.data(&self.state, None, Op::Get { key: key.into_bytes() }, self.options).await? {
+        match self
+            .shared
+            .data(&self.state, Precondition::NONE, Op::Get { key: key.into_bytes() }, self.options)
+            .await?
+        {
             (Outcome::Value(found), meta) => Ok((found.map(|(stamp, value)| Value { value, stamp }), meta.epoch)),
             (other, _) => Err(self.unexpected(&other)),
         }
@@ -366,7 +371,12 @@ impl Namespace {
         let mut position = cursor.clone();
         loop {
             let scan = Op::Scan { range: range.clone(), limit, cursor: position };
-            match self.shared.data(&self.state, id, scan, self.options).await.map(|(outcome, _)| outcome) {
+            match self
+                .shared
+                .data(&self.state, Precondition::id(id), scan, self.options)
+                .await
+                .map(|(outcome, _)| outcome)
+            {
                 // The node has skipped deleted keys, and continues after them.
                 Ok(Outcome::Page { entries, next: Some(next) }) if entries.is_empty() => position = Some(next),
                 Ok(Outcome::Page { entries, next }) => return Ok((entries, next)),
@@ -392,7 +402,7 @@ impl Namespace {
     /// [`ClientError`].
     #[doc(hidden)]
     pub async fn run(&self, op: Op) -> Result<Answer, ClientError> {
-        let (outcome, meta) = self.shared.data(&self.state, None, op, self.options).await?;
+        let (outcome, meta) = self.shared.data(&self.state, Precondition::NONE, op, self.options).await?;
         Ok(Answer { outcome, meta })
     }
 
@@ -411,7 +421,7 @@ impl Namespace {
     }
 
     pub(crate) async fn call(&self, op: Op) -> Result<Outcome, ClientError> {
-        Ok(self.shared.data(&self.state, None, op, self.options).await?.0)
+        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await?.0)
     }
 
     pub(crate) fn unexpected(&self, outcome: &Outcome) -> ClientError {

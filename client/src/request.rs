@@ -33,6 +33,7 @@ use crate::{
     ClientError,
     client::Shared,
     connection::{ConnectionLost, NodeConnection, PendingRequest, Reply},
+    data::Precondition,
     plan::{RequestPlan, written_keys},
     pool::{ConnectFailure, PoolConnection},
     retry::{
@@ -70,8 +71,7 @@ pub(crate) struct RequestPolicy<'a> {
     pub(crate) repeatable: bool,
     /// Whether the request waits for the end of a change of its namespace.
     pub(crate) waits_for_change: bool,
-    /// The only namespace that may answer, if another one could have its name by now.
-    pub(crate) id: Option<NamespaceId>,
+    pub(crate) precondition: Precondition,
     /// The only node that can answer.
     pub(crate) only_node: Option<NodeId>,
     /// The node that can answer fastest, if that depends on the request.
@@ -273,6 +273,11 @@ impl<'a> RequestRun<'a> {
             self.next_attempt = None;
             return None;
         }
+        let is_eventual = |namespace: &SharedNamespace| namespace.with(|state| state.mode == Some(Mode::Eventual));
+        if self.policy.precondition.strong && self.policy.namespace.is_some_and(is_eventual) {
+            let why = "this request needs a strong namespace".into();
+            return Some(Err(Error::Unsupported { mode: Mode::Eventual, why }.into()));
+        }
         let for_leader = self.policy.prefers_leader;
         let best = |state: &mut NamespaceState| if for_leader { state.leader } else { state.last_answered };
         let best = || self.policy.namespace.and_then(|namespace| namespace.with(best));
@@ -376,7 +381,7 @@ impl<'a> RequestRun<'a> {
                     .send_write(&mut self.frame, room, self.stamp_after, since)
                     .map(|(pending, limit)| SentRequest::Write(SentWrite::new(pending, namespace, keys, limit)))
             }
-            None => match self.policy.id {
+            None => match self.policy.precondition.id {
                 Some(id) => connection.send_identified(&mut self.frame, room, id),
                 None => connection.send(&mut self.frame, room),
             }

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use crate::fake::{Act, Fake, meta, stamp, written};
+use crate::fake::{Act, Fake, data, fails, meta, name, stamp, written};
 use bytes::Bytes;
 use duet_client::ClientError;
-use duet_proto::{Action, ActionResult, Answer, BatchResult, Entry, Error, LeaseChange, Op, Outcome, Response};
+use duet_proto::{
+    Action, ActionResult, Answer, BatchResult, Entry, Epoch, Error, LeaseChange, Meta, Mode, Op, Outcome, Response,
+    Token,
+};
 
 /// Answers for a namespace in which only this client wants locks. The first answer with the queue of a lock is late,
 /// and until then no lease is renewed.
@@ -44,4 +47,20 @@ async fn an_answer_after_the_end_of_the_lease_gives_no_lock() {
     let mut fake = Fake::new(1, slow_at_first(Duration::from_millis(1500)));
     let tried = fake.orders().await.lock("job").lease_time(Duration::from_secs(1)).try_acquire().await;
     assert!(matches!(tried, Err(ClientError::Cluster(Error::LeaseNotFound { .. }))), "{tried:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_writes_nothing_in_an_eventual_epoch() {
+    let mut fake = Fake::new(1, |_, _| written(1));
+    let lease = fake.orders().await.lease(Duration::from_secs(3)).await.unwrap();
+    let epoch = Epoch(2);
+    fake.script(move |_, request| match request.epoch < epoch {
+        true => fails(Error::EpochChanged { namespace: name(), epoch, mode: Mode::Eventual }),
+        false => data(Outcome::Written(stamp(2)), Meta { epoch, token: Some(Token::default()), ..meta(0) }),
+    });
+    lease.lost().await;
+    let revoked = lease.revoke().await;
+    assert!(matches!(revoked, Err(ClientError::Cluster(Error::Unsupported { .. }))), "{revoked:?}");
+    let requests = fake.requests();
+    assert!(requests.iter().all(|(_, request)| request.epoch < epoch || !request.op.is_write()), "{requests:?}");
 }

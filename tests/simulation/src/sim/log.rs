@@ -25,6 +25,10 @@ pub(super) fn start() {
     let Ok(filter) = EnvFilter::try_from_env("DUET_SIM_LOG") else { return };
     let time = SimulatedTime(OnceLock::new());
     // An earlier run in this process may have started it.
-    let _ =
-        tracing_subscriber::fmt().with_env_filter(filter).with_timer(time).with_writer(std::io::stderr).try_init();
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_timer(time)
+        .with_ansi(false)
+        .with_writer(std::io::stderr)
+        .try_init();
 }
