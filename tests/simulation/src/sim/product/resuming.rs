@@ -48,7 +48,12 @@ pub(super) async fn resume(
     read_again: Arc<AtomicUsize>,
 ) -> Result<usize, String> {
     let (mut known, mut complete) = (None::<(u64, Entries)>, 0);
-    while task.pause(if known.is_some() { 1500 } else { 200 }).await {
+    loop {
+        // After a long absence, the epoch has usually ended. After a short one, the watch can continue.
+        let is_long = known.is_some() && task.rng.random_ratio(1, 3);
+        if !task.pause(if is_long { 1500 } else { 100 }).await {
+            return Ok(complete);
+        }
         let Some((revision, mut entries)) = known.take() else {
             known = read(&namespace).await;
             continue;
@@ -66,7 +71,6 @@ pub(super) async fn resume(
         }
         (known, complete) = (Some((reached, entries)), complete + 1);
     }
-    Ok(complete)
 }
 
 pub(super) async fn entries_of(namespace: &Namespace) -> Result<Entries, ClientError> {
