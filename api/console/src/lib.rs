@@ -1,10 +1,10 @@
 //! The web console: a page without a build step, and the calls behind it.
 //!
 //! ```text
-//!   browser ──► server ──► Entrance: token ──► Session: a client with the user's rights ──► cluster
-//!                 │                               ├─ state, affected    the cluster, and whose requests fail now
-//!               page/                             ├─ listing, entry     the key browser
-//!                                                 └─ switch             a mode switch, from its plan to its end
+//!   browser ──► server ──► Authenticator: token ──► Session: a client with the user's rights ──► cluster
+//!                 │                                    ├─ state, affected    the cluster, and whose requests fail now
+//!               page/                                  ├─ listing, entry     the key browser
+//!                                                      └─ switch             a mode switch, from its plan to its end
 //! ```
 //!
 //! The console decides no rights. Each [`Session`] has a client of its own, whose requests pass the gate like all others.
