@@ -309,7 +309,7 @@ fn sorted<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
 }
 
 /// Translates a grant. etcd knows no administration of keys, which includes reading and writing them.
-fn permission(Grant { range, rights, .. }: &Grant) -> Permission {
+pub(crate) fn permission(Grant { range, rights, .. }: &Grant) -> Permission {
     let kind = match Vec::from_iter(rights)[..] {
         [Right::Read] => Type::Read,
         [Right::Write] => Type::Write,

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::{
-    header::number, namespace::EtcdNamespace, room::Outbox, snapshot::SnapshotWriter,
+    header::number, namespace::EtcdNamespace, room::Outbox, service::Api, snapshot::SnapshotWriter,
     wire::etcdserverpb::SnapshotResponse,
 };
 
@@ -22,11 +22,11 @@ const RESTORES: &str = "3.5.0";
 const PART_BYTES: usize = 256 << 10;
 
 /// Sends the namespace as it is now. The temporary files are in `folder`.
-pub(crate) async fn send(space: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
+pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
     let sent = async {
         // The files of a client that does not read them stay until it leaves.
         let _turn = client.room.snapshot().await;
-        send_file(write(&space, folder).await?, &client).await
+        send_file(write(&api, &space, folder).await?, &client).await
     };
     let ended = tokio::select! {
         sent = sent => sent,
@@ -37,8 +37,10 @@ pub(crate) async fn send(space: EtcdNamespace, folder: PathBuf, client: Outbox<S
     }
 }
 
-async fn write(space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
+async fn write(api: &Api, space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
     let (leases, now) = space.leases(None).await?;
+    api.gate().catch_up().await;
+    let rights = duet_gate::exported(&*api.gate().policy(), space.context()?.requester(), space.name());
     let mut writer = blocking(move || SnapshotWriter::create(&folder)).await?;
     let mut from = Some(Bytes::from_static(&[0]));
     while let Some(key) = from {
@@ -54,7 +56,7 @@ async fn write(space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
         for lease in leases {
             writer.lease(lease.id.0.cast_signed(), (lease.ttl_ms / 1000).cast_signed())?;
         }
-        writer.finish(number(now.revision))
+        writer.finish(number(now.revision), &rights)
     })
     .await
 }

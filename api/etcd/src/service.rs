@@ -149,7 +149,7 @@ impl Api {
 
     pub(crate) fn snapshot(&self, space: EtcdNamespace, room: &Room) -> Answers<SnapshotResponse> {
         let (outbox, answers) = room.channel();
-        tokio::spawn(backup::send(space, self.0.folder.clone(), outbox));
+        tokio::spawn(backup::send(self.clone(), space, self.0.folder.clone(), outbox));
         answers
     }
 

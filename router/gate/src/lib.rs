@@ -40,7 +40,7 @@ pub use context::{Charge, ClientContext, LeaseKeys};
 pub use event::{describe, escaped, lines};
 pub use fair_queue::Demand;
 pub use gate::{Config, Counts, Gate, Refresh};
-pub use listing::{shown, whoami};
+pub use listing::{exported, shown, whoami};
 pub use permit::Permit;
 pub use policy::{Planted, Policy};
 pub use recorder::Files;

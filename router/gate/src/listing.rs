@@ -54,6 +54,18 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
     [NamedRightsTable { namespace: None, realm: shared }].into_iter().chain(own).collect()
 }
 
+/// Returns the rights table that a copy of a namespace takes along, so that a closed namespace comes back closed.
+///
+/// Only an administrator of a closed namespace gets its users, with the hashes of their passwords. The users of the cluster
+/// are left out, because their passwords also open other namespaces.
+#[must_use]
+pub fn exported(policy: &dyn Policy, requester: &Requester, name: &NamespaceName) -> RightsTable {
+    let closed = policy.is_closed(name);
+    let administers = Privileges::granted(policy, &requester.who, name).covers(Right::Admin, &needs::ALL);
+    let own = policy.rights_table_of(name).filter(|_| closed && administers);
+    RightsTable { closed, ..own.cloned().unwrap_or_default() }
+}
+
 /// Returns the chosen grants with their roles and users. `chosen` learns whether a grant is one of `me`.
 fn part(realm: &RightsTable, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> RightsTable {
     let mut part = RightsTable { closed: realm.closed, revision: realm.revision, ..RightsTable::default() };

@@ -8,6 +8,7 @@
 //! therefore stores them in a temporary file first, and has only their revisions and positions in
 //! memory, 24 bytes for each. Both of its files have no name, so they vanish with the process.
 
+mod auth;
 mod bolt;
 #[cfg(test)]
 mod tests;
@@ -20,13 +21,14 @@ use std::{
     path::Path,
 };
 
+use duet_proto::RightsTable;
 use prost::Message;
 
 use self::bolt::BoltWriter;
 use crate::wire::mvccpb::KeyValue;
 
 /// The buckets that stay empty: `etcdutl snapshot restore` and the server fill them.
-const EMPTY_BUCKETS: [&str; 7] = ["alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"];
+const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
 /// Writes the entries of a namespace as a database of etcd.
 ///
@@ -104,7 +106,7 @@ impl SnapshotWriter {
     /// entry is newer, because the entries were read during writes, its revision counts.
     ///
     /// The answer to `etcdctl snapshot save` has its SHA-256 (32 bytes) after it.
-    pub(crate) fn finish(mut self, revision: i64) -> io::Result<File> {
+    pub(crate) fn finish(mut self, revision: i64, rights: &RightsTable) -> io::Result<File> {
         self.positions.sort_unstable();
         // An etcd without a write has revision 1.
         let last = self.positions.last().map_or(1, |position| position.revision);
@@ -144,6 +146,7 @@ impl SnapshotWriter {
         meta.put(b"scheduledCompactRev", &revision_key(revision, 0))?;
         meta.finish()?;
 
+        auth::write(&mut database, rights)?;
         for name in EMPTY_BUCKETS {
             database.bucket(name).finish()?;
         }

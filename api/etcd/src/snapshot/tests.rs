@@ -26,7 +26,7 @@ pub(super) fn snapshot(entries: &[KeyValue], leases: &[(i64, i64)], revision: i6
     for (id, ttl_s) in leases {
         writer.lease(*id, *ttl_s)?;
     }
-    writer.finish(revision)
+    writer.finish(revision, &RightsTable::default())
 }
 
 /// Returns the rows of the bucket `key`: main revision, sub revision, rest of the row's key, entry.
@@ -82,8 +82,8 @@ fn other_buckets_have_leases_and_the_compaction() {
     let revision = b"\0\0\0\0\0\0\x03\x04_\0\0\0\0\0\0\0\0".to_vec();
     let row = |name: &str| (name.as_bytes().to_vec(), revision.clone());
     assert_eq!(buckets["meta"], [row("finishedCompactRev"), row("scheduledCompactRev")]);
-    assert!(EMPTY_BUCKETS.iter().all(|name| buckets[*name].is_empty()));
-    assert_eq!(buckets.len(), EMPTY_BUCKETS.len() + 3);
+    assert!(EMPTY_BUCKETS.iter().chain(&["auth", "authRoles", "authUsers"]).all(|name| buckets[*name].is_empty()));
+    assert_eq!(buckets.len(), EMPTY_BUCKETS.len() + 6);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A restore and an import from etcd give what was saved: the records, who has access, and revisions that do not fall.
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Command, time::SystemTime};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use duet_processes::EtcdApi;
@@ -131,12 +131,7 @@ fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> 
     call("auth/user/add", json!({ "name": "root", "password": "secret" }))?;
     call("auth/user/grant", json!({ "user": "root", "role": "root" }))?;
     call("auth/enable", json!({}))?;
-    let mut save = Command::new("etcdctl");
-    save.env("ETCDCTL_API", "3")
-        .args(["--endpoints", &address, "--user", "root:secret", "snapshot", "save"])
-        .arg(&file);
-    let saved = save.output()?;
-    ensure!(saved.status.success(), "{saved:?}");
+    save_snapshot(&address, "root", &file)?;
 
     let import = format!("import team-a.shop {}", file.display());
     ensure!(site.json("ops", &import)?["records"] == 120);
@@ -165,5 +160,46 @@ fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> 
         let (code, said) = site.run("ops", &format!("{import} --dry-run"))?;
         ensure!(code == 1 && said.contains("etcd"), "field {field}: {code}, {said}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_of_a_closed_namespace_comes_back_closed() -> Result<()> {
+    let site = Site::with_namespaces()?;
+    site.all(
+        "ops",
+        &[
+            "put team-a.shop salary 100",
+            "user add ada --in team-a.shop --password",
+            "grant team-a.shop --to ada --admin",
+            "grant team-a.shop --to app-a --read",
+            "user add report --password",
+            "grant team-a.* --to report --read",
+            "grant team-a.shop --closed --yes",
+            "ns create copy",
+        ],
+    )?;
+    site.settle()?;
+    // A reader gets no hash, and no user gets those of the cluster.
+    for (user, hashes, target) in [("report", 0, "copy"), ("ada", 1, "team-b.shop")] {
+        let file = site.cluster.path(&format!("{user}.db"));
+        save_snapshot(&site.url(3, 0), user, &file)?;
+        ensure!(fs::read(&file)?.windows(7).filter(|bytes| bytes == b"$2b$10$").count() == hashes, "{user}");
+        site.succeed("ops", &format!("import {target} {}", file.display()))?;
+        site.settle()?;
+        site.refuse("app-b", &format!("get {target} salary"), 1, "permission denied")?;
+    }
+    ensure!(site.succeed("app-a", "get team-b.shop salary")? == "100\n");
+    let login = post(&[], &site.url(1, 1), "auth/authenticate", &json!({ "name": "ada", "password": "secret" }))?;
+    ensure!(login["token"].is_string(), "{login}");
+    Ok(())
+}
+
+/// Runs `etcdctl snapshot save` for a user with the password `secret`.
+fn save_snapshot(endpoint: &str, user: &str, file: &Path) -> Result<()> {
+    let mut save = Command::new("etcdctl");
+    save.env("ETCDCTL_API", "3").args(["--dial-timeout=60s", "--endpoints", endpoint]);
+    let saved = save.args(["--user", &format!("{user}:secret"), "snapshot", "save"]).arg(file).output()?;
+    ensure!(saved.status.success(), "{saved:?}");
     Ok(())
 }

@@ -14,23 +14,28 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use duet_proto::{Grant, KeyRange, PasswordHash, Right, User};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
 
 const LEASES: [(i64, i64); 2] = [(0x7777, 3600), (0x8888, 7200)];
+/// A hash of the password `secret`.
+const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
 
 /// Restores with etcd 3.5 or later.
 #[test]
 fn etcdutl_restores_snapshots() {
     restore_and_read(&current("etcdutl"), &current("etcd"));
+    restore_and_log_in(&current("etcdutl"), &current("etcd"));
 }
 
 /// Restores with etcd 3.4, whose `etcdctl` does the work of `etcdutl`.
 #[test]
 fn etcdctl_restores_snapshots() {
     restore_and_read(Path::new("etcdctl"), Path::new("etcd"));
+    restore_and_log_in(Path::new("etcdctl"), Path::new("etcd"));
 }
 
 /// Starts new clusters whose first member already has the database. Unlike a restore, this needs only the server.
@@ -50,7 +55,7 @@ fn etcd_starts_with_the_database() {
 fn bbolt_finds_no_damage() {
     let bbolt = current("bbolt");
     for sample in Sample::all() {
-        let file = sample.save();
+        let file = save(sample.write());
         let output = run(Command::new(&bbolt).arg("check").arg(file.path()));
         assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n");
     }
@@ -84,15 +89,6 @@ impl Sample {
         snapshot(&self.entries, &LEASES, self.revision).unwrap()
     }
 
-    /// Writes the file that `etcdctl snapshot save` would leave: the database and its SHA-256.
-    fn save(&self) -> tempfile::NamedTempFile {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        io::copy(&mut self.write(), &mut file).unwrap();
-        let hash = digest(&SHA256, &fs::read(file.path()).unwrap());
-        file.write_all(hash.as_ref()).unwrap();
-        file
-    }
-
     /// Compares a server with the sample, and writes to it.
     fn check(&self, server: &Server) {
         let all = json!({ "key": "AA==", "range_end": "AA==" });
@@ -120,22 +116,63 @@ impl Sample {
 
 fn restore_and_read(tool: &Path, etcd: &Path) {
     for sample in Sample::all() {
-        let file = sample.save();
+        let file = save(sample.write());
         let status = run(Command::new(tool).args(["snapshot", "status", "--write-out=json"]).arg(file.path()));
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
         // In an empty database, the tools find no revision.
         assert_eq!(status["revision"], if sample.entries.is_empty() { 0 } else { sample.revision });
 
         let folder = TempDir::new().unwrap();
-        let data = folder.path().join("data");
-        let peer = free_address();
-        run(Command::new(tool).args(["snapshot", "restore"]).arg(file.path()).arg("--data-dir").arg(&data).args([
-            "--name=test",
-            &format!("--initial-cluster=test={peer}"),
-            &format!("--initial-advertise-peer-urls={peer}"),
-        ]));
-        sample.check(&Server::start(etcd, &data, &peer));
+        sample.check(&restore(tool, etcd, file.path(), &folder));
     }
+}
+
+/// Restores a closed namespace, in which `ada` is an administrator, and `bob` reads one key.
+fn restore_and_log_in(tool: &Path, etcd: &Path) {
+    let mut table = RightsTable { closed: true, ..RightsTable::default() };
+    for (name, right, range) in [("ada", Right::Admin, KeyRange::all()), ("bob", Right::Read, KeyRange::key("a"))] {
+        let password = Some(PasswordHash(SECRET_HASH.into()));
+        table.users.insert(name.into(), User { password, roles: [format!("user:{name}")].into() });
+        table.roles.insert(format!("user:{name}"), vec![Grant::new("shop", [right]).unwrap().of(range)]);
+    }
+    let folder = TempDir::new().unwrap();
+    let mut writer = SnapshotWriter::create(folder.path()).unwrap();
+    writer.add(&entry("a", 2, "salary", 0)).unwrap();
+    let server = restore(tool, etcd, save(writer.finish(2, &table).unwrap()).path(), &folder);
+    for (command, expected) in [
+        ("get a", "user name is empty"),
+        ("--user bob:wrong get a", "authentication failed"),
+        ("--user bob:secret get a", "salary"),
+        ("--user bob:secret get b", "permission denied"),
+        ("--user bob:secret put a more", "permission denied"),
+        ("--user ada:secret user list", "ada\nbob"),
+    ] {
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3").args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"]);
+        let output = etcdctl.arg(server.address.to_string()).args(command.split(' ')).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(said.contains(expected), "{command}: {said}");
+    }
+}
+
+/// Writes the file that `etcdctl snapshot save` would leave: the database and its SHA-256.
+fn save(mut database: File) -> tempfile::NamedTempFile {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    io::copy(&mut database, &mut file).unwrap();
+    let hash = digest(&SHA256, &fs::read(file.path()).unwrap());
+    file.write_all(hash.as_ref()).unwrap();
+    file
+}
+
+/// Restores a snapshot into a folder, and starts a server there.
+fn restore(tool: &Path, etcd: &Path, file: &Path, folder: &TempDir) -> Server {
+    let (data, peer) = (folder.path().join("data"), free_address());
+    run(Command::new(tool).args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(&data).args([
+        "--name=test",
+        &format!("--initial-cluster=test={peer}"),
+        &format!("--initial-advertise-peer-urls={peer}"),
+    ]));
+    Server::start(etcd, &data, &peer)
 }
 
 /// A cluster of one etcd, on loopback.
@@ -166,7 +203,8 @@ impl Server {
         let mut server = Self { process, address: client.trim_start_matches("http://").parse().unwrap() };
 
         let deadline = Instant::now() + Duration::from_secs(60);
-        while server.post("kv/range", &json!({ "key": "AA==" })).is_none_or(|answer| !answer.contains("revision")) {
+        let serves = |answer: String| answer.contains("revision") || answer.contains("user name is empty");
+        while !server.post("kv/range", &json!({ "key": "AA==" })).is_some_and(serves) {
             let stopped = server.process.try_wait().unwrap().is_some();
             assert!(!stopped && Instant::now() < deadline, "{}", fs::read_to_string(&log).unwrap());
             thread::sleep(Duration::from_millis(50));
