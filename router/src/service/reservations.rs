@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, ops::Add};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Amount, Change, Consistency, DataRequest, Error, KeyRange, Mutation, NamespaceId,
-    NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
+    Action, ActionResult, Amount, Change, Consistency, DataRequest, Element, Error, KeyRange, Kind, Mutation,
+    NamespaceId, NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -147,30 +147,76 @@ impl RouterState {
         reserved.map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
     }
 
-    /// Returns the size of the value that an action reads. The read also lets this replica catch up with earlier deletes.
+    /// Returns the size of a replaced value, if it exists.
     async fn size(
+        &self,
+        record: &NamespaceRecord,
+        name: &NamespaceName,
+        replaced: Replaced,
+        deadline: Instant,
+    ) -> Result<Option<usize>, Error> {
+        let action = match replaced {
+            Replaced::Key(key) => Action::get(key),
+            Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
+            Replaced::Lifetime(key) => return Ok(self.has_lifetime(record, name, key, deadline).await?.then_some(0)),
+        };
+        Ok(match self.read_latest(record, name, action, deadline).await? {
+            Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
+            _ => None,
+        })
+    }
+
+    /// Returns whether a typed value has a lifetime. Each of its elements tells that.
+    async fn has_lifetime(
+        &self,
+        record: &NamespaceRecord,
+        name: &NamespaceName,
+        key: Bytes,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        for kind in Kind::ALL {
+            let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
+            match self.read_latest(record, name, Action::Typed(first), deadline).await {
+                Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
+                    return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
+                }
+                Ok(_) | Err(Error::WrongType { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs one read. It also lets this replica catch up with earlier deletes.
+    async fn read_latest(
         &self,
         record: &NamespaceRecord,
         name: &NamespaceName,
         read: Action,
         deadline: Instant,
-    ) -> Result<Option<usize>, Error> {
+    ) -> Result<Option<ActionResult>, Error> {
         let request = DataRequest {
             consistency: Consistency::Linearizable,
             ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
         };
-        let Outcome::Batch(result) =
-            self.call_engine(record, request.into(), StampWindow::ANY, deadline).await?.outcome
-        else {
-            return Ok(None);
-        };
-        let Some(ActionResult::Read { entries, .. }) = result.results.first() else { return Ok(None) };
-        Ok(entries.first().map(|entry| entry.value.len()))
+        Ok(match self.call_engine(record, request.into(), StampWindow::ANY, deadline).await?.outcome {
+            Outcome::Batch(mut result) => result.results.pop(),
+            _ => None,
+        })
     }
 }
 
-/// Returns the size of the value that an action reads, if there is one.
-type Old<'a> = &'a mut dyn FnMut(Action) -> Option<usize>;
+/// A value that a write replaces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Replaced {
+    Key(Bytes),
+    Element(Element),
+    /// The lifetime of the typed value with this key.
+    Lifetime(Bytes),
+}
+
+/// Returns the size of a replaced value, if it exists.
+type Old<'a> = &'a mut dyn FnMut(Replaced) -> Option<usize>;
 
 /// Returns the greatest growth that an operation can cause.
 fn growth(op: &Op, old: Old<'_>) -> Growth {
@@ -184,7 +230,7 @@ fn growth(op: &Op, old: Old<'_>) -> Growth {
 }
 
 fn of_key(key: &Bytes, new: Option<&Bytes>, old: Old<'_>) -> Growth {
-    Growth::of(key.len() as i64, old(Action::get(key.clone())), new.map(Bytes::len))
+    Growth::of(key.len() as i64, old(Replaced::Key(key.clone())), new.map(Bytes::len))
 }
 
 fn of_mutations(mutations: &[Mutation], old: Old<'_>) -> Growth {
@@ -221,7 +267,7 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
     match action {
         TypedAction::Put(element, _) | TypedAction::Restore(element, _) | TypedAction::Add(element, _) => {
             let name = ROW_BYTES + (element.key.len() + element.name.len()) as i64;
-            let old = old(Action::Typed(TypedAction::Get(element.clone())));
+            let old = old(Replaced::Element(element.clone()));
             let new = if let TypedAction::Put(_, value) | TypedAction::Restore(_, value) = action {
                 value.len()
             } else {
@@ -230,7 +276,9 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
             Growth::of(name, old, Some(new))
         }
         // A lifetime is a row, even if the value has no element yet.
-        TypedAction::Expire { key, after_ms: Some(_), .. } => Growth::of(ROW_BYTES + key.len() as i64, None, Some(0)),
+        TypedAction::Expire { key, after_ms: Some(_), .. } => {
+            Growth::of(ROW_BYTES + key.len() as i64, old(Replaced::Lifetime(key.clone())), Some(0))
+        }
         _ => Growth::default(),
     }
 }

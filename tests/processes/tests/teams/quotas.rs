@@ -88,3 +88,19 @@ fn requests_and_watches_are_limited() -> Result<()> {
         Ok(namespace.watch(KeyRange::all()).start().await.map(drop)?)
     })
 }
+
+#[test]
+fn a_full_namespace_changes_the_lifetimes_that_it_has() -> Result<()> {
+    let site = Site::start()?;
+    for mode in ["strong", "eventual"] {
+        let all = |commands: &[&str]| {
+            commands.iter().try_for_each(|command| site.succeed("ops", &command.replace("NS", mode)).map(drop))
+        };
+        all(&["ns create NS --mode NS --members 1", "add NS requests 1 --window 1h", "add NS visits 1"])?;
+        all(&["set add NS tags red", "expire NS tags 1h", "ns quota NS --keys 3"])?;
+        site.settle()?;
+        all(&["add NS requests 1 --window 1h", "expire NS requests 2h", "expire NS tags 30m"])?;
+        site.refuse("ops", &format!("expire {mode} visits 1h"), 1, "quota of keys")?;
+    }
+    Ok(())
+}
