@@ -38,7 +38,12 @@ impl RouterState {
         let mut event = match asked {
             Some((requester, admin)) => {
                 let (action, detail) = describe(admin);
-                AuditEvent { detail, ..self.gate.event(requester, admin.namespace(), action) }
+                // The deletion of a cluster's user also changes the rights tables of namespaces.
+                let changed = plan.keys().find_map(|key| match Key::decode(key)? {
+                    Key::Rights(id) => view.by_id.get(&id).filter(|name| !name.is_system()),
+                    _ => None,
+                });
+                AuditEvent { detail, ..self.gate.event(requester, admin.namespace().or(changed), action) }
             }
             None => self.own_step(&view, plan),
         };

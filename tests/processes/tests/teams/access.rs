@@ -41,6 +41,8 @@ fn one_command_removes_a_person_everywhere() -> Result<()> {
     );
 
     ensure!(site.messages("user delete app-a")?.is_empty());
+    let log = site.succeed("ops", "audit --namespace team-b.shop")?;
+    ensure!(log.contains("delete user: app-a"), "{log}");
     let deleting = site.messages("user delete app-b")?;
     ensure!(deleting.contains("team-b.shop/app-b"), "{deleting}");
     site.settle()?;
