@@ -1,6 +1,7 @@
 //! Sends a namespace as a snapshot that a real etcd can restore.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, Read},
     path::PathBuf,
@@ -8,12 +9,17 @@ use std::{
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
+use duet_proto::{Action, ActionResult, Consistency, Expiry, KeyRange, LeaseId, Mode, ScanLimit, limits};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::{
-    header::number, namespace::EtcdNamespace, room::Outbox, service::Api, snapshot::SnapshotWriter,
-    wire::etcdserverpb::SnapshotResponse,
+    header::number,
+    namespace::{EtcdNamespace, ReadPoint},
+    room::Outbox,
+    service::Api,
+    snapshot::SnapshotWriter,
+    wire::{etcdserverpb::SnapshotResponse, mvccpb::KeyValue},
 };
 
 /// The version of etcd from which on `etcdutl` restores the snapshot.
@@ -38,27 +44,76 @@ pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client
 }
 
 async fn write(api: &Api, space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
+    space.with_history(false).await?;
     let (leases, now) = space.leases(None).await?;
-    api.gate().catch_up().await;
-    let rights = duet_gate::exported(&*api.gate().policy(), space.context()?.requester(), space.name());
+    let (gate, requester, name) = (api.gate(), space.context()?.requester(), space.name());
+    gate.catch_up().await;
+    let rights = duet_gate::exported(&*gate.policy(), requester, name);
     let mut writer = blocking(move || SnapshotWriter::create(&folder)).await?;
-    let mut from = Some(Bytes::from_static(&[0]));
-    while let Some(key) = from {
-        let (entries, next) = space.page(key, now.mode, number(now.revision), false).await?;
+    let mut reader = Reader { space, now, rest: Some(KeyRange::all()), lifetimes: BTreeMap::new() };
+    while let Some(entries) = reader.next_page().await? {
         writer = blocking(move || {
             entries.iter().try_for_each(|entry| writer.add(entry))?;
             Ok(writer)
         })
         .await?;
-        from = next;
     }
+    gate.note(requester, Some(name), "ok", || gate.event(requester, Some(name), "save snapshot"));
+    let leases = leases.into_iter().map(|lease| (lease.ttl_ms / 1000, lease.id)).chain(reader.lifetimes);
     blocking(move || {
-        for lease in leases {
-            writer.lease(lease.id.0.cast_signed(), (lease.ttl_ms / 1000).cast_signed())?;
+        for (ttl_s, id) in leases {
+            writer.lease(id.0.cast_signed(), ttl_s.cast_signed())?;
         }
         writer.finish(number(now.revision), &rights)
     })
     .await
+}
+
+/// A reader of all entries. In etcd, only a lease ends a value, so each value with a lifetime gets one.
+struct Reader<'a> {
+    space: &'a EtcdNamespace,
+    now: ReadPoint,
+    rest: Option<KeyRange>,
+    /// The leases that stand for lifetimes, by their seconds.
+    lifetimes: BTreeMap<u64, LeaseId>,
+}
+
+impl Reader<'_> {
+    async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, Status> {
+        let (space, Some(range)) = (self.space, self.rest.take()) else { return Ok(None) };
+        let (read, at) = match self.now.mode {
+            Mode::Strong => {
+                let limit = ScanLimit { entries: limits::SCAN_ENTRIES, bytes: limits::SCAN_BYTES, keys_only: false };
+                (space.read_past(range.clone(), self.now.revision, limit, false).await?, self.now)
+            }
+            Mode::Eventual => {
+                let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
+                let mut done = space.batch(Consistency::Linearizable, vec![read]).await?;
+                (done.results.pop(), done.at)
+            }
+        };
+        let read = read.ok_or_else(|| Status::internal("a read has no result"))?;
+        let ActionResult::Read { entries, attributes, more, .. } = &read else {
+            return Err(Status::internal("a read has no entries"));
+        };
+        self.rest = entries.last().filter(|_| *more).and_then(|last| range.after(&last.key));
+        let attributes = attributes.clone();
+        let mut entries = space.present_values(read, at)?;
+        for (position, known) in attributes {
+            if let (Some(entry), Some(Expiry::At(end_ms))) = (entries.get_mut(position as usize), known.expiry) {
+                let ttl_s = lease_seconds(end_ms.saturating_sub(space.now_ms()));
+                entry.lease = self.lifetimes.entry(ttl_s).or_insert_with(|| space.new_lease(ttl_s)).0.cast_signed();
+            }
+        }
+        Ok(Some(entries))
+    }
+}
+
+/// Returns the seconds of the lease for the rest of a lifetime. They are rounded up to three digits, so that millions of
+/// values need only some thousand leases.
+fn lease_seconds(left_ms: u64) -> u64 {
+    let seconds = left_ms.div_ceil(1000).max(1);
+    seconds.next_multiple_of(10u64.pow(seconds.ilog10().saturating_sub(2)))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, Status> {
@@ -90,5 +145,14 @@ async fn send_file(file: File, client: &Outbox<SnapshotResponse>) -> Result<(), 
         if client.send_large(part, Some(share)).await.is_err() || size == 0 {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_lease_is_at_most_a_hundredth_longer_than_the_seconds_of_a_lifetime() {
+        let seconds = [0, 1, 1001, 999_000, 1_001_000, 86_400_001].map(super::lease_seconds);
+        assert_eq!(seconds, [1, 1, 2, 999, 1010, 86_500]);
     }
 }

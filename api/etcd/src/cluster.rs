@@ -222,7 +222,7 @@ pub(crate) async fn hash(space: &EtcdNamespace, request: HashKvRequest) -> Resul
     let revision = if request.revision > 0 { request.revision } else { number(now.revision) };
     let mut hash = 0;
     while let Some(key) = from {
-        let (entries, next) = space.page(key, now.mode, revision, true).await?;
+        let (entries, next) = space.page(key, now.mode, revision).await?;
         for entry in &entries {
             let parts: [&[u8]; 3] = [&entry.key, &entry.mod_revision.to_be_bytes(), &entry.value];
             hash = parts.iter().fold(hash, |hash, part| crc32c::crc32c_append(hash, part));

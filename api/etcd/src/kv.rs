@@ -140,14 +140,13 @@ impl EtcdNamespace {
         key: Bytes,
         mode: Mode,
         revision: i64,
-        serializable: bool,
     ) -> Result<(Vec<KeyValue>, Option<Bytes>), Status> {
         let page = RangeRequest {
             key,
             range_end: Bytes::from_static(&[0]),
             revision: if mode == Mode::Strong { revision } else { 0 },
             limit: i64::from(limits::SCAN_ENTRIES),
-            serializable,
+            serializable: true,
             ..RangeRequest::default()
         };
         let page = self.range(page).await?;
@@ -202,14 +201,25 @@ impl EtcdNamespace {
         limit: ScanLimit,
         count: bool,
     ) -> Result<PastPage, Status> {
-        let answer = self.run(Consistency::Linearizable, Op::Past { range, limit, revision, count }).await?;
-        let Outcome::Batch(BatchResult { mut results, .. }) = answer.outcome else {
-            return Err(unexpected(&answer.outcome));
-        };
-        let Some(read @ ActionResult::Read { more, total, .. }) = results.pop() else {
+        let read = self.read_past(range, revision, limit, count).await?;
+        let Some(read @ ActionResult::Read { more, total, .. }) = read else {
             return Err(Status::internal("a read has no entries"));
         };
         Ok(PastPage { entries: self.key_values(read, Mode::Strong)?, more, total })
+    }
+
+    /// Returns the same entries as [`EtcdNamespace::past_page`], untranslated.
+    pub(crate) async fn read_past(
+        &self,
+        range: KeyRange,
+        revision: u64,
+        limit: ScanLimit,
+        count: bool,
+    ) -> Result<Option<ActionResult>, Status> {
+        match self.run(Consistency::Linearizable, Op::Past { range, limit, revision, count }).await?.outcome {
+            Outcome::Batch(BatchResult { mut results, .. }) => Ok(results.pop()),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// Sorts, filters and cuts the entries of a range as the request asks for.

@@ -169,6 +169,6 @@ pub(super) fn corrupt(node: NodeId, key: &Bytes, error: duet_proto::RecordError)
 /// Returns the error for conditions and leases.
 pub(crate) fn unsupported() -> Error {
     let why = "each member accepts writes on its own, so no member can check a condition or a lease; \
-               conditional writes and leases need a strong namespace";
+               transactions, conditional writes and the leases of Duet's client library need a strong namespace";
     Error::Unsupported { mode: Mode::Eventual, why: why.into() }
 }

@@ -105,7 +105,9 @@ impl Target {
             (Name::Element(element), left) => {
                 let key = element.key.clone();
                 let batch = self.elements.actions(element, value).into_iter().fold(namespace.batch(), Batch::typed);
-                left.into_iter().fold(batch, |batch, left| batch.expire(key.clone(), left)).run().await?.stamp
+                // A restore also removes a lifetime that was set after the backup.
+                let batch = if left.is_some() || self.is_restore { batch.expire(key, left) } else { batch };
+                batch.run().await?.stamp
             }
         };
         Ok(true)

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::EtcdApi;
+use duet_processes::{EtcdApi, until};
 use serde_json::json;
 
 use super::{Site, base64, post};
@@ -192,6 +192,50 @@ fn a_snapshot_of_a_closed_namespace_comes_back_closed() -> Result<()> {
     ensure!(site.succeed("app-a", "get team-b.shop salary")? == "100\n");
     let login = post(&[], &site.url(1, 1), "auth/authenticate", &json!({ "name": "ada", "password": "secret" }))?;
     ensure!(login["token"].is_string(), "{login}");
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_gives_leases_to_values_with_lifetimes() -> Result<()> {
+    let site = Site::with_namespaces()?;
+    site.all("ops", &["user add ada --password", "grant team-a.* --to ada --read"])?;
+    site.all("ops", &["grant team-a.shop --closed --yes", "put team-a.shop session x --ttl 1h"])?;
+    // The value with the lifetime is not on the first page.
+    let (records, file) = (site.cluster.path("large.jsonl"), site.cluster.path("etcd.db"));
+    let record = |key: u32| format!("{}\n", json!({ "key": key.to_string(), "value": "x".repeat(1 << 20) }));
+    fs::write(&records, String::from_iter((0..5).map(record)))?;
+    site.succeed("ops", &format!("import team-a.shop {}", records.display()))?;
+    for mode in ["strong", "eventual"] {
+        site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+        site.settle()?;
+        save_snapshot(&site.url(3, 0), "ada", &file)?;
+        ensure!(site.json("ops", &format!("import team-b.shop {}", file.display()))?["records"] == 6);
+        site.succeed("ops", "grant team-b.shop --open")?;
+        site.settle()?;
+        let call = |call, document| post(&[], &site.url(1, 1), call, &document);
+        let all = call("kv/range", json!({ "key": "AA==", "range_end": "AA==", "keys_only": true }))?["kvs"].take();
+        ensure!(all[0]["lease"].is_null() && all[5]["lease"].is_string(), "{mode}: {all}");
+        let lease = call("lease/timetolive", json!({ "ID": all[5]["lease"] }))?;
+        let seconds: u64 = lease["grantedTTL"].as_str().context("a time")?.parse()?;
+        ensure!((3000..=3610).contains(&seconds), "{mode}: {lease}");
+    }
+    until("the entry of the snapshot", || {
+        Ok(site.succeed("ops", "audit --namespace team-a.shop")?.contains("save snapshot"))
+    })
+}
+
+#[test]
+fn a_restore_removes_a_lifetime_that_was_set_after_the_backup() -> Result<()> {
+    let site = Site::start()?;
+    for mode in ["strong", "eventual"] {
+        let backup = site.cluster.path(mode).display().to_string();
+        site.succeed("ops", &format!("ns create {mode} --mode {mode} --members 1"))?;
+        site.all("ops", &[&format!("set add {mode} tags red green"), &format!("backup {backup}")])?;
+        let saved = site.succeed("ops", &format!("export {mode} -"))?;
+        site.all("ops", &[&format!("expire {mode} tags 1h"), &format!("restore {backup} {mode} --yes")])?;
+        let restored = site.succeed("ops", &format!("export {mode} -"))?;
+        ensure!(restored == saved, "{mode}: {restored}");
+    }
     Ok(())
 }
 
