@@ -9,14 +9,21 @@ use std::{sync::Arc, time::Duration};
 use duet_client::{BoxFuture, Client, ClientError, LocalNode};
 use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response};
 use duet_transport::{Network, Tls};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::node::WeakNode;
+
+/// The time for which all reads pass the forwarder after a direct one has failed. The forwarder remembers the member that
+/// answers, so a slow replica on this node delays few reads.
+const AFTER_FAILED_READ: Duration = Duration::from_secs(30);
 
 /// The connections of a node to the other members, with the node's own certificate.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     node: NodeId,
     client: Client,
+    failed_read: Mutex<Option<Instant>>,
 }
 
 impl Forwarder {
@@ -32,12 +39,22 @@ impl Forwarder {
         let builder =
             Client::builder().within(id, Arc::new(InProcess(node))).tls(tls).network(network).session(false);
         let client = seed.into_iter().fold(builder, |builder, seed| builder.seed(seed)).build()?;
-        Ok(Forwarder { node: id, client })
+        Ok(Forwarder { node: id, client, failed_read: Mutex::default() })
     }
 
     /// Uses another certificate for new connections.
     pub(crate) fn renew(&self, tls: Tls) -> Result<(), Error> {
         self.client.renew(tls).map_err(|error| self.cause(error))
+    }
+
+    /// Notes that a replica on this node has not answered a direct read.
+    pub(super) fn note_failed_read(&self) {
+        *self.failed_read.lock() = Some(Instant::now());
+    }
+
+    /// Returns whether a direct read has failed lately.
+    pub(super) fn takes_all_reads(&self) -> bool {
+        self.failed_read.lock().is_some_and(|failed| failed.elapsed() < AFTER_FAILED_READ)
     }
 
     /// Runs an operation on a member of its namespace, or `only` on one node.
@@ -49,7 +66,7 @@ impl Forwarder {
     ) -> Result<Response, Error> {
         let namespace = |name: &str| {
             let namespace = self.client.namespace(name).map_err(|error| self.cause(error))?.timeout(timeout);
-            Ok::<_, Error>(only.map_or_else(|| namespace.clone(), |node| namespace.on(node)))
+            Ok::<_, Error>(if let Some(node) = only { namespace.on(node) } else { namespace })
         };
         let response = match operation {
             Operation::Data(data, Constraint::None) => {

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Admin, Answer, Constraint, DataRequest, Error, LeaseId, Mode, NamespaceName, Op, Operation, Outcome, Query,
-    Response, Role, Topology, WatchStart, limits, readable::span,
+    Admin, Answer, Class, Consistency, Constraint, DataRequest, Error, LeaseId, Mode, NamespaceName, Op, Operation,
+    Outcome, Query, Response, Role, Topology, WatchStart, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use futures::future::BoxFuture;
-use tokio::time::{Duration, Instant, timeout_at};
+use tokio::time::{Duration, Instant, timeout, timeout_at};
 
 pub(crate) use self::forwarder::Forwarder;
 use crate::{Node, metrics::CountedRequest};
@@ -31,6 +31,9 @@ const GRACE: Duration = Duration::from_millis(500);
 
 /// The time in which a namespace must show its quorum before a switch. It suffices for an election.
 const QUORUM_WAIT: Duration = Duration::from_secs(3);
+
+/// The time that this node's replica gets for a read, before the forwarder may ask other members.
+const DIRECT_READ: Duration = Duration::from_millis(250);
 
 /// The service of a node for its clients.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +46,13 @@ pub struct Service<'a> {
 struct Deadline {
     at: Instant,
     timeout: Duration,
+}
+
+impl Deadline {
+    /// Returns the time at which the service stops waiting for the answer to an operation.
+    fn end(self, operation: &Operation) -> Instant {
+        self.at + GRACE + hold(operation).unwrap_or_default()
+    }
 }
 
 impl<'a> Service<'a> {
@@ -72,7 +82,7 @@ impl<'a> Service<'a> {
     /// Runs an operation for which the forwarder has chosen this node. Its call has passed the gate.
     async fn run_forwarded(self, operation: &Operation, timeout: Duration) -> Result<Response, Error> {
         let counted = self.admit(operation)?;
-        let result = self.run(operation, Route::Local, self.deadline(timeout, Route::Local)).await;
+        let result = self.run_here(operation, self.deadline(timeout, Route::Local)).await;
         counted.end(result.as_ref().err());
         result
     }
@@ -201,18 +211,57 @@ impl<'a> Service<'a> {
     /// Runs or forwards an operation that has passed the gate.
     async fn run(self, operation: &Operation, route: Route, deadline: Deadline) -> Result<Response, Error> {
         let left = || deadline.at.saturating_duration_since(Instant::now());
+        match route {
+            Route::Local => self.run_here(operation, deadline).await,
+            Route::Node(node) => {
+                let relayed = Box::pin(self.node.forwarder()?.relay(node, operation, left()));
+                let answer = timeout_at(deadline.end(operation), relayed).await;
+                answer.unwrap_or_else(|_| Err(late(operation, deadline)))
+            }
+            Route::Member(None) if let Some(answer) = self.read_directly(operation, deadline).await => answer,
+            // The forwarder has a timer of its own.
+            Route::Member(only) => Box::pin(self.node.forwarder()?.send(only, operation, left())).await,
+        }
+    }
+
+    async fn run_here(self, operation: &Operation, deadline: Deadline) -> Result<Response, Error> {
         let running = async {
-            match (operation, route) {
-                (Operation::Data(data, constraint), Route::Local) => {
+            match operation {
+                Operation::Data(data, constraint) => {
                     self.node.router().call_with(data, *constraint, deadline.at).await.map(Response::Data)
                 }
-                (_, Route::Local) => Box::pin(self.answer(operation, deadline)).await,
-                (_, Route::Node(node)) => Box::pin(self.node.forwarder()?.relay(node, operation, left())).await,
-                (_, Route::Member(only)) => Box::pin(self.node.forwarder()?.send(only, operation, left())).await,
+                _ => Box::pin(self.answer(operation, deadline)).await,
             }
         };
-        let end = deadline.at + GRACE + hold(operation).unwrap_or_default();
-        timeout_at(end, running).await.unwrap_or_else(|_| Err(late(operation, deadline)))
+        timeout_at(deadline.end(operation), running).await.unwrap_or_else(|_| Err(late(operation, deadline)))
+    }
+
+    /// Answers a linearizable read from this node's replica, or returns `None` if the forwarder must choose a member. Each
+    /// member gives the same answer, so such a read needs the forwarder only after a failure.
+    async fn read_directly(self, operation: &Operation, deadline: Deadline) -> Option<Result<Response, Error>> {
+        let Operation::Data(data @ DataRequest { op: Op::Batch { .. }, .. }, Constraint::None) = operation else {
+            return None;
+        };
+        if data.op.is_write() || data.consistency != Consistency::Linearizable {
+            return None;
+        }
+        let (router, forwarder) = (self.node.router(), self.node.forwarder().ok()?);
+        let is_member = router.view().namespace(&data.namespace).is_some_and(|entry| {
+            entry.record.mode == Mode::Strong && entry.record.members.contains(&self.node.config().node)
+        });
+        if !is_member || forwarder.takes_all_reads() {
+            return None;
+        }
+        let counted = self.admit(operation).ok()?;
+        let answer = timeout(DIRECT_READ, router.call_with(data, Constraint::None, deadline.at)).await;
+        if let Ok(result) = answer {
+            counted.end(result.as_ref().err());
+            if result.as_ref().err().is_none_or(|error| error.class() == Class::Caller) {
+                return Some(result.map(Response::Data));
+            }
+        }
+        forwarder.note_failed_read();
+        None
     }
 
     /// Answers an operation that needs neither a namespace's data nor the client's name.

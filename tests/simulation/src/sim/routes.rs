@@ -8,9 +8,9 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_node::Node;
 use duet_proto::{
-    Action, Answer, Class, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime, Mode, Mutation,
-    NamespaceName, NodeId, Op, Operation, Outcome, Query, Requester, Response, Role, TypedAction, Watch, WatchStart,
-    Who,
+    Action, ActionResult, Answer, Class, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime,
+    Mode, Mutation, NamespaceName, NodeId, Op, Operation, Outcome, Query, Requester, Response, Role, TypedAction,
+    Watch, WatchStart, Who,
 };
 use tokio::time::{Instant, sleep};
 
@@ -56,6 +56,7 @@ pub fn run_routes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 .map_err(|why| format!("by {route:?} on node {}: {why}", node.config().node))?;
         }
         drop(member);
+        a_member_without_its_leader_forwards_reads(&world, &outsider).await?;
         forwarded_writes_run_once(&mut world, &outsider, &admin, seed).await?;
         world.stop();
         Ok(())
@@ -102,6 +103,26 @@ async fn verdicts(node: &Node, route: Route) -> Result<(), String> {
     match (aborted, call(node, as_team, route, get("team/undone")).await) {
         (Err(Error::Aborted { reason: 7 }), Ok(Outcome::Value(None))) => Ok(()),
         other => Err(format!("an abort does not undo its batch: {other:?}")),
+    }
+}
+
+/// Reads through a member that reaches the third member, but not the leader. Its own replica lacks the value.
+async fn a_member_without_its_leader_forwards_reads(world: &World, outsider: &Node) -> Result<(), String> {
+    let mut replicas = world.statuses().await.into_values().flatten().filter(|replica| replica.name == name());
+    let NodeId(leader) = replicas.find_map(|replica| replica.leader).ok_or("no member knows a leader")?;
+    let follower = leader % 3 + 1;
+    let node = world.machines[&follower].node.clone().ok_or("a member is down")?;
+    world.cut_link(leader, follower, true);
+    let put = Op::Write { mutation: Mutation::put("team/new", "value") };
+    let (writer, reader) = (user(outsider, "team"), user(&node, "team"));
+    call(outsider, Origin::Client(&writer, Charge::Request), Route::Member(None), put).await.map_err(text)?;
+    let get = Op::Batch { actions: vec![Action::get(bytes::Bytes::from("team/new"))] };
+    let read = call(&node, Origin::Client(&reader, Charge::Request), Route::Member(None), get).await;
+    world.cut_link(leader, follower, false);
+    let has_value = |read: &ActionResult| matches!(read, ActionResult::Read { entries, .. } if entries.len() == 1);
+    match read {
+        Ok(Outcome::Batch(batch)) if batch.results.iter().any(has_value) => Ok(()),
+        other => Err(format!("a member without its leader reads {other:?}")),
     }
 }
 
