@@ -166,7 +166,7 @@ upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running c
 
 drill: test-programs ## moves Kubernetes from etcd to Duet and back, and replaces a disk in between: MEGABYTES=1000
 	@sh tools/deps drill
-	DUET_BIN_DIR=$(BIN)/plain $(BIN)/examples/drill $(MEGABYTES)
+	$(BIN)/examples/drill $(MEGABYTES)
 
 # From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
 SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) cargo nextest run --lib --no-capture --profile unlimited -E 'test(the_selected_seeds_pass)'

@@ -32,7 +32,7 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 /// If it does not exist.
 pub fn test_binary(name: &str) -> Result<PathBuf> {
     let own = env::current_exe()?;
-    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
+    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps") && !folder.ends_with("examples"));
     built(folder.context("the path of this test has no folder")?.join(name))
 }
 
