@@ -44,7 +44,7 @@ LAY := BOLT=$(BOLT) tools/profile/layout
 .PHONY: help deps test-deps build release linked profile profile-check layout demo playground clean-playground
 .PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test drill sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
-.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-scale bench-shares bench-floor
+.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -133,7 +133,7 @@ test-programs: deps
 
 # .config/nextest.toml says which tests are left to `make test-all`.
 NEXTEST := cargo nextest run $(EVERYTHING) --tests
-NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|only_root|the_user_reads_the_key/) - test(disk::a_damaged)
+NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|over_slow_links|only_root|the_user_reads_the_key/) - test(disk::a_damaged)
 # Returns the option that selects some tests.
 SELECT = -E '($(1))$(if $(WITHOUT_ROOT), - ($(NEEDS_ROOT)))'
 run-tests: test-deps test-programs
@@ -247,8 +247,11 @@ bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark redis $(ASKED)
 
-bench-tenants: bench-build ## measures a quiet tenant beside one that sends all it can, in Duet and in etcd: ONLY=load
+bench-tenants: bench-build ## measures a quiet tenant and a busy one, alone and together, in Duet and in etcd: ONLY=load
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark tenants $(ASKED)
+
+bench-distant: bench-build ## compares Duet with etcd over slow links; needs root: ONLY="80 ms"
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark distant $(ASKED)
 
 bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000 ONLY=load
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark scale $(ASKED)

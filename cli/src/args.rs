@@ -21,7 +21,9 @@ pub(crate) use self::{
     bench::Bench,
     formats::{ExportFormat, ImportFormat},
     ns::{Node, Ns, Switch, Verify},
-    teams::{Audit, Grant, Limit, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole},
+    teams::{
+        Audit, DefaultQuota, Grant, Limit, Limits, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole,
+    },
     typed::{Add, Ends, Expire, Map, Reading, Set, Target},
 };
 use crate::text::unescape;

@@ -117,6 +117,7 @@ mod safeguards;
 mod scan;
 mod seen;
 mod state;
+mod storage;
 mod teams;
 mod token;
 mod txn;
@@ -132,15 +133,15 @@ pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use duet_proto::{
     ActionResult, Amount, Answered, Attributes, BaseInfo, BatchResult, Boot, Build, Certificate, CertificateEnd,
-    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, Denial, Digest,
-    Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Grant, Grantee,
-    GroupRole, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId, Level,
-    LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, NamedRightsTable, NamespaceId, NamespaceInfo,
-    NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeId, NodeInfo, NodeStatus, PasswordHash, Pattern,
-    Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention,
-    Revisions, Right, RightsChange, RightsFault, RightsTable, Role, Safeguards, ScanLimit, Stamp, SwitchInfo,
-    SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User,
-    WhenFull, Whoami, audit, limits,
+    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, DefaultQuota,
+    Denial, Digest, Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry,
+    Grant, Grantee, GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState,
+    LateWrite, LeaseId, Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, NamedRightsTable,
+    NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeId, NodeInfo,
+    NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded,
+    Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault, RightsTable, Role, Safeguards,
+    ScanLimit, Stamp, Storage, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult,
+    Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};

@@ -53,6 +53,8 @@ const MAX_FAST_REDIRECTS: u32 = 8;
 /// Until this time has passed, the run asks no suspect member. A write that is sent into a dead
 /// connection has an uncertain outcome.
 const MEMBER_HOLD_TIME: Duration = Duration::from_millis(1800);
+/// The longest time that a slow namespace or a large value adds to the patience for a write.
+const MAX_WRITE_TIME: Duration = Duration::from_secs(4);
 /// The time between two endpoints when a client connects for the first time.
 const ENDPOINT_STAGGER: Duration = Duration::from_millis(50);
 
@@ -258,7 +260,12 @@ impl<'a> RequestRun<'a> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         for at in 0..self.attempts.len() {
             if let Poll::Ready(event) = self.attempts[at].poll(cx) {
-                self.attempts.remove(at);
+                if let Attempt::Sent { since, .. } = self.attempts.remove(at)
+                    && let Event::Replied(_, Ok(Response::Data(_)), _) = event
+                    && let Some(namespace) = self.policy.namespace.filter(|_| self.policy.write)
+                {
+                    namespace.with(|state| state.write_time = (3 * state.write_time + since.elapsed()) / 4);
+                }
                 return Poll::Ready(event);
             }
         }
@@ -272,6 +279,14 @@ impl<'a> RequestRun<'a> {
         if !self.policy.safe && self.waits_for_answer() {
             self.next_attempt = None;
             return None;
+        }
+        // A copy without enough time would turn a certain refusal into an unknown outcome.
+        let usual =
+            || self.policy.namespace.map_or(Duration::ZERO, |namespace| namespace.with(|state| state.write_time));
+        let is_late = || now + (self.policy.timeout / 2).max(4 * usual()) > self.give_up;
+        if matches!(self.last_error, Some(Error::Overloaded { .. })) && self.policy.write && is_late() {
+            self.next_attempt = None;
+            return (!self.waits_for_answer()).then(|| Err(self.time_is_up()));
         }
         let is_eventual = |namespace: &SharedNamespace| namespace.with(|state| state.mode == Some(Mode::Eventual));
         if self.policy.precondition.strong && self.policy.namespace.is_some_and(is_eventual) {
@@ -431,9 +446,14 @@ impl<'a> RequestRun<'a> {
         })
     }
 
-    /// Returns how long a member may take before another one is asked as well.
+    /// Returns how long a member may take before another one is asked as well. Each copy of a write crosses the links between
+    /// the members. So a write gets twice its usual time, and four microseconds for each byte.
     fn patience(&self) -> Duration {
-        self.shared.options.patience + self.policy.hold
+        let expected = self.policy.namespace.filter(|_| self.policy.write).map_or(Duration::ZERO, |namespace| {
+            let bytes = self.data_request().map_or(0, |request| request.op.written_bytes());
+            2 * namespace.with(|state| state.write_time) + Duration::from_micros(4 * bytes as u64)
+        });
+        self.shared.options.patience.max(expected.min(MAX_WRITE_TIME)) + self.policy.hold
     }
 
     /// Marks the members that have held the request for too long as suspect. The next attempt asks

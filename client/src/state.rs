@@ -72,6 +72,8 @@ pub(crate) struct NamespaceState {
     pub(crate) seen: SeenTokens,
     pub(crate) sequences: SequenceWindow,
     pub(crate) unsettled: UnsettledWrites,
+    /// The time that recent writes have taken, on average.
+    pub(crate) write_time: std::time::Duration,
 }
 
 impl NamespaceState {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicU32};
 
-use duet_proto::{Boot, Level, NodeId};
+use duet_proto::{Boot, Level, NodeId, RoundTrips};
 
 /// The settings of all replicas of a node, for one start of the node.
 #[derive(Clone, Debug)]
@@ -41,6 +41,8 @@ pub struct Config {
     /// The largest number of rows of one origin that are removed one by one instead of as a range.
     /// 256.
     pub few_rows: usize,
+    /// The round trips to distant nodes. Sessions with such a node get more time and larger chunks.
+    pub round_trips: RoundTrips,
     /// The bug that the simulation has planted.
     pub planted: Option<crate::Planted>,
 }
@@ -63,7 +65,19 @@ impl Config {
             count_rows: 8192,
             clear_rows: 16_384,
             few_rows: 256,
+            round_trips: RoundTrips::default(),
             planted: None,
         }
+    }
+
+    /// Returns how much longer than `stall_ms` a chunk of a distant peer may take.
+    pub(crate) fn margin_ms(&self, peer: NodeId) -> u64 {
+        10 * self.round_trips.to(peer).as_millis() as u64
+    }
+
+    /// Returns the size of a chunk for a peer. Each chunk costs a round trip, so a distant peer gets up to four times more.
+    pub(crate) fn chunk_bytes_for(&self, peer: NodeId) -> usize {
+        self.chunk_bytes
+            * (1 + self.round_trips.to(peer).as_millis() / RoundTrips::DISTANT.as_millis()).min(4) as usize
     }
 }

@@ -1,7 +1,7 @@
 //! The messages between replicas, encoded as postcard after a version byte.
 
 use bytes::Bytes;
-use duet_proto::{Body, Digest, Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, Summary};
+use duet_proto::{Body, Digest, Epoch, Flow, Hlc, NamespaceId, NodeId, Record, Stamp, Summary};
 use serde::{Deserialize, Serialize};
 
 use crate::Frontier;
@@ -92,6 +92,20 @@ impl Message {
     /// Returns whether no caller waits for this message, so that it may wait for others.
     pub(crate) fn can_wait(&self) -> bool {
         matches!(self, Message::Push(Push { ack: false, .. }) | Message::Report(_))
+    }
+
+    /// Returns the flow of the message, or `None` for that of the namespace's writes. A report travels behind the pushes
+    /// that it covers; otherwise the receiver would request them.
+    pub(crate) fn flow(&self) -> Option<Flow> {
+        use Message as M;
+        match self {
+            M::Push(_) | M::Report(_) => None,
+            M::Chunk(_) | M::Fetch { .. } | M::Fetched { .. } | M::Differs(_) => Some(Flow::Repair),
+            M::Copied(_) => Some(Flow::Copy),
+            M::Ack(_) | M::Pull { .. } | M::More { .. } | M::Copy { .. } | M::Refused { .. } | M::Compare(_) => {
+                Some(Flow::Control)
+            }
+        }
     }
 
     /// Returns the size of a buffer in which most messages fit, so that it is allocated once.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Boot, Level, NodeId};
+use duet_proto::{Boot, Level, NodeId, RoundTrips};
 use duet_store::Feeds;
 
 /// The settings of one node's strong engine.
@@ -53,12 +53,16 @@ pub struct Config {
     pub pursuit_bytes: u64,
     /// Bytes of each group's log that are kept in memory. Default 4 MiB, less with many groups.
     pub tail_bytes: usize,
+    /// The same for all groups together, without entries that are not durable yet. Default 64 MiB.
+    pub tails_bytes: usize,
     /// Bytes of writes that may wait in one group. Further ones get `Overloaded`. Default 64 MiB.
     pub pending_bytes: usize,
     /// When another task applies the entries of a group. Default `None`: never, which is best on one thread.
     pub offload: Option<Offload>,
     /// The changes for watchers, which both engines of a node share.
     pub feeds: Arc<Feeds>,
+    /// The round trips to distant nodes. Each timeout that waits for such a node is four of them longer.
+    pub round_trips: RoundTrips,
     /// The seed of the election timeouts.
     pub seed: u64,
     /// The bug that the simulation has planted.
@@ -107,9 +111,11 @@ impl Config {
             keep_bytes: 64 << 20,
             pursuit_bytes: 4 << 30,
             tail_bytes: 4 << 20,
+            tails_bytes: 64 << 20,
             pending_bytes: 64 << 20,
             offload: None,
             feeds: Arc::default(),
+            round_trips: RoundTrips::default(),
             seed: u64::from(node.0) << 32 ^ boot.0,
             planted: None,
         }

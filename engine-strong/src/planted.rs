@@ -20,6 +20,8 @@ pub enum Planted {
     LeasesEndEarly,
     /// Ends values long before their deadlines, as those of leases from before a switch have them.
     DeadlinesEndEarly,
+    /// Sends the messages of all groups in one flow, so that heartbeats wait behind entries.
+    HeartbeatsBehindEntries,
 }
 
 impl Config {

@@ -18,7 +18,6 @@ use duet_store::{
     rocks::{RocksOptions, RocksStore},
 };
 use duet_transport::{Part, Revoked, Tls, TlsError, Udp};
-use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
@@ -29,8 +28,9 @@ use tokio::{
 use crate::{
     Node, Parts, StartError,
     config::{ConfigError, Resolved, TlsFiles},
-    http,
+    files, http,
     log::Level,
+    memory::{self, Budget},
     rotate::{self, Rotation},
     systemd, web,
 };
@@ -43,8 +43,6 @@ pub const COMMIT: &str = env!("DUET_COMMIT");
 const STATE_DIRECTORY: &str = "/var/lib/duet";
 /// The time for which a stopped daemon waits until nothing uses the store any more.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The smallest cache, in bytes. It also applies if the amount of memory is unknown.
-const MIN_CACHE: usize = 64 << 20;
 
 /// The reason why the daemon did not end cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -280,7 +278,9 @@ pub struct Reload {
 ///
 /// # Errors
 /// The reason why it did not start, or why it ended.
-pub fn run(config: Resolved, reload: &Reload) -> Result<(), Failure> {
+pub fn run(mut config: Resolved, reload: &Reload) -> Result<(), Failure> {
+    files::raise_and_share(&mut config);
+    config.limits.memory_bytes.get_or_insert_with(memory::available);
     let threads = config.threads.unwrap_or_else(threads);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -301,24 +301,6 @@ pub fn run(config: Resolved, reload: &Reload) -> Result<(), Failure> {
 /// others, and successive tasks on one thread do not have to wake another one.
 fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
-}
-
-/// Returns a quarter of the memory of the machine, or of the control group of this process.
-fn cache_bytes() -> usize {
-    let memory = memory().unwrap_or(0);
-    if memory == 0 {
-        tracing::warn!("the amount of memory cannot be determined, so the cache is small; set `disk.cache_bytes`");
-    }
-    usize::try_from(memory / 4).unwrap_or(usize::MAX).max(MIN_CACHE)
-}
-
-fn memory() -> Result<u64, sysinfo::Error> {
-    let mut system = System::new()?;
-    system.refresh_memory();
-    let me = get_current_pid()?;
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, ProcessRefreshKind::nothing());
-    let group = system.process(me).and_then(Process::cgroup_limits);
-    Ok(system.total_memory().min(group.map_or(u64::MAX, |limits| limits.total_memory)))
 }
 
 /// Closes the store on this thread. If another thread closed RocksDB while the process exits, the
@@ -422,11 +404,16 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
 fn open_store(config: &Resolved) -> Result<Arc<dyn Store>, Failure> {
     let path = &config.data_dir;
     let started = std::time::Instant::now();
-    let cache_bytes = config.disk.cache_bytes.unwrap_or_else(cache_bytes);
-    let options = RocksOptions { cache_bytes, ..RocksOptions::default() };
+    let memory_bytes = config.limits.memory_bytes.unwrap_or(memory::LEAST);
+    let budget = Budget::new(memory_bytes);
+    let cache_bytes = config.disk.cache_bytes.unwrap_or(budget.cache());
+    if cache_bytes > memory_bytes / 2 {
+        tracing::warn!(cache_bytes, memory_bytes, "`disk.cache_bytes` leaves little memory for requests; lower it");
+    }
+    let options = RocksOptions { cache_bytes, memtable_bytes: budget.memtables(), ..RocksOptions::default() };
     let store = RocksStore::open(path, &options)?;
     tracing::info!(
-        path = %path.display(), cache_bytes, ms = started.elapsed().as_millis() as u64,
+        path = %path.display(), memory_bytes, cache_bytes, ms = started.elapsed().as_millis() as u64,
         "opened the store"
     );
     Ok(Arc::new(store))

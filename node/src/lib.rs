@@ -33,8 +33,10 @@ pub mod config;
 pub mod daemon;
 #[cfg(test)]
 mod documented;
+mod files;
 mod http;
 pub mod log;
+mod memory;
 mod metrics;
 mod node;
 pub mod probe;

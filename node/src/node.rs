@@ -48,6 +48,8 @@ use crate::{
     wiring,
 };
 
+/// If one sync takes longer than this, the node is sick: clients should use another one, but a restart is too early.
+const SLOW_DISK_TIME: Duration = Duration::from_secs(2);
 /// If one sync takes longer than this, the disk counts as hanging.
 const HANGING_DISK_TIME: Duration = Duration::from_secs(10);
 /// The greatest number of late writes that the metrics count for one namespace.
@@ -193,6 +195,7 @@ impl Node {
         let time = TimeSource::new(move || time.now_ms());
         let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
+        let settings = settings.follow(endpoint.peers().round_trips());
         let drivers = drivers.unwrap_or(DRIVERS);
         let (link, strong_pumps) = wiring::strong(endpoint.peers(), drivers);
         let (strong, strong_driver) = StrongEngine::start(
@@ -322,7 +325,7 @@ impl Node {
     /// # Errors
     /// The missing condition.
     pub fn ready(&self) -> Result<(), String> {
-        self.healthy()?;
+        self.sickness().map_or(Ok(()), Err)?;
         if self.inner.stopping.load(Ordering::Relaxed) {
             return Err("stopping".into());
         }
@@ -341,14 +344,26 @@ impl Node {
     /// # Errors
     /// The part that has failed.
     pub fn healthy(&self) -> Result<(), String> {
+        self.fault(HANGING_DISK_TIME).map_or(Ok(()), Err)
+    }
+
+    /// Returns the reason if the node cannot store writes now.
+    pub(crate) fn sickness(&self) -> Option<String> {
+        self.fault(SLOW_DISK_TIME)
+    }
+
+    /// Returns the reasons for which the node turns requests away.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let sickness = self.sickness().map(|why| format!("{why}, so the node refuses writes"));
+        sickness.into_iter().chain(self.router().gate().memory_shortage()).collect()
+    }
+
+    fn fault(&self, sync_limit: Duration) -> Option<String> {
         let waited = self.inner.committer.under_way();
-        match self.inner.failure.get() {
-            Some(why) => Err(why.clone()),
-            None if waited > HANGING_DISK_TIME => {
-                Err(format!("the disk has not completed a write for {} s", waited.as_secs()))
-            }
-            None => Ok(()),
-        }
+        let slow = || {
+            (waited > sync_limit).then(|| format!("the disk has not completed a write for {} s", waited.as_secs()))
+        };
+        self.inner.failure.get().cloned().or_else(slow)
     }
 
     /// Waits for a failure that the node cannot recover from, and returns the reason. The node
@@ -523,15 +538,15 @@ impl Node {
         self.inner.tasks.lock().abort_all();
     }
 
-    /// Refuses a request if the node is stopping.
-    pub(crate) fn admit(&self) -> Result<(), Error> {
-        if self.inner.stopping.load(Ordering::Relaxed) {
-            return Err(Error::Unavailable {
-                node: self.inner.config.node,
-                why: "it is stopping; use another node".into(),
-            });
-        }
-        Ok(())
+    /// Refuses a request if the node is stopping, and a write if the node is sick.
+    pub(crate) fn admit(&self, operation: &Operation) -> Result<(), Error> {
+        let why = match self.inner.stopping.load(Ordering::Relaxed) {
+            true => Some("it is stopping".into()),
+            false => operation.is_write().then(|| self.sickness()).flatten(),
+        };
+        why.map_or(Ok(()), |why| {
+            Err(Error::Unavailable { node: self.inner.config.node, why: format!("{why}; use another node") })
+        })
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use duet_engine_eventual::{EngineConfig as Eventual, GossipConfig};
 use duet_engine_strong::Config as Strong;
-use duet_proto::{Boot, Build, DiskId, Process, portion::Portion};
+use duet_proto::{Boot, Build, DiskId, Process, RoundTrips, portion::Portion};
 use duet_router::{Config as Router, Founder};
 use duet_store::{Start, Store};
 use duet_transport::{Config as Endpoint, Disk, Identity, Limits, Network, TimeSource, Tls};
 
 use crate::config::Resolved;
+use crate::memory::Budget;
 
 /// A bug in an engine or in the router that the simulation must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +69,29 @@ impl Settings {
         let strong = Strong { newest: build.newest, ..strong(config, boot, seed) };
         let mut eventual = Eventual { feeds: strong.feeds.clone(), ..eventual(config, boot) };
         eventual.replica.level = strong.level.clone();
-        Settings { eventual, strong, router: router(config, start, build.clone(), process) }.in_portions()
+        Settings { eventual, strong, router: router(config, start, build.clone(), process) }
+            .within(config)
+            .in_portions()
+    }
+
+    /// Gives the queues their parts of the budget of memory.
+    fn within(mut self, config: &Resolved) -> Settings {
+        let Some(budget) = config.limits.memory_bytes.map(Budget::new) else { return self };
+        self.strong.feeds.limit(budget.queue());
+        self.strong.tails_bytes = budget.queue();
+        // The largest request must fit.
+        self.strong.pending_bytes = budget.queue().max(duet_proto::limits::CLIENT_FRAME);
+        self.eventual.pending_bytes = self.strong.pending_bytes;
+        self.router.gate.memory = Some(Arc::new(budget));
+        self
+    }
+
+    /// Lets the timeouts of all parts follow these round trips.
+    pub(crate) fn follow(mut self, round_trips: RoundTrips) -> Settings {
+        self.strong.round_trips = round_trips.clone();
+        self.eventual.replica.round_trips = round_trips.clone();
+        self.router.round_trips = round_trips;
+        self
     }
 
     /// Lets a simulation shrink the sizes that are settings of the engines.
@@ -121,6 +144,7 @@ pub(crate) fn endpoint(
             client_connections: config.limits.connections,
             in_flight: config.limits.in_flight,
             max_age: config.timing.connection_age,
+            big_requests: Budget::new(config.limits.memory_bytes.unwrap_or(usize::MAX)).large_requests(),
             ..Limits::default()
         },
         rng_seed: seed,
@@ -157,13 +181,15 @@ pub(crate) fn plant_clock(clock: &duet_store::NodeClock, bug: Option<Planted>) {
 }
 
 fn strong(config: &Resolved, boot: Boot, seed: u64) -> Strong {
+    let usual = Strong::new(config.node, boot);
     Strong {
+        doubt_after: usual.doubt_after.max(3 * config.timing.tick * config.timing.heartbeat_ticks),
         tick: config.timing.tick,
         election: config.timing.election_ticks..config.timing.election_ticks * 5 / 3,
         heartbeat: config.timing.heartbeat_ticks,
         no_quorum_after: config.timing.no_quorum,
         seed,
-        ..Strong::new(config.node, boot)
+        ..usual
     }
 }
 
@@ -185,8 +211,9 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         value_max: config.limits.value_bytes,
         build,
         process,
+        round_trips: RoundTrips::default(),
         secret: duet_router::Secret(rand::random()),
-        gate: duet_gate::Config { fair: config.limits.fair, files: config.audit.clone(), planted: None },
+        gate: duet_gate::Config { fair: config.limits.fair, files: config.audit.clone(), ..Default::default() },
         planted: None,
     }
 }

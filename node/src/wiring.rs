@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use duet_engine_eventual::{PeerLink as EventualLink, Sorter as EventualSorter};
 use duet_engine_strong::{PeerLink as StrongLink, Sorter as StrongSorter};
-use duet_proto::{NodeId, frame::FrameSink};
+use duet_proto::{FrameSink, NodeId};
 use duet_router::PeerLink as RouterLink;
 use duet_transport::{Lane, Peers, SendError};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
@@ -84,7 +84,9 @@ pub(crate) fn router(peers: &Peers) -> (RouterLink, impl Future<Output = ()> + S
 /// the messages that still matter.
 fn sink(peers: &Peers, lane: Lane) -> FrameSink {
     let peers = peers.clone();
-    FrameSink::new(move |node, frame| !matches!(peers.try_send(node, lane, frame), Err(SendError::Full)))
+    FrameSink::new(move |node, flow, frame| {
+        !matches!(peers.try_send_in(node, lane, flow, frame), Err(SendError::Full))
+    })
 }
 
 fn incoming(peers: &Peers, lane: Lane) -> Frames {

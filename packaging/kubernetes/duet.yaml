@@ -220,6 +220,10 @@ spec:
               value: /etc/duet/tls/pod-$(POD_INDEX).pem
             - name: DUETD_TLS_KEY
               value: /etc/duet/tls/pod-$(POD_INDEX).key
+            - name: DUETD_THREADS
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.cpu
           ports:
             - name: duet
               containerPort: 7400

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange};
+use crate::{DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange};
 
 /// A request for administration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,6 +198,17 @@ pub enum Admin {
         /// The number of namespaces that it saves.
         namespaces: u64,
     },
+    /// Sets the quota of a namespace's disk space.
+    SetDiskQuota {
+        /// The namespace.
+        name: NamespaceName,
+        /// The limit on each member, in bytes, or `None` for no limit.
+        bytes: Option<u64>,
+    },
+    /// Replaces the default quotas of a pattern. Without any limit, the pattern is removed.
+    SetDefaultQuota(Box<DefaultQuota>),
+    /// Returns all default quotas.
+    ShowDefaultQuotas,
 }
 
 impl Admin {
@@ -209,6 +220,8 @@ impl Admin {
             | Admin::AddNode { .. }
             | Admin::RemoveNode { .. }
             | Admin::SetLevel { .. }
+            | Admin::SetDefaultQuota(_)
+            | Admin::ShowDefaultQuotas
             | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
                 name.as_ref()
@@ -227,6 +240,7 @@ impl Admin {
             | Admin::Compact { name, .. }
             | Admin::ShowHistory { name }
             | Admin::SetQuota { name, .. }
+            | Admin::SetDiskQuota { name, .. }
             | Admin::SetRecording { name, .. }
             | Admin::ShowTerms { name }
             | Admin::Recount { name }
@@ -254,6 +268,7 @@ impl Admin {
                 | Admin::Recount { .. }
                 | Admin::ShowSafeguards { .. }
                 | Admin::ListComparing { .. }
+                | Admin::ShowDefaultQuotas
                 | Admin::NoteBackup { .. }
         )
     }
@@ -277,7 +292,10 @@ impl Admin {
             | Admin::RaiseRevision { .. }
             | Admin::ShowSafeguards { .. }
             | Admin::ListComparing { .. }
-            | Admin::NoteBackup { .. } => 4,
+            | Admin::NoteBackup { .. }
+            | Admin::SetDiskQuota { .. }
+            | Admin::SetDefaultQuota(_)
+            | Admin::ShowDefaultQuotas => 4,
             _ => 1,
         }
     }

@@ -449,6 +449,35 @@ fn nests(mut actions: &[Action], depth: usize) -> Result<(), Error> {
     Ok(())
 }
 
+/// The records that the ranges of a batch have found so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BatchWork {
+    keys: usize,
+    bytes: usize,
+}
+
+impl BatchWork {
+    /// Counts more records.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] beyond [`limits::BATCH_KEYS`] or [`limits::BATCH_BYTES`].
+    pub fn add(&mut self, found: &[(Bytes, Record)]) -> Result<(), Error> {
+        self.keys += found.len();
+        self.bytes +=
+            found.iter().map(|(key, record)| key.len() + record.live().map_or(0, Bytes::len)).sum::<usize>();
+        let (what, size, limit) = match *self {
+            BatchWork { keys, .. } if keys > limits::BATCH_KEYS => {
+                (Resource::TransactionOps, keys, limits::BATCH_KEYS)
+            }
+            BatchWork { bytes, .. } if bytes > limits::BATCH_BYTES => {
+                (Resource::TransactionBytes, bytes, limits::BATCH_BYTES)
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::TooLarge { what, size: size as u64, limit: limit as u64 })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -383,6 +383,9 @@ impl Error {
     pub fn for_version(self, version: u32) -> Error {
         match self {
             Error::Aborted { .. } if version < 4 => Error::InvalidRequest { why: self.to_string() },
+            Error::QuotaExceeded { namespace, quota: QuotaLimit::Disk(limit) } if version < 4 => {
+                Error::QuotaExceeded { namespace, quota: QuotaLimit::Bytes(limit) }.for_version(version)
+            }
             _ if version >= 3 => self,
             Error::QuotaExceeded { .. } if self.class() == Class::Retry => {
                 Error::Overloaded { why: self.to_string() }

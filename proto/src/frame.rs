@@ -5,12 +5,10 @@
 //! all versions that it speaks, and the node takes the highest one that both speak. The decoder is
 //! incremental and has a limit for its buffer.
 
-use std::{fmt, sync::Arc};
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Error, NodeId, Request, Resource, Response};
+use crate::{Error, Request, Resource, Response};
 
 /// The highest version of the client protocol that this build speaks. It speaks all versions from 1
 /// on.
@@ -30,29 +28,6 @@ pub const HEADER: usize = 4;
 #[must_use]
 pub fn version_of(names: &[&[u8]], name: &[u8]) -> Option<u32> {
     (1..).zip(names.iter().rev()).find(|(_, known)| **known == name).map(|(version, _)| version)
-}
-
-/// Hands frames to the transport within the task of an engine's driver, because a task in between would delay every
-/// request. Clones share the function.
-#[derive(Clone)]
-pub struct FrameSink(Arc<dyn Fn(NodeId, Bytes) -> bool + Send + Sync>);
-
-impl FrameSink {
-    /// Wraps a function that must not wait. It may drop frames, and returns `false` if the cause is a full queue.
-    pub fn new(send: impl Fn(NodeId, Bytes) -> bool + Send + Sync + 'static) -> FrameSink {
-        FrameSink(Arc::new(send))
-    }
-
-    /// Sends a frame to a node. Returns `false` if the frame was dropped because the queue is full.
-    pub fn send(&self, to: NodeId, frame: Bytes) -> bool {
-        (self.0)(to, frame)
-    }
-}
-
-impl fmt::Debug for FrameSink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FrameSink").finish_non_exhaustive()
-    }
 }
 
 /// The first frame of a stream, in both directions.

@@ -37,6 +37,10 @@ impl Level {
     pub const FINAL_DELETES: Level = Level::ABORTS;
     /// A user can be tied to the key of a certificate.
     pub const TIED_USERS: Level = Level::ABORTS;
+    /// The same level, for switches in which distant members report to each other.
+    pub const DISTANT_SITES: Level = Level::ABORTS;
+    /// The same level, for quotas of disk space, and default quotas.
+    pub const DISK_QUOTAS: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;
 

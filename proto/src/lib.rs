@@ -10,6 +10,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod activity;
 mod address;
 mod admin;
 pub mod audit;
@@ -23,6 +24,7 @@ mod ids;
 mod into_bytes;
 mod level;
 pub mod limits;
+mod link;
 mod op;
 mod operation;
 mod planted;
@@ -43,11 +45,12 @@ mod switch;
 mod typed;
 mod watch;
 
+pub use activity::Activity;
 pub use address::{InvalidAddress, check_address};
 pub use admin::Admin;
 pub use batch::{
-    Action, ActionResult, BatchResult, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime, Parts,
-    Retention, Test, parts,
+    Action, ActionResult, BatchResult, BatchWork, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime,
+    Parts, Retention, Test, parts,
 };
 pub use digest::{Digest, Summary, fnv64a};
 pub use error::{Class, Error, QuorumView, Resource};
@@ -57,11 +60,13 @@ pub use ids::{
 };
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
+pub use link::{Flow, FlowMeter, FrameSink, RoundTrips};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
 pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
 pub use planted::WayInBug;
 pub use policy::{
-    Amount, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards, Usage, WhenFull,
+    Amount, DefaultQuota, Hidden, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards,
+    Storage, Usage, WhenFull,
 };
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};

@@ -42,6 +42,10 @@ pub enum Query {
     Term(NamespaceName),
     /// The use of one namespace on the node, or of all.
     Usage(Option<NamespaceName>),
+    /// The disk space of one namespace on the node, or of all.
+    Storage(Option<NamespaceName>),
+    /// The reasons for which the node turns requests away.
+    Problems,
 }
 
 /// A condition that a client has put on an operation on data.
@@ -118,6 +122,8 @@ impl TryFrom<Request> for Operation {
             Request::Upgrade => Operation::Query(Query::Upgrade),
             Request::Certificates => Operation::Query(Query::Certificates),
             Request::Peers => Operation::Query(Query::Peers),
+            Request::Storage { namespace } => Operation::Query(Query::Storage(namespace)),
+            Request::Problems => Operation::Query(Query::Problems),
             Request::Whoami => Operation::Query(Query::Whoami),
             Request::EtcdUrls { namespace } => Operation::Query(Query::EtcdUrls(namespace)),
             Request::Term { namespace } => Operation::Query(Query::Term(namespace)),
@@ -147,6 +153,8 @@ impl From<Operation> for Request {
             Operation::Query(Query::Upgrade) => Request::Upgrade,
             Operation::Query(Query::Certificates) => Request::Certificates,
             Operation::Query(Query::Peers) => Request::Peers,
+            Operation::Query(Query::Storage(namespace)) => Request::Storage { namespace },
+            Operation::Query(Query::Problems) => Request::Problems,
             Operation::Query(Query::Whoami) => Request::Whoami,
             Operation::Query(Query::EtcdUrls(namespace)) => Request::EtcdUrls { namespace },
             Operation::Query(Query::Term(namespace)) => Request::Term { namespace },

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Digest, NamespaceName,
+    Digest, NamespaceName, Pattern,
     readable::{count, counted, size},
 };
 
@@ -67,6 +67,8 @@ pub enum QuotaLimit {
     Watches(u64),
     /// The changes that the namespace's own administrators make in a row.
     Changes(u64),
+    /// The disk space on each member, with history and tombstones. From protocol version 4 on.
+    Disk(u64),
 }
 
 impl fmt::Display for QuotaLimit {
@@ -74,6 +76,9 @@ impl fmt::Display for QuotaLimit {
         match *self {
             QuotaLimit::Bytes(limit) => write!(f, "bytes, {}: delete some data", size(limit)),
             QuotaLimit::Keys(limit) => write!(f, "keys, {}: delete some keys", count(limit)),
+            QuotaLimit::Disk(limit) => {
+                write!(f, "disk space, {}: compact its history, or delete some data", size(limit))
+            }
             QuotaLimit::Requests(limit) => write!(f, "requests, {} per second: try again later", count(limit)),
             QuotaLimit::Watches(limit) => write!(f, "watches, {} on each node: end another watch", count(limit)),
             QuotaLimit::Changes(limit) => {
@@ -144,4 +149,46 @@ pub struct Usage {
     pub watches: u64,
     /// Whether the node fails to record requests.
     pub unrecorded: bool,
+}
+
+/// The space that a namespace takes on one node, beyond what its [`Usage`] tells.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Storage {
+    /// The namespace.
+    pub namespace: NamespaceName,
+    /// Its quota of disk space, in bytes.
+    pub quota: Option<u64>,
+    /// Its disk space in bytes, with history, tombstones and leases. `None` if the node is no member.
+    pub disk: Option<u64>,
+    /// The part of its [`Amount`] that no quota counts.
+    pub hidden: Hidden,
+}
+
+/// Rows of counters, sets and maps that have ended or were removed. They stay until all members have seen that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hidden {
+    /// Their number.
+    pub keys: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+impl Amount {
+    /// Returns the amount that quotas count.
+    #[must_use]
+    pub fn without(self, hidden: Hidden) -> Amount {
+        let bytes = self.bytes.map(|bytes| bytes.saturating_sub(hidden.bytes));
+        Amount { keys: self.keys.saturating_sub(hidden.keys), bytes, ..self }
+    }
+}
+
+/// The quotas with which new namespaces begin. Of several patterns that match a name, the longest one counts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DefaultQuota {
+    /// The names of the namespaces.
+    pub pattern: Pattern,
+    /// Their quotas.
+    pub quota: Quota,
+    /// Their quota of disk space, in bytes.
+    pub disk: Option<u64>,
 }

@@ -69,6 +69,13 @@ pub enum Request {
         /// The change.
         admin: Admin,
     },
+    /// Returns the disk space of namespaces on the node that answers. For any role. From protocol version 4 on.
+    Storage {
+        /// The namespace, or `None` for all that have a quota of space.
+        namespace: Option<NamespaceName>,
+    },
+    /// Returns the reasons for which the node that answers turns requests away. For any role. From protocol version 4 on.
+    Problems,
 }
 
 impl Request {
@@ -115,6 +122,7 @@ impl Request {
             | Request::IdentifiedAdmin { .. }
             | Request::Whoami
             | Request::Usage { .. } => 3,
+            Request::Storage { .. } | Request::Problems => 4,
         }
     }
 
@@ -138,6 +146,9 @@ impl Request {
             Request::Admin(Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }) => {
                 "histories"
             }
+            Request::Storage { .. } | Request::Admin(Admin::SetDiskQuota { .. }) => "quotas of disk space",
+            Request::Admin(Admin::SetDefaultQuota(_) | Admin::ShowDefaultQuotas) => "default quotas",
+            Request::Problems => "the problems of a node",
             Request::Admin(admin) if admin.version() > 3 => "pins and other safeguards",
             Request::Admin(admin) if admin.version() > 2 => "rights and quotas",
             Request::Whoami | Request::Usage { .. } => "rights and quotas",

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, Epoch, Error, ItemPage, LateWrite, LeaseInfo,
-    Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus,
-    RecentClient, Retention, Safeguards, Stamp, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
+    Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, DefaultQuota, Epoch, Error, ItemPage, LateWrite,
+    LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus,
+    RecentClient, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage,
+    Whoami,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -66,6 +67,12 @@ pub enum Response {
     Safeguards(Safeguards),
     /// To `ListComparing`.
     Clients(Vec<RecentClient>),
+    /// To `Storage`.
+    Storage(Vec<Storage>),
+    /// To `Problems`.
+    Problems(Vec<String>),
+    /// To `SetDefaultQuota` and `ShowDefaultQuotas`.
+    DefaultQuotas(Vec<DefaultQuota>),
 }
 
 /// The answer to an operation on a namespace.

@@ -50,6 +50,8 @@ pub enum Planted {
     SpaceNotReserved,
     /// Applies all log entries by the rules of feature level 3, so that late writes undo deletes.
     RulesOfEarlierLevel,
+    /// Compares the quota of disk space with the present values only.
+    HistoryNotCounted,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

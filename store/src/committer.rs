@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use duet_proto::{Activity, NamespaceId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{
@@ -22,7 +23,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{Batch, Store, StoreError};
+use crate::{Batch, Edit, Family, Store, StoreError};
 
 /// The size at which a group is closed, in bytes. Further batches wait for the next sync. A group
 /// without a limit would keep its first batch waiting.
@@ -86,6 +87,7 @@ struct Shared {
     held: [AtomicU64; 16],
     /// The beginning of the sync in progress.
     sync_began: Mutex<Option<Instant>>,
+    activity: Arc<Activity>,
 }
 
 impl Shared {
@@ -213,6 +215,14 @@ impl Committer {
         mut batch: Batch,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) -> Submission {
+        for edit in batch.edits() {
+            if let Edit::Put(Family::RaftLog | Family::Data, key, _) = edit
+                && let Some(id) = key.first_chunk()
+            {
+                self.shared.activity.note(NamespaceId(u64::from_be_bytes(*id)));
+            }
+        }
+
         let (bytes, mut written) = (batch.bytes(), Ok(()));
         if self.submitters_write
             && !self.queue.is_closed()
@@ -280,6 +290,12 @@ impl Committer {
     #[must_use]
     pub fn under_way(&self) -> Duration {
         self.shared.sync_began().map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
+    /// Returns the activity of the namespaces, in which the committer notes their writes.
+    #[must_use]
+    pub fn activity(&self) -> Arc<Activity> {
+        self.shared.activity.clone()
     }
 
     /// Returns the counters for metrics.

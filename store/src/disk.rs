@@ -47,7 +47,9 @@ impl DiskFull {
     }
 }
 
-fn only_deletes(op: &Op) -> bool {
+/// Returns whether a write stores no new value.
+#[must_use]
+pub fn only_deletes(op: &Op) -> bool {
     let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
     match op {
         Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Items(_) => false,

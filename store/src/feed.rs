@@ -33,7 +33,7 @@ use self::{
     waiting::Waiting,
 };
 
-/// The memory of all feeds together, in bytes.
+/// The memory of all feeds together, in bytes, unless the node has little.
 const ALL_BYTES: usize = 64 << 20;
 /// Each feed may use this much, however many there are.
 const MIN_BYTES: usize = 64 << 10;
@@ -113,6 +113,8 @@ struct FeedMap {
     /// The last number of the feeds that were removed. New ones begin after it, so that no watcher
     /// continues in another feed than its own.
     used: u64,
+    /// A lower limit for the memory of all feeds.
+    limit: Option<usize>,
 }
 
 impl fmt::Debug for Feeds {
@@ -122,14 +124,20 @@ impl fmt::Debug for Feeds {
 }
 
 impl Feeds {
+    /// Limits the memory of all feeds together. Call this before the first feed is used.
+    pub fn limit(&self, bytes: usize) {
+        self.feeds.lock().limit = Some(bytes.min(ALL_BYTES));
+    }
+
     /// Returns the feed of a namespace.
     #[must_use]
     pub fn of(&self, namespace: NamespaceId) -> Arc<Feed> {
         let mut map = self.feeds.lock();
-        let FeedMap { feeds, used } = &mut *map;
+        let FeedMap { feeds, used, limit } = &mut *map;
         let feed =
             feeds.entry(namespace).or_insert_with(|| Arc::new(Feed::new(*used + 1, self.room.clone()))).clone();
-        self.room.store((ALL_BYTES / feeds.len()).max(MIN_BYTES).min(FEED_BYTES.get()), Relaxed);
+        let all = limit.unwrap_or(ALL_BYTES);
+        self.room.store((all / feeds.len()).max(MIN_BYTES).min(FEED_BYTES.get()), Relaxed);
         feed
     }
 

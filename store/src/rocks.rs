@@ -43,7 +43,7 @@ use self::{
     watermark::Watermark,
 };
 use crate::{
-    Batch, Edit, Family, FamilyTables, Level, Scan, Snapshot, Store, StoreError, StoreStats, Tables, View,
+    Batch, Edit, Family, FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreError, StoreStats, Tables, View,
     blocking_wait::blocking_wait, row_cache::RowCache,
 };
 
@@ -335,7 +335,19 @@ impl Store for RocksStore {
     }
 
     fn reclaim(&self) {
-        self.reclaimer.reclaim(&self.db);
+        self.reclaimer.reclaim(&self.db, None);
+    }
+
+    fn reclaim_ranges(&self, ranges: &[RowRange]) {
+        self.reclaimer.reclaim(&self.db, Some(ranges));
+    }
+
+    fn table_bytes(&self, (family, from, to): &RowRange) -> Option<u64> {
+        self.db.get_approximate_sizes_cf(handle(&self.db, *family).ok()?, &[rocksdb::Range::new(from, to)]).pop()
+    }
+
+    fn reads_block(&self) -> bool {
+        true
     }
 
     fn stats(&self) -> StoreStats {
@@ -512,6 +524,8 @@ fn compaction_space(levels: &BTreeMap<i32, u64>) -> u64 {
     input + input.min(TABLE_BYTES) * 11 / 10
 }
 
+/// The most table files that are open at the same time.
+pub const OPEN_TABLES: u16 = 512;
 /// The size of a table file.
 const TABLE_BYTES: u64 = 32 << 20;
 /// The largest size of one compaction below level 0, in bytes. It needs as much free space until it
@@ -545,7 +559,7 @@ fn database_options(limits: &RocksOptions) -> Options {
     options.set_recycle_log_file_num(4);
     options.set_db_write_buffer_size(limits.memtable_bytes.max(4 << 20));
     options.set_max_background_jobs(limits.background_jobs.max(1));
-    options.set_max_open_files(512);
+    options.set_max_open_files(OPEN_TABLES.into());
     // Table files are written evenly, so that a flush does not delay the log's fsync.
     options.set_bytes_per_sync(1 << 20);
     // Table files are written at a moderate rate instead of as fast as possible. All members of a

@@ -9,6 +9,9 @@ use crate::{Batch, Family, StoreError};
 /// An iterator over keys and values in order. It reads them as needed and ends after an error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
 
+/// Rows of a family, from the first key up to the second.
+pub type RowRange = (Family, Bytes, Bytes);
+
 /// A readable state of a store.
 pub trait View {
     /// Returns the value of a key.
@@ -98,6 +101,19 @@ pub trait Store: View + Send + Sync + 'static {
 
     /// Reclaims the space of deleted rows soon, because the disk is full.
     fn reclaim(&self) {}
+
+    /// Reclaims the space of deleted and replaced rows in some ranges soon.
+    fn reclaim_ranges(&self, _ranges: &[RowRange]) {}
+
+    /// Returns the size that a range has in table files, approximately, or `None` for a store without tables.
+    fn table_bytes(&self, _range: &RowRange) -> Option<u64> {
+        None
+    }
+
+    /// Returns whether reads take real time. Those of the simulation take none, and must stay on its thread.
+    fn reads_block(&self) -> bool {
+        false
+    }
 
     /// Returns the counters for metrics.
     fn stats(&self) -> StoreStats;

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::NamespaceId;
 use duet_store::{
-    Batch, Committer, Family, Level, Store, StoreError, View, layout, prefetch,
+    Batch, Committer, Family, Level, Store, StoreError, View, disk_space, layout, prefetch,
     rocks::{RocksOptions, RocksStore},
 };
 
@@ -403,4 +403,30 @@ async fn rows_are_loaded_into_memory() {
     assert!((0..3).all(|_| (0..500).all(|n| store.holds(&key(n)))));
     assert!(!store.is_cold());
     assert_eq!(store.snapshot().get(Family::Data, &key(7)).unwrap().unwrap(), vec![7; 1000]);
+}
+
+#[test]
+fn the_space_of_a_namespace_is_measured_and_reclaimed_in_every_family() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, id) = (open(dir.path()).unwrap(), duet_proto::NamespaceId(7));
+    let key = |number: u8| duet_store::layout::namespace_key(id, 0x16, &[number]);
+    let wait_for = |reclaim: &dyn Fn(), size: std::ops::Range<u64>| {
+        let began = std::time::Instant::now();
+        while !size.contains(&store.stats().disk_bytes) {
+            assert!(began.elapsed() < Duration::from_secs(60), "{:?}", store.stats());
+            reclaim();
+            thread::sleep(Duration::from_millis(10));
+        }
+    };
+    let (mut puts, mut deletes) = (Batch::new(), Batch::new());
+    for number in 0..30 {
+        puts.put(Family::Namespace, key(number), vec![number; 1_000_000]);
+        deletes.delete(Family::Namespace, key(number));
+    }
+    store.write(puts).unwrap();
+    wait_for(&|| store.reclaim_ranges(&disk_space::ranges(id)), 30_000_000..31_000_000);
+    assert_eq!(disk_space::measure(&store, id).unwrap().bytes / 1_000_000, 30);
+    store.write(deletes).unwrap();
+    assert_eq!(disk_space::measure(&store, id).unwrap().bytes, 0);
+    wait_for(&|| store.reclaim(), 0..1_000_000);
 }

@@ -127,7 +127,7 @@ pub struct Limits {
     /// Memory for the requests of all clients that are too large for the shared stream. Default 512
     /// MiB.
     pub big_requests: usize,
-    /// Messages that are queued for one peer in one lane. A single frame may be larger. Default 8
+    /// Messages that are queued for one peer in one flow. A single frame may be larger. Default 8
     /// MiB.
     pub lane: usize,
     /// Silence after which a connection ends. Default 5 s.
@@ -136,8 +136,8 @@ pub struct Limits {
     pub keep_alive: Duration,
     /// The time for a handshake, including the greetings. Default 3 s.
     pub handshake: Duration,
-    /// The greatest age of a connection. A node checks certificates only when a connection begins.
-    /// Both sides open a new connection in time, so nothing is lost. Default 50 s.
+    /// The longest time between two checks of a connection's certificates. A client opens a new connection in time, so
+    /// nothing is lost. Peers keep their connection until a certificate changes. Default 50 s.
     pub max_age: Duration,
 }
 
@@ -159,13 +159,11 @@ impl Default for Limits {
     }
 }
 
-/// One-way streams that each side of a connection may have open. They carry lanes, of which each
-/// may also have an old stream that ends, or large frames.
+/// One-way streams that each side of a new connection may have open. They carry flows, or large frames.
 pub(crate) const STREAMS: u32 = 16;
 /// The flow-control window of each stream.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The flow-control window of a connection. It is larger than those of all lanes together, so that
-/// a lane that is not read never stops another one.
+/// The flow-control window of a new connection.
 const CONNECTION_WINDOW: u32 = 32 << 20;
 /// Received signals of a connection that nobody has read yet, in bytes. Beyond that, the oldest are
 /// dropped.
@@ -175,13 +173,16 @@ const SIGNALS: usize = 16 << 10;
 /// bytes, every full batch would be lost.
 const DATAGRAM: u16 = 6500;
 
-const _: () = {
-    assert!(DATAGRAM as usize * 10 <= 65_507, "ten datagrams fit one call");
-    assert!(
-        CONNECTION_WINDOW > crate::Lane::ALL.len() as u32 * STREAM_WINDOW,
-        "a stalled lane must leave room for the others"
-    );
-};
+const _: () = assert!(DATAGRAM as usize * 10 <= 65_507, "ten datagrams fit one call");
+
+/// Gives the connection of a peer room for so many streams. Its windows exceed those of all streams together, so that a
+/// full stream never stops another one.
+pub(crate) fn allow_streams(connection: &quinn::Connection, streams: usize) {
+    let window = (streams as u32 + 1) * STREAM_WINDOW;
+    connection.set_max_concurrent_uni_streams((streams as u32 + STREAMS).into());
+    connection.set_receive_window(window.into());
+    connection.set_send_window(window.into());
+}
 
 /// Returns whether a build takes part in [signals](crate::Peers::signal). Earlier builds announce
 /// in the QUIC handshake that they accept no datagrams.
@@ -204,6 +205,7 @@ pub(crate) fn transport(limits: &Limits, signals: bool) -> Arc<TransportConfig> 
         .send_window(u64::from(CONNECTION_WINDOW))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(limits.keep_alive))
+        .congestion_controller_factory(Arc::new(crate::congestion::Factory))
         .initial_rtt(Duration::from_millis(50))
         .mtu_discovery_config(Some(mtu))
         .datagram_receive_buffer_size(signals.then_some(SIGNALS));

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!                         ┌─ duet-peer/1 ──► Peers ── Lane::{Raft, Bulk, Sync, …} ──► engines' drivers, router
-//!  UDP ─ quinn ─ rustls ──┤   (nodes only)            a stream, a queue and a window each
+//!  UDP ─ quinn ─ rustls ──┤   (nodes only)            a stream and a queue for each flow
 //!                         └─ duet-client/1 ► ClientConnection ── Incoming{body, reply} ──► node/quic
 //!                             (clients only)           one shared stream, and one for each large frame
 //! ```
@@ -16,7 +16,7 @@
 //! as queues and windows are bounded. Beyond the bound, the sender gets an error ([`SendError`],
 //! [`NotSent`]), a node stops reading requests, or the connection ends ([`Refusal::TooSlow`]).
 //!
-//! Between nodes, each message arrives at most once, and in order within a lane as long as the
+//! Between nodes, each message arrives at most once, and in order within a flow as long as the
 //! connection lasts. The engines repeat messages that still matter. Between client and node, frames
 //! have ids that this crate does not read.
 //!
@@ -30,6 +30,7 @@
 mod absent;
 mod chain;
 mod config;
+mod congestion;
 mod connect;
 mod departure;
 mod endpoint;

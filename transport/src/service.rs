@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
+    Role,
     frame::{self, Hello, Welcome},
     limits::{self, CLIENT_FRAME, INLINE_VALUE},
 };
@@ -28,13 +29,15 @@ use tokio::{
 };
 
 use crate::{
-    Identity, Limits, Refusal, TimeSource, config,
+    Identity, Limits, Principal, Refusal, TimeSource, config,
     stats::{Counters, add},
     wire::{FrameReader, Outbox, UNMARKED, write_frame},
 };
 
 /// The largest greeting, in bytes.
 pub(crate) const MAX_GREETING: usize = 1024;
+/// More than the connections that can be open, or closing.
+const SLOTS: u32 = 1 << 20;
 /// One connection may use this part of the memory for large requests: an eighth.
 const LARGE_SHARES: usize = 8;
 /// The time for each part of a large frame, its length and its body, to arrive.
@@ -51,6 +54,7 @@ const SILENCE: Duration = Duration::from_millis(400);
 #[derive(Debug)]
 pub(crate) struct ClientService {
     limits: Limits,
+    /// One permit for each connection, until its last answer was sent.
     slots: Arc<Semaphore>,
     /// One permit for each KiB of large requests.
     large: Arc<Semaphore>,
@@ -63,10 +67,11 @@ pub(crate) struct ClientService {
 /// All open connections, so that the endpoint can close those of a revoked certificate, and ask all
 /// clients to leave. They are numbered by arrival: an order by address would differ between two runs of a simulation.
 #[derive(Debug, Default)]
-struct Registry(Mutex<BTreeMap<usize, Registered>>);
+struct Registry(Mutex<BTreeMap<usize, Registered>>, AtomicUsize);
 
 #[derive(Debug)]
 struct Registered {
+    principal: Principal,
     connection: Connection,
     flow: Arc<FlowControl>,
     /// Dropped to tell the [`ClientConnection`] that the node stops.
@@ -74,17 +79,41 @@ struct Registered {
 }
 
 impl Registry {
-    /// Adds a connection, and returns its number.
-    fn add(&self, registered: Registered) -> usize {
+    /// Adds a connection, and returns its number. At the limit, it replaces the latest connection of the client with the most.
+    fn add(&self, registered: Registered, limit: usize) -> Result<usize, Refusal> {
         let mut all = self.lock();
-        let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
+        if all.len() >= limit {
+            let number = displaced(&all, &registered.principal).ok_or(Refusal::TooMany)?;
+            all.remove(&number).inspect(|other| Refusal::TooMany.close(&other.connection));
+        }
+        let number = self.1.fetch_add(1, Relaxed);
         all.insert(number, registered);
-        number
+        Ok(number)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Registered>> {
         self.0.lock()
     }
+}
+
+/// Returns the connection that must make room for a new one. Administrators and nodes get their first connections even
+/// if every other client has only one.
+fn displaced(all: &BTreeMap<usize, Registered>, new: &Principal) -> Option<usize> {
+    const RESERVED: usize = 4;
+    let reserved = |principal: &Principal| {
+        if matches!(principal, Principal::Client { role: Role::Client, .. }) { 0 } else { RESERVED }
+    };
+    // For each client, the number of its connections, and the latest one.
+    let mut held = std::collections::HashMap::new();
+    for (number, Registered { principal, .. }) in all {
+        let (count, latest) = held.entry(principal).or_insert((0, 0));
+        (*count, *latest) = (*count + 1, *number);
+    }
+    let beyond = |principal, count: usize| count.saturating_sub(reserved(principal));
+    let own = beyond(new, held.get(new).map_or(0, |(count, _)| *count) + 1);
+    let (most, latest) =
+        held.iter().map(|(principal, (count, latest))| (beyond(principal, *count), *latest)).max()?;
+    (most > own).then_some(latest)
 }
 
 impl ClientService {
@@ -96,7 +125,7 @@ impl ClientService {
     ) -> ClientService {
         ClientService {
             limits,
-            slots: Arc::new(Semaphore::new(limits.client_connections)),
+            slots: Arc::new(Semaphore::new(SLOTS as usize)),
             large: memory(limits.big_requests),
             random: config::random(seed, u64::MAX).into(),
             counters,
@@ -128,8 +157,7 @@ impl ClientService {
 
     /// Waits until all connections have ended.
     pub(crate) async fn all_left(&self) {
-        let all = u32::try_from(self.limits.client_connections).unwrap_or(u32::MAX);
-        self.slots.acquire_many(all).await.ok();
+        self.slots.acquire_many(SLOTS).await.ok();
     }
 }
 
@@ -443,7 +471,7 @@ pub(crate) async fn admit(
         1 => frame::encode(&Hello { version }),
         _ => frame::encode(&Welcome { version, now_ms: service.clock.now_ms() }),
     };
-    write_frame(&mut send, greeting).await.map_err(|_| Refusal::Handshake)?;
+
     // Larger requests arrive on streams of their own, which have limited memory.
     reader.set_limit(INLINE_VALUE);
     let (large_out, large_answers) = mpsc::unbounded_channel();
@@ -460,8 +488,13 @@ pub(crate) async fn admit(
         _more: more,
     });
     let (stay, told) = oneshot::channel();
-    let registered = Registered { connection: connection.clone(), flow: queue.flow.clone(), stay: Some(stay) };
-    let number = service.registry.add(registered);
+    let registered = Registered {
+        principal: identity.principal.clone(),
+        connection: connection.clone(),
+        flow: queue.flow.clone(),
+        stay: Some(stay),
+    };
+    let number = service.registry.add(registered, service.limits.client_connections)?;
     add(&service.counters.clients, 1);
     let slot = ConnectionSlot {
         connection: connection.clone(),
@@ -470,6 +503,7 @@ pub(crate) async fn admit(
         number,
         _slot: slot,
     };
+    write_frame(&mut send, greeting).await.map_err(|_| Refusal::Handshake)?;
     let began = Instant::now();
     tokio::spawn(write(slot, send, queue.small.clone(), large_answers, queue.flow.clone(), no_more));
     let both = [memory(service.limits.big_requests / LARGE_SHARES), service.large.clone()];

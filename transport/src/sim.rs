@@ -37,6 +37,8 @@ use crate::{BoxFuture, Network};
 
 /// Datagrams that can wait at one socket. Further ones are lost, as in a kernel.
 const QUEUE: usize = 16_384;
+/// The largest datagram that passes a bottleneck: that of Ethernet.
+const ETHERNET: usize = 1472;
 /// The first port for sockets that request port 0.
 const FIRST_PORT: u16 = 40_000;
 
@@ -52,6 +54,17 @@ pub struct Link {
     /// The probability that a packet is delayed by up to [`Link::HELD_BACK`] more, so that others
     /// overtake it.
     pub reorder: f64,
+    /// The limit of the bandwidth, if there is one.
+    pub bottleneck: Option<Bottleneck>,
+}
+
+/// The narrowest part of a link, with the queue before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bottleneck {
+    /// The bandwidth.
+    pub bits_per_second: u64,
+    /// The longest wait in the queue. Packets that find it full are lost.
+    pub queue: Duration,
 }
 
 impl Link {
@@ -59,8 +72,20 @@ impl Link {
     pub const HELD_BACK: Duration = Duration::from_millis(50);
 
     /// A local network without faults: one millisecond in each direction.
-    pub const CALM: Link =
-        Link { delay: Duration::from_millis(1)..Duration::from_millis(2), loss: 0.0, duplicate: 0.0, reorder: 0.0 };
+    pub const CALM: Link = Link {
+        delay: Duration::from_millis(1)..Duration::from_millis(2),
+        loss: 0.0,
+        duplicate: 0.0,
+        reorder: 0.0,
+        bottleneck: None,
+    };
+
+    /// Returns a link between two sites. Its queue holds the traffic of one round trip.
+    #[must_use]
+    pub fn distant(round_trip: Duration, loss: f64, megabits: u64) -> Link {
+        let bottleneck = Some(Bottleneck { bits_per_second: megabits * 1_000_000, queue: round_trip });
+        Link { delay: round_trip / 2..round_trip / 2, loss, bottleneck, ..Link::CALM }
+    }
 }
 
 impl Default for Link {
@@ -80,7 +105,7 @@ pub enum Fate {
     Lost,
     /// It is lost to a partition.
     Blocked,
-    /// There is no socket at the address, or its queue is full.
+    /// There is no socket at the address, a queue is full, or the packet is too large for a bottleneck.
     Dropped,
 }
 
@@ -109,6 +134,8 @@ struct World {
     link: Link,
     links: BTreeMap<(IpAddr, IpAddr), Link>,
     blocked: BTreeSet<(IpAddr, IpAddr)>,
+    /// When each bottleneck will have passed on its last packet.
+    busy: BTreeMap<(IpAddr, IpAddr), Instant>,
     names: BTreeMap<String, Vec<IpAddr>>,
     sockets: BTreeMap<SocketAddr, Inbox>,
     /// Counts sockets and datagrams, to order datagrams that arrive at the same time.
@@ -148,6 +175,7 @@ impl SimNet {
             link: Link::CALM,
             links: BTreeMap::new(),
             blocked: BTreeSet::new(),
+            busy: BTreeMap::new(),
             names: BTreeMap::new(),
             sockets: BTreeMap::new(),
             serial: 0,
@@ -253,11 +281,12 @@ impl World {
         let delays = [(); 2].map(|()| between(&link.delay, self.random.random()));
         let late = Link::HELD_BACK.mul_f64(self.random.random());
         let now = Instant::now();
+        let leaves = link.bottleneck.map_or(Some(now), |bottleneck| self.pass(ends, bottleneck, bytes.len(), now));
         let fate = if self.blocked.contains(&ends) {
             Fate::Blocked
         } else if lost < link.loss {
             Fate::Lost
-        } else if self.sockets.get(&to).is_none_or(|inbox| inbox.due.len() + 2 > QUEUE) {
+        } else if leaves.is_none() || self.sockets.get(&to).is_none_or(|inbox| inbox.due.len() + 2 > QUEUE) {
             Fate::Dropped
         } else if doubled < link.duplicate {
             Fate::Doubled
@@ -274,11 +303,24 @@ impl World {
         for delay in &delays[..copies] {
             let late = if held < link.reorder { late } else { Duration::ZERO };
             self.serial += 1;
-            inbox.due.insert((now + *delay + late, self.serial), Datagram { from, bytes: bytes.to_vec() });
+            inbox.due.insert(
+                (leaves.unwrap_or(now) + *delay + late, self.serial),
+                Datagram { from, bytes: bytes.to_vec() },
+            );
         }
         if let Some(waker) = inbox.waker.take() {
             waker.wake();
         }
+    }
+
+    /// Queues a packet at a bottleneck. Returns when it leaves, or `None` if it is lost there.
+    fn pass(&mut self, ends: (IpAddr, IpAddr), at: Bottleneck, size: usize, now: Instant) -> Option<Instant> {
+        let busy = self.busy.entry(ends).or_insert(now);
+        if size > ETHERNET || *busy > now + at.queue {
+            return None;
+        }
+        *busy = now.max(*busy) + Duration::from_nanos(size as u64 * 8_000_000_000 / at.bits_per_second.max(1));
+        Some(*busy)
     }
 
     fn note(&mut self, packet: Packet) {

@@ -165,6 +165,15 @@ impl Tls {
         Err(TlsError::WrongCluster { expected: cluster.clone(), found: found.clone() })
     }
 
+    /// Returns whether the certificate of the node at the other end of a connection would pass a handshake now.
+    pub(crate) fn trusts(&self, connection: &quinn::Connection) -> bool {
+        let Inner { authorities, provider, .. } = &*self.inner;
+        let verify =
+            |(own, others)| verify_server(own, others, &authorities.roots, provider, UnixTime::now()).is_ok();
+        let chain = remote_certificates(connection);
+        chain.split_first().is_some_and(verify) && !is_revoked(connection, &self.revoked)
+    }
+
     /// Returns a secret key for stateless resets. It depends only on the private key of the
     /// certificate.
     pub(crate) fn reset_key(&self) -> Option<Arc<dyn HmacKey>> {
@@ -321,9 +330,11 @@ pub(crate) fn is_revoked(connection: &quinn::Connection, revoked: &Revoked) -> b
 /// Reads the certificates that the other end sent, its own first. There is none if one of them
 /// cannot be read: it could be the one that is revoked.
 fn remote_chain(connection: &quinn::Connection) -> Vec<Facts> {
-    let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let chain = chain.map(|chain| chain.iter().map(Facts::read).collect::<Result<_, _>>());
-    chain.and_then(Result::ok).unwrap_or_default()
+    remote_certificates(connection).iter().map(Facts::read).collect::<Result<_, _>>().unwrap_or_default()
+}
+
+fn remote_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    connection.peer_identity().and_then(|chain| chain.downcast().ok()).map_or(Vec::new(), |chain| *chain)
 }
 
 fn invalid(part: Part, why: impl ToString) -> TlsError {

@@ -166,6 +166,20 @@ impl Outbox {
         }
     }
 
+    /// Waits for a frame. Returns `false` if [`Outbox::take`] would return `None`.
+    pub(crate) async fn filled(&self, taker: u64) -> bool {
+        loop {
+            let filled = self.filled.notified();
+            {
+                let queue = self.lock();
+                if queue.taker != taker || queue.bytes > 0 || queue.closed {
+                    return queue.taker == taker && queue.bytes > 0;
+                }
+            }
+            filled.await;
+        }
+    }
+
     /// Waits for frames, and returns all of them. Returns `None` if the queue is closed and empty,
     /// or if another writer has replaced this one.
     async fn take(&self, taker: u64) -> Option<Vec<Bytes>> {

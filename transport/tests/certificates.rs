@@ -136,8 +136,13 @@ async fn a_stream_between_nodes_survives_every_renewal() {
     let mut inlet = nodes[1].peers().take_incoming(Lane::Bulk).unwrap();
     let links = nodes[0].stats().links;
     let sender = nodes[0].clone();
+    let issued = issue(&mut world.ca, &node(1));
+    let tls = set(world.ca.cert(), &issued);
     let sending = tokio::spawn(async move {
         for n in 0..4000u32 {
+            if n % 200 == 0 {
+                sender.renew(&tls).unwrap();
+            }
             let mut piece = n.to_le_bytes().to_vec();
             piece.resize(200_000, 1);
             sender.peers().send(NodeId(2), Lane::Bulk, piece.into()).await.unwrap();
@@ -215,6 +220,7 @@ async fn a_node_whose_authority_is_trusted_no_more_is_cut_off_in_time() {
         nodes[usize::from(id) - 1].renew(&set(new.cert(), &issued)).unwrap();
     }
     let began = Instant::now();
+    tokio::time::sleep(AGE / 2).await;
     until("the third is alone", || nodes[2].peers().connected().is_empty()).await;
     assert!(began.elapsed() <= AGE + Duration::from_secs(1), "{:?}", began.elapsed());
     tokio::time::sleep(AGE).await;

@@ -197,7 +197,7 @@ async fn a_short_partition_is_over_when_it_is_healed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_connections_are_renewed_without_a_gap() {
+async fn a_connection_stays_while_its_certificates_are_valid() {
     let mut world = World::new(1);
     world.limits.max_age = Duration::from_secs(100);
     let nodes = world.nodes(2);
@@ -206,7 +206,7 @@ async fn old_connections_are_renewed_without_a_gap() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(all_connected(&nodes));
     }
-    assert!(nodes[0].stats().links >= 4, "{:?}", nodes[0].stats());
+    assert_eq!(nodes[0].stats().links, 1, "the connection keeps its congestion window");
     assert_eq!(nodes[0].stats().refusals.get(&Refusal::Aged), None, "none reaches its greatest age");
 }
 
@@ -274,7 +274,7 @@ async fn story(seed: u64) -> Vec<Packet> {
     let mut world = World::new(seed);
     world.net.record();
     let delay = Duration::from_millis(1)..Duration::from_millis(20);
-    world.net.set_default(Link { delay, loss: 0.05, duplicate: 0.05, reorder: 0.1 });
+    world.net.set_default(Link { delay, loss: 0.05, duplicate: 0.05, reorder: 0.1, ..Link::CALM });
     let mut nodes: Vec<_> = world.nodes(3).into_iter().map(Arc::new).collect();
     nodes.iter().for_each(echo);
     let client = world.client(7);

@@ -9,6 +9,7 @@ mod clients;
 mod common;
 mod company;
 mod disks;
+mod distance;
 mod lanes;
 mod processes;
 mod refusals;

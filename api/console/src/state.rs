@@ -127,18 +127,20 @@ impl Observer {
 async fn details(client: &Client, name: Option<&NamespaceName>) -> Value {
     let Some(name) = name else { return Value::Null };
     let admin = client.admin().timeout(ASIDE);
-    let (switches, history, usage) = tokio::join!(
+    let (switches, history, usage, storage) = tokio::join!(
         admin.switch(name.as_str()),
         admin.history(name.as_str()),
-        timeout(2 * ASIDE, client.usage(Some(name.as_str())))
+        timeout(2 * ASIDE, client.usage(Some(name.as_str()))),
+        timeout(2 * ASIDE, client.storage(Some(name.as_str())))
     );
+    let storage = storage.ok().and_then(Result::ok).unwrap_or_default();
     let usage = usage.ok().and_then(Result::ok).unwrap_or_default();
     let told = || usage.values().flatten().flatten();
     json!({
         "switches": switches.ok().as_ref().map(past::Document::of),
         "history": history.ok().map(|kept| json!({ "kept": kept })),
         "terms": told().next().map(|usage| usage.terms),
-        "used": used(&usage).get(name).map(|(_, used)| used),
+        "used": used(&usage, &storage).get(name).map(|(_, used)| used),
         "watches": told().map(|usage| usage.watches).reduce(u64::saturating_add),
     })
 }

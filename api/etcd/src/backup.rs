@@ -1,5 +1,6 @@
 //! Sends a namespace as a snapshot that a real etcd can restore.
 
+use std::time::Duration;
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -24,14 +25,18 @@ use crate::{
 
 /// The version of etcd from which on `etcdutl` restores the snapshot.
 const RESTORES: &str = "3.5.0";
+/// Snapshots of one namespace that a node makes and sends at the same time. Each needs a temporary file. This is one more
+/// than a single connection may have.
+pub(crate) const SNAPSHOTS: usize = 3;
+/// A snapshot ends if its client reads nothing for this time.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// The size of a part.
 const PART_BYTES: usize = 256 << 10;
 
 /// Sends the namespace as it is now. The temporary files are in `folder`.
 pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
     let sent = async {
-        // The files of a client that does not read them stay until it leaves.
-        let _turn = client.room.snapshot().await;
+        let _turns = (client.room.snapshot().await, space.snapshots().acquire().await);
         send_file(write(&api, &space, folder).await?, &client).await
     };
     let ended = tokio::select! {
@@ -126,7 +131,7 @@ async fn send_file(file: File, client: &Outbox<SnapshotResponse>) -> Result<(), 
     let mut left = file.metadata().map_err(|error| Status::internal(error.to_string()))?.len();
     let (mut file, mut hash) = (file, Context::new(&SHA256));
     loop {
-        let share = client.room.take().await.shrink(PART_BYTES);
+        let share = unless_stalled(client.room.take()).await?.shrink(PART_BYTES);
         let size = PART_BYTES.min(usize::try_from(left).unwrap_or(PART_BYTES));
         let blob: Bytes = if size > 0 {
             let mut bytes = vec![0; size];
@@ -142,10 +147,15 @@ async fn send_file(file: File, client: &Outbox<SnapshotResponse>) -> Result<(), 
         };
         left -= size as u64;
         let part = SnapshotResponse { header: None, remaining_bytes: left, blob, version: RESTORES.into() };
-        if client.send_large(part, Some(share)).await.is_err() || size == 0 {
+        if unless_stalled(client.send_large(part, Some(share))).await?.is_err() || size == 0 {
             return Ok(());
         }
     }
+}
+
+async fn unless_stalled<T>(step: impl Future<Output = T>) -> Result<T, Status> {
+    let stalled = |_| Status::deadline_exceeded("the client has read nothing of the snapshot for a minute");
+    tokio::time::timeout(STALLED_AFTER, step).await.map_err(stalled)
 }
 
 #[cfg(test)]

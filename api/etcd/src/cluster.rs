@@ -155,7 +155,7 @@ pub(crate) async fn status(space: &EtcdNamespace) -> Result<StatusResponse, Stat
     };
     let bytes = usage.as_ref().and_then(|usage| usage.amount?.bytes);
     let size = number(bytes.unwrap_or(replica.map_or(0, |replica| replica.keys) * 64).max(PAGE_BYTES));
-    let mut errors = Vec::new();
+    let mut errors = Vec::from_iter(space.sickness());
     if leader.is_none() {
         errors.push(error::no_leader().message().to_owned());
     }

@@ -45,6 +45,8 @@ use duet_front::Caller;
 const LARGE: usize = 16 << 10;
 /// Large requests that are under way at the same time.
 const LARGE_REQUESTS: usize = 64;
+/// Open streams of a connection that has shown no right to any namespace.
+const UNKNOWN_STREAMS: usize = 16;
 /// Reads that run at the same time.
 const READS: usize = 128;
 /// The size of unread answers from which calls for keys wait.
@@ -61,6 +63,7 @@ struct State {
     counts: Arc<Counts>,
     large: Arc<Semaphore>,
     reads: Semaphore,
+    unknown_streams: Arc<Semaphore>,
     unread: Arc<Unread>,
     streams: Arc<ConnectionRoom>,
 }
@@ -73,6 +76,7 @@ impl Connection {
             counts,
             large: Arc::new(Semaphore::new(LARGE_REQUESTS)),
             reads: Semaphore::new(READS),
+            unknown_streams: Arc::new(Semaphore::new(UNKNOWN_STREAMS)),
             unread: Arc::default(),
             streams: Arc::default(),
         }))
@@ -111,6 +115,11 @@ impl Connection {
             permit: permit.clone(),
         };
         let Ok(mut response) = state.router.clone().oneshot(request.map(|body| Body::new(upload(body)))).await;
+        let is_unknown = room.is_some() && !state.caller.is_known() && response.body().size_hint().exact().is_none();
+        let place = is_unknown.then(|| state.unknown_streams.clone().try_acquire_owned().ok());
+        if let Some(None) = place {
+            response = too_many_streams(uri.path());
+        }
         if let Some(status) = Status::from_header_map(response.headers()) {
             let better = explain(&status, uri.path());
             if let Some(call) = &mut call {
@@ -121,12 +130,21 @@ impl Connection {
             }
         }
         let unread = state.unread.clone();
-        let mut answer = response.map(|body| Answer { body, first: None, call, unread, room });
+        let mut answer =
+            response.map(|body| Answer { body, first: None, call, unread, room, _place: place.flatten() });
         if permit.is_some() || answer.body().size_hint().exact().is_some() {
             answer.body_mut().prepare().await;
         }
         drop(read);
         Ok(answer)
+    }
+}
+
+fn too_many_streams(path: &str) -> Response<Body> {
+    let why = format!("a connection without any right may have {UNKNOWN_STREAMS} streams; log in first");
+    match path.starts_with("/v3") {
+        true => axum::response::IntoResponse::into_response((hyper::StatusCode::TOO_MANY_REQUESTS, why)),
+        false => Status::resource_exhausted(why).into_http(),
     }
 }
 
@@ -220,6 +238,8 @@ pub(crate) struct Answer {
     unread: Arc<Unread>,
     /// `None` for calls with a single answer.
     room: Option<Room>,
+    /// The place among the streams of an unknown client.
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Answer {

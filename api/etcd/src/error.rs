@@ -94,7 +94,9 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::TooLarge { .. } => too_large(),
         Error::DiskFull { .. } => no_space(),
         Error::Denied(_) | Error::Unauthorized { .. } => because(permission_denied(), error),
-        Error::QuotaExceeded { quota: QuotaLimit::Bytes(_) | QuotaLimit::Keys(_), .. } => because(no_space(), error),
+        Error::QuotaExceeded { quota: QuotaLimit::Bytes(_) | QuotaLimit::Keys(_) | QuotaLimit::Disk(_), .. } => {
+            because(no_space(), error)
+        }
         Error::QuotaExceeded { .. } => because(too_many_requests(), error),
         Error::Rights(RightsFault::UserExists(_)) => user_exists(),
         Error::Rights(RightsFault::UserNotFound(_)) => user_not_found(),

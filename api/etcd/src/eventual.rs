@@ -46,6 +46,7 @@ use crate::{
     kv::{after, lifetime, read_limit},
     namespace::{Done, EtcdNamespace, ReadPoint, read_consistency, unexpected},
     positions::Positions,
+    selection::Selection,
     spread::Spread,
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
@@ -204,9 +205,10 @@ impl EtcdNamespace {
         now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
         let (needed, consistency) = (read_limit(request), read_consistency(request.serializable));
-        let (mut entries, mut total) = (Vec::new(), 0);
+        let (mut selection, mut total) = (Selection::new(request), 0);
         loop {
-            let keys_only = entries.len() >= needed;
+            let room = needed.saturating_sub(total as usize);
+            let keys_only = room == 0;
             let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only };
             let Some(read) = self.batch(consistency, vec![read]).await?.results.pop() else {
                 return Err(Status::internal("a read has no result"));
@@ -217,14 +219,14 @@ impl EtcdNamespace {
             if let Some(last) = page.last() {
                 range.start = after(&last.key);
             }
-            let room = needed.saturating_sub(entries.len());
-            entries.extend(page.into_iter().take(room));
+            selection.add(page.into_iter().take(room))?;
             if !self.is_current() {
                 return Err(Status::unavailable("the namespace was deleted while it was read"));
             }
             if !more {
-                return Ok((entries, total));
+                return Ok((selection.entries, total));
             }
+            tokio::task::yield_now().await;
         }
     }
 

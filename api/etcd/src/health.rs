@@ -70,6 +70,9 @@ pub(crate) async fn health(
 
 /// Returns why a namespace does not serve its clients, in etcd's words.
 async fn fault(api: &Api, space: &EtcdNamespace, serializable: bool, ignored: &BTreeSet<String>) -> Option<String> {
+    if let Some(why) = space.sickness().filter(|_| !serializable) {
+        return Some(why);
+    }
     let alarm = alarms(api, space).await.into_iter().find(|alarm| !ignored.contains(alarm.as_str_name()));
     if let Some(alarm) = alarm {
         return Some(format!("ALARM {}", alarm.as_str_name()));
@@ -159,6 +162,7 @@ async fn check(api: &Api, space: &EtcdNamespace, name: &str) -> Result<(), Strin
             Err("alarm activated: CORRUPT".into())
         }
         "serializable_read" => cluster::health(space, true).await.map_err(|status| status.message().into()),
+        "linearizable_read" if let Some(why) = space.sickness() => Err(why),
         "linearizable_read" if !space.in_contact() => Err(crate::error::no_leader().message().into()),
         "linearizable_read" => cluster::health(space, false).await.map_err(|status| status.message().into()),
         // No member is a learner.

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use crate::{
     error,
     namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency, unexpected},
+    selection::{Selection, arrange},
     txn,
     wire::{
         etcdserverpb::{
@@ -24,8 +25,6 @@ use crate::{
     },
 };
 
-/// The largest answer, in bytes. Clients that want more use a limit.
-const ANSWER_BYTES: usize = 1 << 30;
 /// How often a range is read if the mode of the namespace is switched meanwhile.
 const ATTEMPTS: usize = 5;
 /// Counts of ranges that are remembered.
@@ -164,32 +163,31 @@ impl EtcdNamespace {
         let needed = read_limit(request);
         let keys_only = request.keys_only && request.sort_target() != SortTarget::Value;
         let mut total = self.counts().get(&range, revision);
-        let (mut entries, mut size) = (Vec::new(), 0);
+        let (mut selection, mut found) = (Selection::new(request), 0);
         loop {
-            let most = (needed - entries.len()).min(limits::SCAN_ENTRIES as usize) as u32;
+            let most = (needed - found).min(limits::SCAN_ENTRIES as usize) as u32;
             let limit = ScanLimit { entries: most, bytes: limits::SCAN_BYTES, keys_only };
             // Without a limit, the entries themselves are counted.
             let count = needed != usize::MAX && total.is_none();
             let PastPage { entries: page, more, total: counted } =
                 self.past_page(range.clone(), revision, limit, count).await?;
             total = total.or(counted);
-            size += page.iter().map(|entry| entry.key.len() + entry.value.len() + 64).sum::<usize>();
-            if size > ANSWER_BYTES {
-                return Err(Status::resource_exhausted("the answer is larger than 1 GiB; use a limit"));
-            }
-            entries.extend(page);
-            if let Some(last) = entries.last().filter(|_| more) {
+            if let Some(last) = page.last().filter(|_| more) {
                 range.start = after(&last.key);
             }
-            if more && entries.len() < needed {
+            found += page.len();
+            selection.add(page)?;
+            if more && found < needed {
+                // A local page needs no waiting, so other tasks would not run in between.
+                tokio::task::yield_now().await;
                 continue;
             }
-            let found = entries.len() as u64;
+            let found = found as u64;
             let total = total.unwrap_or(found);
             if more && found > 0 {
                 self.counts().note(range, revision, total.saturating_sub(found));
             }
-            return Ok((entries, total));
+            return Ok((selection.entries, total));
         }
     }
 
@@ -230,27 +228,7 @@ impl EtcdNamespace {
         total: u64,
         at: ReadPoint,
     ) -> RangeResponse {
-        let within =
-            |number: i64, least: i64, most: i64| (least == 0 || number >= least) && (most == 0 || number <= most);
-        entries.retain(|entry| {
-            within(entry.mod_revision, request.min_mod_revision, request.max_mod_revision)
-                && within(entry.create_revision, request.min_create_revision, request.max_create_revision)
-        });
-        let descending = request.sort_order() == SortOrder::Descend;
-        if descending && request.sort_target() != SortTarget::Key {
-            // Equal entries stay in the order of their keys.
-            entries.reverse();
-        }
-        match request.sort_target() {
-            SortTarget::Key => {}
-            SortTarget::Version => entries.sort_by_key(|entry| entry.version),
-            SortTarget::Create => entries.sort_by_key(|entry| entry.create_revision),
-            SortTarget::Mod => entries.sort_by_key(|entry| entry.mod_revision),
-            SortTarget::Value => entries.sort_by(|one, other| one.value.cmp(&other.value)),
-        }
-        if descending {
-            entries.reverse();
-        }
+        arrange(request, &mut entries);
         let mut more = false;
         if request.count_only {
             entries.clear();

@@ -49,6 +49,7 @@ mod namespace;
 mod positions;
 mod range_stream;
 mod room;
+mod selection;
 mod server;
 mod service;
 mod snapshot;

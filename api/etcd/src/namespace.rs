@@ -65,6 +65,7 @@ struct State {
     id: Option<NamespaceId>,
     identity: MemberIdentity,
     counts: Counts,
+    snapshots: tokio::sync::Semaphore,
     eventual: Eventual,
     leases: Arc<LeaseNumbers>,
     term: Term,
@@ -157,6 +158,7 @@ impl EtcdNamespace {
             id: known.map(|known| known.id),
             identity: MemberIdentity::new(host.cluster().as_str(), name, host.id()),
             counts: Counts::default(),
+            snapshots: tokio::sync::Semaphore::new(crate::backup::SNAPSHOTS),
             eventual,
             leases,
             term: Term::default(),
@@ -193,6 +195,16 @@ impl EtcdNamespace {
     /// Returns `false` if this node has a replica that has no contact with a leader.
     pub(crate) fn in_contact(&self) -> bool {
         self.state.host.in_contact(self.name())
+    }
+
+    /// Returns the reason if this node is sick.
+    pub(crate) fn sickness(&self) -> Option<String> {
+        self.state.host.sickness()
+    }
+
+    /// Returns the turns for snapshots of the namespace.
+    pub(crate) fn snapshots(&self) -> &tokio::sync::Semaphore {
+        &self.state.snapshots
     }
 
     /// Returns whether the name still belongs to this namespace.

@@ -7,6 +7,7 @@ use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readab
 use parking_lot::Mutex;
 
 use crate::Denied;
+use crate::connections::Slot;
 
 /// The number of users that a connection remembers. A proxy may send the requests of many.
 const CONTEXTS: usize = 16;
@@ -23,13 +24,21 @@ pub struct Caller {
     /// The SHA-256 of the public key in that certificate.
     pub key: Option<[u8; 32]>,
     contexts: Arc<Mutex<VecDeque<Arc<ClientContext>>>>,
+    /// `None` without a listener.
+    pub(crate) slot: Option<Arc<Slot>>,
 }
 
 impl Caller {
     /// Returns a client without a certificate.
     #[must_use]
     pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
-        Caller { address, namespace, certified: None, key: None, contexts: Arc::default() }
+        Caller { address, namespace, certified: None, key: None, contexts: Arc::default(), slot: None }
+    }
+
+    /// Returns whether the connection has shown a right to some namespace.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.slot.as_ref().is_none_or(|slot| slot.is_known())
     }
 
     /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.
@@ -58,6 +67,15 @@ impl Caller {
     /// Returns the way through the gate for a request of this connection.
     #[must_use]
     pub fn context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {
+        let unknown = self.slot.as_ref().filter(|slot| !slot.is_known()).map(|slot| (slot, guest.namespace.clone()));
+        let context = self.remembered_context(gate, guest);
+        if let Some((slot, namespace)) = unknown.filter(|(_, namespace)| context.sees(namespace)) {
+            slot.belongs_to(namespace);
+        }
+        context
+    }
+
+    fn remembered_context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {
         let (who, mut contexts) = (Who::Guest(guest), self.contexts.lock());
         if let Some(known) = contexts.iter().find(|context| context.requester().who == who) {
             return known.clone();

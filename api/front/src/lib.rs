@@ -14,6 +14,7 @@
 
 mod caller;
 mod certificates;
+mod connections;
 mod host;
 mod listener;
 mod tied_roots;
@@ -23,6 +24,6 @@ mod users;
 pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
 pub use host::{Call, Host, Origin, Route};
-pub use listener::{Front, FrontError, Listener, Protocol, Settings, Stream};
+pub use listener::{CONNECTIONS, Front, FrontError, Listener, Protocol, Settings, Stream};
 pub use tied_roots::tie;
 pub use users::{Access, AccessError, Denied, PASSWORD_BYTES, Users, person};

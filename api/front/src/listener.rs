@@ -23,11 +23,14 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     Caller,
     certificates::{Certificates, TlsError, TlsFiles},
+    connections::Connections,
     users::{Access, AccessError, Users},
 };
 
-/// Open connections.
-const CONNECTIONS: usize = 10_000;
+/// The open connections of a service, if the process may open enough files.
+pub const CONNECTIONS: usize = 10_000;
+/// Displaced connections that may still be closing.
+const CLOSING: usize = 16;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Certificates and passwords are looked at this often.
 const LOOK: Duration = Duration::from_secs(10);
@@ -60,6 +63,8 @@ pub struct Settings {
     pub passwords: Option<PathBuf>,
     /// The name or address of this host for clients.
     pub host: String,
+    /// The most open connections.
+    pub connections: usize,
 }
 
 /// The reason why a service did not start.
@@ -192,8 +197,10 @@ impl Front {
     pub async fn run(self, protocol: impl Protocol, mut stop: watch::Receiver<bool>) {
         let Front { settings, listeners, certificates, users } = self;
         let section = settings.section;
-        let slots = Arc::new(Semaphore::new(CONNECTIONS));
-        let shared = Arc::new(Shared { section, protocol, certificates, users, stop: stop.clone() });
+        let (connections, sockets) =
+            (Connections::new(settings.connections), settings.connections + CLOSING + listeners.len());
+        let slots = Arc::new(Semaphore::new(sockets));
+        let shared = Arc::new(Shared { section, protocol, connections, certificates, users, stop: stop.clone() });
         let mut tasks = JoinSet::new();
         for (bound, listener) in listeners {
             tracing::info!(address = %listener.address, "serving clients of {section}");
@@ -203,13 +210,14 @@ impl Front {
         stop.wait_for(|stop| *stop).await.ok();
         tasks.shutdown().await;
         // Connections end by themselves, or with the process.
-        timeout(STOP, slots.acquire_many(CONNECTIONS as u32)).await.ok();
+        timeout(STOP, slots.acquire_many(sockets as u32)).await.ok();
     }
 }
 
 struct Shared<S> {
     section: &'static str,
     protocol: S,
+    connections: Connections,
     certificates: Option<Arc<Certificates>>,
     users: Arc<Users>,
     stop: watch::Receiver<bool>,
@@ -248,9 +256,15 @@ async fn accept<S: Protocol>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, boun
                 continue;
             }
         };
-        let (shared, caller) = (shared.clone(), Caller::new(address, listener.namespace.clone()));
+        let (shared, mut caller) = (shared.clone(), Caller::new(address, listener.namespace.clone()));
+        let (place, displaced) = shared.connections.add();
+        caller.slot = Some(Arc::new(place));
         tokio::spawn(async move {
-            shared.connect(stream, caller).await;
+            tokio::select! {
+                biased;
+                () = shared.connect(stream, caller) => {}
+                _ = displaced => tracing::warn!(%address, "closed a connection, because {} has too many", shared.section),
+            }
             drop(slot);
         });
     }

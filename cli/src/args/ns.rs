@@ -95,6 +95,8 @@ pub(crate) enum Ns {
     },
     /// Set the quotas of a namespace; without options, show them and their use
     Quota(super::Quota),
+    /// Set the quotas with which new namespaces begin; without options, show them
+    DefaultQuota(super::DefaultQuota),
     /// Set which requests of a namespace the nodes record in files; without any, print the setting
     Record(super::Record),
     /// Delete the history of a strong namespace up to a revision

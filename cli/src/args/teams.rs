@@ -156,9 +156,28 @@ pub(crate) struct Limit(pub(crate) Option<u64>);
 pub(crate) struct Quota {
     /// The namespace
     pub(crate) name: NamespaceName,
+    #[command(flatten)]
+    pub(crate) limits: Limits,
+}
+
+#[derive(Debug, Args)]
+#[command(mut_group("Limits", |group| group.requires("pattern")))]
+pub(crate) struct DefaultQuota {
+    /// Names of namespaces, in which * stands for any characters, such as 'team-a.*'
+    #[arg(value_parser = |text: &str| duet_client::Pattern::new(text))]
+    pub(crate) pattern: Option<duet_client::Pattern>,
+    #[command(flatten)]
+    pub(crate) limits: Limits,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Limits {
     /// Size of all keys and values, such as 500MiB or 2GB
     #[arg(long, value_parser = bytes, value_name = "SIZE|off")]
     pub(crate) bytes: Option<Limit>,
+    /// Disk space on each member, with the history and deleted keys
+    #[arg(long, value_parser = bytes, value_name = "SIZE|off")]
+    pub(crate) disk: Option<Limit>,
     /// Number of keys
     #[arg(long, value_parser = number, value_name = "NUMBER|off")]
     pub(crate) keys: Option<Limit>,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Client, ClientError};
+use duet_client::{Client, ClientError, DefaultQuota};
 use duet_proto::{
     ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention,
     Role, WayInBug,
@@ -40,6 +40,8 @@ const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
 pub(super) struct List {
     pub(super) cluster: ClusterName,
     pub(super) namespaces: Vec<Kept>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) default_quotas: Vec<DefaultQuota>,
 }
 
 /// A namespace in a backup. Its records are in `NAME.jsonl`.
@@ -56,6 +58,8 @@ pub(super) struct Kept {
     /// Its quotas and the recording of its requests, if it has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) terms: Option<NamespacePolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) disk_quota: Option<u64>,
     pub(super) records: u64,
     /// The values that were left out because they have a lease.
     #[serde(default)]
@@ -88,11 +92,14 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     {
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }
-    let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new() };
+    let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
     let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
     let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
     let admin = client.admin().timeout(patience(client, verb));
+    let storage: Vec<_> = client.storage(None).await?.into_values().flatten().flatten().collect();
+    list.default_quotas = setting(verb, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
     for info in &all {
+        let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
         let safeguards = setting(verb, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
         if safeguards.restoring {
@@ -100,7 +107,7 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
             continue;
         }
         let (closed, pinned) = (is_closed(&tables, &info.name), safeguards.pinned);
-        list.namespaces.push(Kept { terms, closed, pinned, ..keep(client, verb, info).await? });
+        list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info).await? });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
@@ -162,6 +169,7 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         copies,
         history,
         terms: None,
+        disk_quota: None,
         records: done.records,
         leased: done.leased,
         closed: false,

@@ -59,6 +59,7 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
         Ns::Pin { name } => pin(client, &name, true, printer).await,
         Ns::Unpin { name } => pin(client, &name, false, printer).await,
         Ns::Quota(verb) => terms::quota(client, &verb, printer).await,
+        Ns::DefaultQuota(verb) => terms::default_quota(client, &verb, printer).await,
         Ns::Record(verb) => terms::record(client, &verb, printer).await,
         Ns::List => {
             let list = admin.namespaces().await?;

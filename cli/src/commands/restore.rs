@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use duet_client::{Client, ClientError, NewNamespace};
+use duet_client::{Client, ClientError, DefaultQuota, NewNamespace};
 use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Retention, Role};
 use tokio::time::sleep;
 
@@ -56,6 +56,9 @@ pub(super) async fn run(client: &Client, verb: &Restore, printer: Printer) -> Re
     }
     for kept in &list.namespaces {
         restorer.namespace(kept).await.map_err(|failure| failure.context(&kept.name))?;
+    }
+    if verb.namespaces.is_empty() && !list.default_quotas.is_empty() {
+        restorer.default_quotas(&list.default_quotas).await?;
     }
     printer.answer(&list, || list.render())
 }
@@ -137,6 +140,7 @@ impl Restorer<'_> {
             continue_revisions(client, name, kept.revision.unwrap_or(0)).await?;
         }
         self.records_and_terms(kept).await?;
+        self.disk_quota(kept).await?;
         if self.has_safeguards && (is_empty || was_interrupted) {
             if kept.pinned && mode == kept.mode {
                 admin.set_pinned(name.as_str(), true).await?;
@@ -144,6 +148,33 @@ impl Restorer<'_> {
             admin.set_restoring(name.as_str(), false).await?;
         }
         say(format!("{name}: {}", counted(kept.records, "record")));
+        Ok(())
+    }
+
+    /// Restores the quota of a namespace's disk space, unless it has one.
+    async fn disk_quota(&self, Kept { name, disk_quota, .. }: &Kept) -> Result<(), ClientError> {
+        if disk_quota.is_none() {
+            return Ok(());
+        }
+        let present = self.client.storage(Some(name.as_str())).await?;
+        if !self.has_safeguards {
+            say(format!("{name}: its quota of disk space is left out"));
+        } else if present.values().flatten().flatten().all(|storage| storage.quota.is_none()) {
+            self.client.admin().set_disk_quota(name.as_str(), *disk_quota).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores the default quotas of the patterns that have none.
+    async fn default_quotas(&self, saved: &[DefaultQuota]) -> Result<(), ClientError> {
+        if !self.has_safeguards {
+            say("the default quotas are left out");
+            return Ok(());
+        }
+        let present = self.client.admin().default_quotas().await?;
+        for default in saved.iter().filter(|saved| present.iter().all(|other| other.pattern != saved.pattern)) {
+            self.client.admin().set_default_quota(default.clone()).await?;
+        }
         Ok(())
     }
 

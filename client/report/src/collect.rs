@@ -20,17 +20,22 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// Returns the whole report. If a problem may be passing, it looks again first.
 pub async fn settled(client: &Client) -> Result<Report, ClientError> {
     let mut report = report(client).await?;
-    let differences = report.differences();
+    let (differences, behind) = (report.differences(), report.behind.clone());
     // Members follow a switch one by one. Until the last one has, they seem to contradict each
     // other.
     for _ in 1..LOOKS {
-        if !report.following() && !report.connecting() && report.differences().is_empty() {
+        if !report.following()
+            && !report.connecting()
+            && report.differences().is_empty()
+            && report.still_behind(&behind).is_empty()
+        {
             break;
         }
         tokio::time::sleep(PAUSE).await;
         report = self::report(client).await?;
     }
     report.add_differences(&differences);
+    report.add_problems(report.still_behind(&behind));
     report.add_switches(&switches(client, &report).await);
     report.add_level(client.upgrade().await.ok());
     Ok(report)
@@ -49,17 +54,29 @@ pub async fn switches(client: &Client, report: &Report) -> BTreeMap<NamespaceId,
 
 /// Asks all nodes and compares their answers.
 pub async fn report(client: &Client) -> Result<Report, ClientError> {
-    let (answers, ends, usage) = tokio::join!(answers(client), client.certificates(), client.usage(None));
+    let (answers, ends, usage, storage) =
+        tokio::join!(answers(client), client.certificates(), client.usage(None), client.storage(None));
     let ((topology, answers), ends) = (answers?, ends?);
     let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
-    let links = join_all(up.map(|node| async move { (node, client.ask(node, Request::Peers).await) })).await;
+    let ask = |request: Request| {
+        join_all(up.clone().map(move |node| {
+            let request = request.clone();
+            async move { (node, client.ask(node, request).await) }
+        }))
+    };
+    let (links, problems) = tokio::join!(ask(Request::Peers), ask(Request::Problems));
     let links = links.into_iter().filter_map(|(node, answer)| match answer {
         Ok(Response::Peers(peers)) => Some((node, peers)),
         _ => None,
     });
     let mut report = Report::new(&topology, &answers);
     report.add_links(&links.collect());
-    report.add_usage(&usage?);
+    report.add_usage(&usage?, &storage?);
+    for (node, answer) in problems {
+        if let Ok(Response::Problems(problems)) = answer {
+            report.add_problems(problems.iter().map(|why| format!("node {node}: {why}")));
+        }
+    }
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     report.add_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     Ok(report)

@@ -5,6 +5,7 @@
 //! strong replicas that have applied the same position, and the digests of clean eventual replicas
 //! with equal frontiers.
 
+mod behind;
 mod certificates;
 mod eventual;
 mod links;
@@ -22,7 +23,7 @@ use serde::Serialize;
 
 pub use self::{
     eventual::{Convergence, Eventual},
-    quotas::{Used, used},
+    quotas::{Quotas, Used, used},
 };
 
 use crate::{
@@ -49,6 +50,11 @@ pub struct Report {
     /// Whether the catalog exists. A client without rights sees no namespace even then.
     #[serde(skip)]
     exists: bool,
+    /// Whether some nodes are far apart.
+    #[serde(skip)]
+    is_distant: bool,
+    #[serde(skip)]
+    pub(crate) behind: behind::Behind,
 }
 
 /// A node of the catalog. Optional fields are `None` if the node did not answer.
@@ -192,7 +198,15 @@ impl Report {
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,
+            is_distant: false,
+            behind: behind::Behind::find(topology, answers),
         }
+    }
+
+    /// Adds problems.
+    pub(crate) fn add_problems(&mut self, problems: impl IntoIterator<Item = String>) {
+        self.problems.extend(problems);
+        self.healthy = self.problems.is_empty();
     }
 
     /// Adds the switches in the catalog.

@@ -281,6 +281,8 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 Request::Timestamps { .. } => Act::Answer(Response::Timestamps { first: 7 }),
                 Request::Whoami
                 | Request::Usage { .. }
+                | Request::Storage { .. }
+                | Request::Problems
                 | Request::Status
                 | Request::Upgrade
                 | Request::Certificates

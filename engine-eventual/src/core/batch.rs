@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome, Record,
-    Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
+    Action, ActionResult, BatchResult, BatchWork, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome,
+    Record, Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -56,12 +56,13 @@ pub(super) fn room(limit: u32) -> (usize, usize) {
 /// Returns the same for a delete.
 fn deleted(limit: u32) -> (usize, usize) {
     let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
-    (most, usize::MAX)
+    (most, if limit == 0 { limits::BATCH_BYTES } else { limits::RANGE_BYTES })
 }
 
-/// Refuses a part of a range if the action asks for all of it.
-pub(super) fn complete(limit: u32) -> impl Fn(Live) -> Result<Live, Error> {
+/// Refuses a part of a range if the action asks for all of it, or if its batch has found too much.
+pub(super) fn complete(limit: u32, work: &mut BatchWork) -> impl FnOnce(Live) -> Result<Live, Error> {
     move |(found, more)| {
+        work.add(&found)?;
         if limit == 0 && more {
             let (what, size) = (Resource::TransactionOps, found.len() as u64);
             return Err(Error::TooLarge { what, size: size + 1, limit: size });
@@ -79,11 +80,12 @@ pub(super) fn run(
     let (node, epoch) = (writer.step.state.config.node, writer.step.state.epoch);
     let mut stamp = Stamp { epoch, hlc: Hlc::ZERO, node };
     let mut results = Vec::with_capacity(actions.len());
+    let work = &mut BatchWork::default();
     for action in actions {
         let result = match action {
             Action::Read { range, limit, keys_only } => {
                 let found = live(writer.step, &range, room(limit));
-                found.and_then(complete(limit)).map(|(found, more)| ActionResult::read(found, more, keys_only))
+                found.and_then(complete(limit, work)).map(|(found, more)| ActionResult::read(found, more, keys_only))
             }
             Action::Put { lifetime: Lifetime::Lease(_), .. } => Err(unsupported()),
             Action::Put { key, value, lifetime } => {
@@ -92,7 +94,7 @@ pub(super) fn run(
                     ActionResult::Put
                 })
             }
-            Action::Delete { range, limit } => delete(writer, &range, limit, window, &mut stamp)?,
+            Action::Delete { range, limit } => delete(writer, &range, limit, window, &mut stamp, work)?,
             Action::Typed(TypedAction::Clear { key }) => {
                 writer.delete_typed(&KeyRange::key(key), Some(1), window)?.map(|(written, deleted)| {
                     stamp = written.unwrap_or(stamp);
@@ -124,9 +126,10 @@ fn delete(
     limit: u32,
     window: StampWindow,
     stamp: &mut Stamp,
+    work: &mut BatchWork,
 ) -> Result<Result<ActionResult, Error>, StoreError> {
     let (most, _) = deleted(limit);
-    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(complete(limit)) {
+    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(complete(limit, work)) {
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };

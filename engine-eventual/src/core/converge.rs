@@ -47,12 +47,15 @@ impl Convergence {
         Ok(())
     }
 
-    /// Returns the next member for a session. The members take turns, beginning after `last`. A member
+    /// Returns the members whose sessions are due. The members take turns, beginning after `last`. A member
     /// that has refused a session gets a pause.
-    pub(super) fn next(&self, step: &Step<'_>, last: NodeId) -> Option<NodeId> {
-        let (lacking, peers) = (&self.converge.as_ref()?.lacking, &step.state.peers);
-        let ready = |node: &&NodeId| peers.get(node).is_none_or(|peer| peer.paused_until_ms <= step.cx.now_ms);
-        lacking.range(NodeId(last.0.saturating_add(1))..).chain(lacking).find(ready).copied()
+    pub(super) fn due(&self, step: &Step<'_>, last: NodeId) -> Vec<NodeId> {
+        let ready =
+            |node: &&NodeId| step.state.peers.get(node).is_none_or(|peer| peer.paused_until_ms <= step.cx.now_ms);
+        let mut due: Vec<_> =
+            self.converge.iter().flat_map(|converge| &converge.lacking).filter(ready).copied().collect();
+        due.sort_by_key(|node| *node <= last);
+        due
     }
 
     /// Notes a finished session with a member.

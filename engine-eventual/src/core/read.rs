@@ -4,8 +4,8 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, EpochId, Error, Hlc, LeaseId, LeaseInfo, Meta as AnswerMeta, NodeId,
-    Op, Outcome, Record, Resource, Stamp, Token, limits,
+    Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, Hlc, LeaseId, LeaseInfo,
+    Meta as AnswerMeta, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
 use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record, scan_page};
 use duet_typed::{Fault, Observed, Rows, Stored};
@@ -160,12 +160,13 @@ impl Reader {
         damaged: &mut Option<Bytes>,
     ) -> Result<Outcome, Error> {
         let (mut results, mut size) = (Vec::with_capacity(actions.len()), 0);
+        let mut work = BatchWork::default();
         for action in actions {
             let result = match action {
                 Action::Read { range, limit, keys_only } => {
                     let found = live_records(view, self.id, range, Overlay::new(), room(*limit), returned)
                         .map_err(|(key, error)| self.unreadable(&key, &error, damaged))?;
-                    let (found, more) = complete(*limit)(found)?;
+                    let (found, more) = complete(*limit, &mut work)(found)?;
                     found.iter().try_for_each(|(_, record)| self.of_this_epoch(record.stamp))?;
                     ActionResult::read(found, more, *keys_only)
                 }

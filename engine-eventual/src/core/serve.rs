@@ -154,7 +154,8 @@ impl Walks {
         serving.before = serving.at;
         let view = &*serving.snapshot;
         let mut beyond = Beyond::new(view, step.state.id(), &serving.theirs, serving.at)?;
-        while size < step.state.config.chunk_bytes {
+        let most = step.state.config.chunk_bytes_for(to);
+        while size < most {
             let Some((origin, hlc, key)) = beyond.next().transpose()? else {
                 ended = true;
                 break;
@@ -196,8 +197,9 @@ impl Walks {
 
     /// Drops walks that were not continued for a while, with their snapshots.
     pub(super) fn drop_idle(&mut self, step: &Step<'_>) {
-        let oldest = step.cx.now_ms.saturating_sub(4 * step.state.config.stall_ms);
-        self.serving.retain(|_, serving| serving.touched_ms >= oldest);
+        let config = &step.state.config;
+        let limit_ms = |peer| 4 * config.stall_ms + 16 * config.margin_ms(peer);
+        self.serving.retain(|peer, serving| serving.touched_ms + limit_ms(*peer) >= step.cx.now_ms);
     }
 }
 
@@ -252,7 +254,7 @@ pub(super) fn serve_copy(
     let mine = step.state.synced.frontier.clone();
     let mut target = target.unwrap_or_else(|| mine.clone());
     target.meet(&mine);
-    let message = match read_range(step, after.as_ref(), None, step.state.config.chunk_bytes)? {
+    let message = match read_range(step, after.as_ref(), None, step.state.config.chunk_bytes_for(from))? {
         Some((items, last)) => {
             let (floor, begin) = (step.state.synced.floor.clone(), step.state.synced.begin);
             Message::Copied(Copied { nonce, frontier: mine, floor, target, begin, after, items, last })

@@ -1,5 +1,6 @@
 //! The receiving side of pushes, sessions and copies. There is only one session at a time, so that
-//! missing records arrive only once.
+//! missing records arrive only once. Behind a fence, little is missing and clients wait, so the sessions with distant
+//! members run side by side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +62,8 @@ pub(super) struct Sessions {
     /// The peers that have data for this replica.
     wanted: BTreeSet<NodeId>,
     pull: Option<Pull>,
+    /// The sessions that run beside that one, by sender.
+    parallel: BTreeMap<NodeId, Pull>,
     /// The sender of the last session. The peers take turns.
     last: NodeId,
     /// The peers that seem to be away. They are asked last.
@@ -77,8 +80,8 @@ struct EarlyPushes {
 
 impl Sessions {
     pub(super) fn new(me: NodeId) -> Sessions {
-        let (wanted, silent, early) = Default::default();
-        Sessions { wanted, pull: None, last: me, silent, early }
+        let (wanted, parallel, silent, early) = Default::default();
+        Sessions { wanted, pull: None, parallel, last: me, silent, early }
     }
 
     /// Notes peers that have data for this replica.
@@ -109,6 +112,7 @@ impl Sessions {
     pub(super) fn end_all(&mut self) -> bool {
         self.wanted.clear();
         self.early.clear();
+        self.parallel.clear();
         self.pull.take().is_some()
     }
 
@@ -116,6 +120,7 @@ impl Sessions {
     pub(super) fn hear_only(&mut self, members: &Members) {
         self.wanted.retain(|node| members.hears(*node));
         self.early.retain(|node, _| members.hears(*node));
+        self.parallel.retain(|node, _| members.hears(*node));
         self.pull.take_if(|pull| !members.hears(pull.from));
     }
 
@@ -126,6 +131,18 @@ impl Sessions {
         let (wanted, after) = (&self.wanted, NodeId(self.last.0.saturating_add(1)));
         let next = wanted.range(after..).find(speaks).or_else(|| wanted.iter().find(speaks));
         next.or_else(|| wanted.range(after..).find(&ready)).or_else(|| wanted.iter().find(&ready)).copied()
+    }
+
+    /// Makes a session the current one. The previous one continues beside it.
+    fn set_current(&mut self, pull: Pull) {
+        self.parallel.extend(self.pull.replace(pull).map(|previous| (previous.from, previous)));
+    }
+
+    /// Makes the session with a sender the current one, if there is one.
+    fn turn_to(&mut self, from: NodeId) {
+        if let Some(pull) = self.parallel.remove(&from) {
+            self.set_current(pull);
+        }
     }
 
     /// Returns whether the current session has this sender and id.
@@ -156,6 +173,9 @@ impl Sessions {
     /// Gives up a session without progress, and begins the next one.
     pub(super) fn drive(&mut self, step: &mut Step<'_>, convergence: &Convergence) {
         let now_ms = step.cx.now_ms;
+        if self.pull.is_none() {
+            self.pull = self.parallel.pop_first().map(|(_, pull)| pull);
+        }
         let moves = self.pull.as_ref().is_some_and(|pull| now_ms < pull.moved_ms + step.stall_limit_ms(pull.from));
         if moves || self.repeat_request(step) {
             return;
@@ -176,8 +196,11 @@ impl Sessions {
             });
         }
         if step.is_fenced() {
-            if let Some(from) = convergence.next(step, self.last) {
-                self.begin_session(step, from, None);
+            for from in convergence.due(step, self.last) {
+                let is_distant = step.state.config.margin_ms(from) > 0;
+                if (self.pull.is_none() || is_distant) && !self.parallel.contains_key(&from) {
+                    self.begin_session(step, from, None);
+                }
             }
             return;
         }
@@ -226,7 +249,7 @@ impl Sessions {
             frontier.join(walked);
         }
         let walked = resumed.unwrap_or_default();
-        self.pull = Some(Pull::new(from, nonce, now_ms, walked));
+        self.set_current(Pull::new(from, nonce, now_ms, walked));
         let message = match &step.state.meta.copy_state {
             CopyState::Whole => Message::Pull { nonce, frontier },
             CopyState::Joining { target, after } => {
@@ -245,6 +268,7 @@ impl Sessions {
         chunk: Chunk,
     ) -> Result<Option<Finished>, StoreError> {
         let now_ms = step.cx.now_ms;
+        self.turn_to(from);
         let Some(pull) = &mut self.pull else { return Ok(None) };
         if !pull.accepts(from, version, &chunk) {
             return Ok(None);
@@ -343,6 +367,7 @@ impl Sessions {
     }
 
     pub(super) fn refused(&mut self, step: &mut Step<'_>, from: NodeId, nonce: Nonce, why: Refusal) {
+        self.turn_to(from);
         if self.expects(from, nonce) {
             if why == Refusal::Unknown {
                 self.pull = None;

@@ -72,7 +72,7 @@ impl Step<'_> {
     /// for the end of the epoch, so the time is shorter.
     pub(super) fn stall_limit_ms(&self, from: NodeId) -> u64 {
         let first = if self.is_fenced() { self.state.config.stall_ms / 2 } else { self.state.config.stall_ms };
-        first << self.state.peers.get(&from).map_or(0, |peer| peer.slow)
+        (first + self.state.config.margin_ms(from)) << self.state.peers.get(&from).map_or(0, |peer| peer.slow)
     }
 
     /// Returns whether records of a replica with this frontier may be merged. It must have seen

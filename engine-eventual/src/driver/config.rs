@@ -33,7 +33,7 @@ pub struct EngineConfig {
     /// replica exceeds its share of that limit, or 1 MiB, it keeps one message and drops further
     /// ones, which the peers send again. Default 64 MiB.
     pub pending_bytes: usize,
-    /// The size of the writes and peer messages that one step takes, in bytes. Default 4 MiB.
+    /// The size of the writes and peer messages that one step takes, in bytes. Default 1 MiB.
     pub step_bytes: usize,
     /// The settings of the gossip about liveness and the state of namespaces; `None` turns it off.
     /// Gossip uses a clock and randomness of its own, so the simulation runs without it.
@@ -54,7 +54,7 @@ impl EngineConfig {
             gather: Duration::from_millis(3),
             token_wait: Duration::from_secs(2),
             pending_bytes: 64 << 20,
-            step_bytes: 4 << 20,
+            step_bytes: 1 << 20,
             gossip: None,
             feeds: Arc::default(),
         }

@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{EpochId, Error, NamespaceName, NodeId, frame::FrameSink};
+use duet_proto::{EpochId, Error, Flow, FrameSink, NamespaceName, NodeId};
 use duet_store::{Batch, Busy, Committer, DiskGuard, NodeClock, Snapshot, Store, StoreError};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -74,7 +74,7 @@ impl PeerLink {
     /// Connects an engine with a single driver.
     #[must_use]
     pub fn single(sync_out: Outgoing, sync_in: Incoming, gossip_out: Outgoing, gossip_in: Incoming) -> PeerLink {
-        let sync_out = FrameSink::new(move |to, frame| sync_out.try_send((to, frame)).is_ok());
+        let sync_out = FrameSink::new(move |to, _, frame| sync_out.try_send((to, frame)).is_ok());
         PeerLink { sync_out, sync_in: vec![sync_in], gossip_out, gossip_in, sorter: Sorter::new(1) }
     }
 }
@@ -556,11 +556,20 @@ impl Driver {
         }
     }
 
+    /// Counts a message with the writes of a replica, and returns its flow.
+    fn flow_of_writes(&mut self, id: EpochId, bytes: usize, now: Instant) -> Flow {
+        let Ok((running, context)) = self.running(id, now) else { return Flow::Shared };
+        running.traffic.count(id.namespace, bytes, context.now_ms())
+    }
+
     fn perform(&mut self, id: EpochId, effects: Effects, now: Instant) {
         for (to, envelope) in effects.messages {
             let by = if envelope.message.can_wait() { now + self.config.hold } else { now };
             match envelope.encode() {
-                Ok(bytes) => self.metrics.dropped += self.peers.send(&to, &bytes, by),
+                Ok(bytes) => {
+                    let flow = envelope.message.flow().unwrap_or_else(|| self.flow_of_writes(id, bytes.len(), now));
+                    self.metrics.dropped += self.peers.send(&to, flow, &bytes, by);
+                }
                 Err(error) => tracing::error!(space = %id, %error, "cannot encode a message"),
             }
         }

@@ -12,8 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Body, EpochId, NodeId,
-    frame::FrameSink,
+    Body, EpochId, Flow, FrameSink, NodeId,
     row::{self, Slot},
 };
 use duet_store::{DiskFull, prefetch_soon};
@@ -87,8 +86,8 @@ impl Peers {
 
     /// Queues a message to several peers, to be sent by `by`. Returns for how many peers it is too
     /// long.
-    pub(super) fn send(&mut self, to: &[NodeId], message: &[u8], by: Instant) -> u64 {
-        to.iter().map(|node| u64::from(!self.outbox.push(*node, message, by))).sum()
+    pub(super) fn send(&mut self, to: &[NodeId], flow: Flow, message: &[u8], by: Instant) -> u64 {
+        to.iter().map(|node| u64::from(!self.outbox.push(*node, flow, message, by))).sum()
     }
 
     fn sent(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
@@ -107,15 +106,18 @@ impl Peers {
     /// Sends the frames that are due by `by`.
     pub(super) fn flush(&mut self, by: Instant, metrics: &mut Metrics) {
         let now = Instant::now();
-        for (to, frame) in self.outbox.take(by) {
+        for (to, flow, frame) in self.outbox.take(by) {
             let bytes = frame.len() as u64;
-            if !self.out.send(to, frame) {
+            if !self.out.send(to, flow, frame) {
                 metrics.dropped += 1;
                 continue;
             }
             metrics.frames_out += 1;
             metrics.bytes_out += bytes;
-            self.sent().insert(to, now);
+            // Other frames may wait behind data, so they do not replace a beat.
+            if matches!(flow, Flow::Control | Flow::Shared) {
+                self.sent().insert(to, now);
+            }
         }
     }
 }

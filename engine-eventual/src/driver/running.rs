@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answer, DataRequest, Error, NodeId, Op, Stamp, StampWindow, Token, planted_bug, readable};
+use duet_proto::{
+    Answer, DataRequest, Error, FlowMeter, NodeId, Op, Stamp, StampWindow, Token, planted_bug, readable,
+};
 use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -29,6 +31,7 @@ pub(crate) struct Running {
     pub(crate) replica: Replica,
     pub(crate) window: Arc<Window>,
     pub(crate) lag: Lag,
+    pub(crate) traffic: FlowMeter,
     queue: VecDeque<(Queued, usize)>,
     /// Orders are handled before the queue. While an epoch ends, they need not wait behind writes.
     orders: Vec<(Ticket, Order, Reply<Option<Stamp>>)>,
@@ -124,6 +127,7 @@ impl Running {
             replica,
             window,
             lag,
+            traffic: FlowMeter::default(),
             queue: VecDeque::new(),
             orders: Vec::new(),
             queued_bytes: 0,

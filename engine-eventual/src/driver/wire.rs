@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use duet_proto::{NamespaceId, NodeId, limits};
+use duet_proto::{Flow, NamespaceId, NodeId, limits};
 use tokio::time::Instant;
 
 use crate::{Envelope, MessageError};
@@ -23,8 +23,8 @@ const ITEM_BYTES: usize = limits::PEER_FRAME - FRAME_BYTES;
 /// Messages to peers, collected into as few frames as possible.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    open: BTreeMap<NodeId, Open>,
-    closed: Vec<(NodeId, Bytes)>,
+    open: BTreeMap<(NodeId, Flow), Open>,
+    closed: Vec<(NodeId, Flow, Bytes)>,
 }
 
 /// A frame that can take more messages.
@@ -37,28 +37,28 @@ struct Open {
 
 impl Outbox {
     /// Adds a message that must leave by `by`. Returns whether it is short enough to be sent.
-    pub(crate) fn push(&mut self, to: NodeId, message: &[u8], by: Instant) -> bool {
+    pub(crate) fn push(&mut self, to: NodeId, flow: Flow, message: &[u8], by: Instant) -> bool {
         if message.len() > ITEM_BYTES {
             return false;
         }
-        let frame = self.open(to, by);
+        let frame = self.open(to, flow, by);
         frame.put_u32_le(message.len() as u32);
         frame.put_slice(message);
         if frame.len() >= FRAME_BYTES {
             let full = std::mem::take(frame).freeze();
-            self.closed.push((to, full));
-            self.open.remove(&to);
+            self.closed.push((to, flow, full));
+            self.open.remove(&(to, flow));
         }
         true
     }
 
     /// Sends a sign of life, together with the next frame if one is open.
     pub(crate) fn beat(&mut self, to: NodeId, by: Instant) {
-        self.open(to, by);
+        self.open(to, Flow::Control, by);
     }
 
-    fn open(&mut self, to: NodeId, by: Instant) -> &mut BytesMut {
-        let open = self.open.entry(to).or_insert_with(|| Open { frame: BytesMut::from(&[VERSION][..]), by });
+    fn open(&mut self, to: NodeId, flow: Flow, by: Instant) -> &mut BytesMut {
+        let open = self.open.entry((to, flow)).or_insert_with(|| Open { frame: BytesMut::from(&[VERSION][..]), by });
         open.by = open.by.min(by);
         &mut open.frame
     }
@@ -68,11 +68,11 @@ impl Outbox {
         self.open.values().map(|open| open.by).min()
     }
 
-    /// Returns the frames that are full or due by `now`. Frames to the same peer stay in order.
-    pub(crate) fn take(&mut self, now: Instant) -> Vec<(NodeId, Bytes)> {
+    /// Returns the frames that are full or due by `now`. The frames of a flow stay in order.
+    pub(crate) fn take(&mut self, now: Instant) -> Vec<(NodeId, Flow, Bytes)> {
         let mut frames = std::mem::take(&mut self.closed);
         let due = self.open.extract_if(.., |_, open| open.by <= now);
-        frames.extend(due.map(|(to, open)| (to, open.frame.freeze())));
+        frames.extend(due.map(|((to, flow), open)| (to, flow, open.frame.freeze())));
         frames
     }
 }
@@ -131,14 +131,14 @@ mod tests {
         let large = vec![7; FRAME_BYTES / 2];
         let messages = [&large[..], b"a", &large[..], b"b", b""];
         for message in messages {
-            assert!(outbox.push(NodeId(2), message, now));
+            assert!(outbox.push(NodeId(2), Flow::Shared, message, now));
         }
         outbox.beat(NodeId(3), now);
-        assert!(!outbox.push(NodeId(4), &vec![0; ITEM_BYTES + 1], now));
+        assert!(!outbox.push(NodeId(4), Flow::Shared, &vec![0; ITEM_BYTES + 1], now));
         let frames = outbox.take(now);
-        assert_eq!(frames.iter().map(|(to, _)| to.0).collect::<Vec<_>>(), [2, 2, 3]);
-        assert!(frames.iter().all(|(_, frame)| frame.len() <= limits::PEER_FRAME));
-        let found: Vec<Bytes> = frames.into_iter().flat_map(|(_, frame)| read(frame).unwrap()).collect();
+        assert_eq!(frames.iter().map(|(to, ..)| to.0).collect::<Vec<_>>(), [2, 2, 3]);
+        assert!(frames.iter().all(|(.., frame)| frame.len() <= limits::PEER_FRAME));
+        let found: Vec<Bytes> = frames.into_iter().flat_map(|(.., frame)| read(frame).unwrap()).collect();
         assert_eq!(found, messages);
         assert_eq!((outbox.take(now), outbox.due()), (vec![], None));
     }
@@ -149,17 +149,17 @@ mod tests {
         let at = |millis| start + Duration::from_millis(millis);
         let leave = |outbox: &mut Outbox, now| {
             let frames = outbox.take(now).into_iter();
-            frames.map(|(to, frame)| (to.0, read(frame).unwrap().concat())).collect::<Vec<_>>()
+            frames.map(|(to, _, frame)| (to.0, read(frame).unwrap().concat())).collect::<Vec<_>>()
         };
-        outbox.push(NodeId(2), b"a", at(2));
-        outbox.push(NodeId(3), b"b", at(2));
-        outbox.push(NodeId(2), b"c", at(3));
+        outbox.push(NodeId(2), Flow::Shared, b"a", at(2));
+        outbox.push(NodeId(3), Flow::Shared, b"b", at(2));
+        outbox.push(NodeId(2), Flow::Shared, b"c", at(3));
         assert_eq!((outbox.due(), leave(&mut outbox, at(1))), (Some(at(2)), vec![]));
-        outbox.push(NodeId(3), b"d", at(1));
+        outbox.push(NodeId(3), Flow::Shared, b"d", at(1));
         assert_eq!((outbox.due(), leave(&mut outbox, at(1))), (Some(at(1)), vec![(3, b"bd".to_vec())]));
         assert_eq!(leave(&mut outbox, at(2)), [(2, b"ac".to_vec())], "by when the first of them is due");
-        outbox.push(NodeId(2), &vec![7; FRAME_BYTES], at(9));
-        outbox.push(NodeId(2), b"e", at(9));
+        outbox.push(NodeId(2), Flow::Shared, &vec![7; FRAME_BYTES], at(9));
+        outbox.push(NodeId(2), Flow::Shared, b"e", at(9));
         assert_eq!(leave(&mut outbox, at(3)).len(), 1, "a full frame waits for nothing");
         assert_eq!(leave(&mut outbox, at(9)), [(2, b"e".to_vec())]);
     }

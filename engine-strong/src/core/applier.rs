@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duet_proto::portion::Portion;
 use duet_proto::{EpochId, Level, NamespaceId, Place};
 use duet_store::{Batch, Feed};
 use raft::{
@@ -24,6 +25,8 @@ const GATHERED: usize = 8;
 /// Entries that are applied before their changes are written, at most, and their bytes.
 const UNWRITTEN: u64 = 32;
 const UNWRITTEN_BYTES: usize = 64 << 10;
+/// Bytes of entries that a group applies before the other groups have their turn.
+const SHARE_BYTES: Portion = Portion::new("applied bytes", 64 << 10, 1);
 
 /// The state of a replica's data.
 pub(super) enum Phase {
@@ -95,7 +98,19 @@ impl Applier {
         self.committed.is_empty() || self.offload().is_some()
     }
 
-    /// Applies the committed entries.
+    /// Removes the entries for one turn. With a long backlog, that is an eighth of it, so that the backlog stays bounded.
+    fn take_share(&mut self) -> Vec<Entry> {
+        let sizes = || self.committed.iter().map(|entry| entry.data.len());
+        let (share, mut bytes) = (SHARE_BYTES.get().max(sizes().sum::<usize>() / 8), 0);
+        let last = sizes().position(|size| {
+            bytes += size;
+            bytes >= share
+        });
+        let rest = last.map_or(Vec::new(), |last| self.committed.split_off(last + 1));
+        std::mem::replace(&mut self.committed, rest)
+    }
+
+    /// Applies the group's share of the committed entries.
     ///
     /// Their changes may stay in memory and be written together with those of later entries. Rows
     /// that every entry changes, such as the applied position, are then written once. A crash loses
@@ -108,7 +123,7 @@ impl Applier {
         cx: &mut StepContext<'_>,
     ) -> Result<ApplyResult, Fault> {
         let mut result = ApplyResult::default();
-        let entries = std::mem::take(&mut self.committed);
+        let entries = self.take_share();
         let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(result) };
         let mut batch = Batch::new();
         let mut list = Vec::with_capacity(entries.len());

@@ -15,7 +15,9 @@ use std::{
     sync::Arc,
 };
 
-use duet_proto::{Answer, Boot, EpochId, Error, Meta, NamespaceId, NamespaceName, NodeId, Op, planted_bug};
+use duet_proto::{
+    Answer, Boot, EpochId, Error, Flow, FlowMeter, Meta, NamespaceId, NamespaceName, NodeId, Op, planted_bug,
+};
 use duet_store::{Batch, Feed, Store, StoreError, prefetch_soon};
 use raft::{
     RawNode, StateRole,
@@ -117,6 +119,9 @@ pub(crate) struct Group {
     feed: Arc<Feed>,
     ends: Ends,
     election: ElectionTimer,
+    /// The traffic since the replica was opened.
+    traffic: FlowMeter,
+    opened: Instant,
     /// The last known term and leader, and since when.
     led_by: (u64, u64),
     led_since: Instant,
@@ -179,6 +184,8 @@ impl Group {
             feed: config.feeds.of(id.namespace),
             ends: Ends::default(),
             election: ElectionTimer::new(config, id),
+            traffic: FlowMeter::default(),
+            opened: now,
             led_by: (0, 0),
             led_since: now,
             quorum_seen: now,
@@ -312,7 +319,7 @@ impl Group {
         }
         // An error means that the sender was just removed, or that Raft cannot take a proposal now.
         // Both are like a lost message.
-        let taken = self.raw.step(message).is_ok();
+        let taken = super::probes::step(&mut self.raw, message).is_ok();
         if taken && kind == MessageType::MsgPropose && self.is_leader() {
             // A client of the sender waits until the entry is applied there.
             self.announce_until(self.raw.raft.raft_log.last_index());
@@ -347,21 +354,20 @@ impl Group {
         self.write_applied(cx)?;
         self.applier.measure(&self.feed, cx)?;
         let candidate = |role| matches!(role, StateRole::PreCandidate | StateRole::Candidate);
-        let before = self.raw.raft.state;
+        let (before, margin) = (self.raw.raft.state, cx.peers.group_margin(self.conf()));
         self.check_all = true;
         if !self.asleep && !self.applier.is_installing() {
-            self.raw.tick();
-            self.election.update(&mut self.raw, cx.config);
+            self.election.tick(&mut self.raw, cx.config, margin);
         }
         if !candidate(before) && candidate(self.raw.raft.state) {
             cx.metrics.elections += 1;
         }
         self.see_quorum(cx.peers, cx.now);
         self.expire(cx);
-        self.reads.retry_lost(cx.now, cx.config.tick * 4);
+        self.reads.retry_lost(cx.now, cx.config.tick * 4 + margin);
         if !self.is_leader() && self.leader().is_some() {
             // Only proposals that were forwarded can be lost without a change of the term.
-            self.writes.repeat_overdue(cx.now);
+            self.writes.repeat_overdue(cx.now, margin);
         }
         if let Some(installation) = self.applier.installation() {
             installation.tick(cx);
@@ -377,10 +383,12 @@ impl Group {
         if !self.is_busy() {
             return;
         }
-        let (now, limit) = (cx.now, cx.config.no_quorum_after);
+        // An election needs the margin twice: for its timeout, and for its messages.
+        let margin = cx.peers.group_margin(self.conf());
+        let (now, limit) = (cx.now, cx.config.no_quorum_after + 2 * margin);
         let majority = cx.peers.majority(self.conf(), now);
         // If a majority is alive, it will soon elect a leader. Each request may wait for that.
-        let reachable = majority.is_some_and(|heard| now - heard <= cx.config.doubt_after);
+        let reachable = majority.is_some_and(|heard| now - heard <= cx.config.doubt_after + margin);
         let (seen, led_since) = (self.quorum_seen, self.led_since);
         let no_quorum = |arrived: Instant| now - (if reachable { seen.max(arrived) } else { seen }) > limit;
         let view = self.quorum_view(cx.peers, cx.config, now);
@@ -498,9 +506,9 @@ impl Group {
         if !self.writes.has_held() {
             return false;
         }
-        if self.is_doubtful(cx.config, cx.now) {
+        if self.is_doubtful(cx) {
             self.see_quorum(cx.peers, cx.now);
-            if self.is_doubtful(cx.config, cx.now) {
+            if self.is_doubtful(cx) {
                 return false;
             }
         }
@@ -651,15 +659,21 @@ impl Group {
                 None => &mut *cx.out,
             };
             if kind == T::MsgAppend && exceeds_lane(&message, out.bytes(to)) {
-                // The messages of other groups fill the lane. It would drop the rest, heartbeats
-                // included. Raft sends the entries again.
+                // The messages of other groups fill the lane, which would drop the rest. Raft sends the entries again.
                 self.raw.report_unreachable(message.to);
                 continue;
             }
+            // An empty append stays behind the entries that it follows.
+            let flow = if matches!(kind, T::MsgAppend | T::MsgPropose) {
+                let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
+                self.traffic.count(self.id.namespace, bytes, (cx.now - self.opened).as_millis() as u64)
+            } else {
+                Flow::Control
+            };
             while let Some(rest) = split(&mut message) {
-                out.push(to, self.id, &Item::Raft(Box::new(std::mem::replace(&mut message, rest))));
+                out.push_in(flow, to, self.id, &Item::Raft(Box::new(std::mem::replace(&mut message, rest))));
             }
-            out.push(to, self.id, &Item::Raft(Box::new(message)));
+            out.push_in(flow, to, self.id, &Item::Raft(Box::new(message)));
         }
     }
 

@@ -9,8 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Consistency, DataRequest, EpochId, Error, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName, NamespaceStatus,
-    NodeId, Op, readable::size,
+    Consistency, DataRequest, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
+    NamespaceStatus, NodeId, Op, planted_bug, readable::size,
 };
 use duet_store::{Batch, DiskFull, Store, StoreError};
 use parking_lot::Mutex;
@@ -38,12 +38,10 @@ use crate::{
     driver::Share,
     handle::{Board, Command},
     log::{FOUNDED, Keep, Listed, Log, LogPosition, Row},
-    machine::{self, Machine, RequestIds, State, get, state_key},
+    machine::{self, Machine, RequestIds, State, drop_history, get, state_key},
 };
 
-/// Bytes of log that all groups of the node together keep in memory, without entries that are not durable yet.
-const TAILS_BYTES: usize = 64 << 20;
-/// Each group may keep this much, however many groups there are.
+/// Each group may keep this much of its log in memory, however many groups there are.
 const TAIL_MIN_BYTES: usize = 64 << 10;
 
 /// One replica on this node.
@@ -300,6 +298,7 @@ impl Host {
     /// of this node has reached its reserve. `time_ms`: the time of the cluster, if the node knows it.
     pub(crate) fn tick(&mut self, full: Option<DiskFull>, time_ms: Option<u64>, now: Instant) {
         self.ticks += 1;
+        self.peers.measure(&self.config.round_trips);
         self.peers.forget_full_disks(now, self.config.doubt_after);
         if let Some(full) = full {
             self.peers.set_full(self.config.node, full, now);
@@ -380,7 +379,7 @@ impl Host {
         let tail = self
             .config
             .tail_bytes
-            .min((TAILS_BYTES / self.share.drivers / self.groups.len().max(1)).max(TAIL_MIN_BYTES));
+            .min((self.config.tails_bytes / self.share.drivers / self.groups.len().max(1)).max(TAIL_MIN_BYTES));
         for slot in self.groups.values_mut() {
             metrics.groups += 1;
             match slot {
@@ -766,7 +765,10 @@ impl Host {
         self.groups.insert(id, Slot::Removing);
         self.sends.forget(id);
         Row::destroy(&mut self.batch, id);
-        if !keep_data {
+        if keep_data {
+            // The history ends with its epoch, and would count against the quota of disk space.
+            drop_history(&mut self.batch, id.namespace);
+        } else {
             Machine::destroy(id.namespace, &mut self.batch);
         }
         self.confirmations.push(Confirmation::Removed(id, reply));
@@ -852,7 +854,12 @@ impl Host {
         }
         self.bulk.extend(chunks);
         let write = self.take_write();
-        let frames = std::mem::take(&mut self.out).into_frames();
+        let mut frames = std::mem::take(&mut self.out).into_frames();
+        planted_bug!(
+            self.config,
+            HeartbeatsBehindEntries,
+            frames.iter_mut().for_each(|frame| frame.1 = Flow::Shared)
+        );
         self.metrics.frames += frames.len() as u64;
         let bulk = std::mem::take(&mut self.bulk).into_iter().map(|(to, message)| (to, message.encode())).collect();
         Step { frames, bulk, write, jobs: std::mem::take(&mut self.jobs) }

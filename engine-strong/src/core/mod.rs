@@ -6,6 +6,7 @@
 //! | `host.rs` | `Host`: all groups of a driver; every input arrives here |
 //! | `group.rs` | `Group`: one replica, from a request to its answer |
 //! | `leadership.rs` | `Leadership`: the leader's view of its followers; dropped with the leadership |
+//! | `probes.rs` | empty appends to followers whose entries may be lost |
 //! | `applier.rs` | `Applier`: committed entries, the state machine, and whether the replica serves |
 //! | `offload.rs` | `OffloadedApply`: the state machine while another task applies entries |
 //! | `requests.rs` | writes and reads that wait for an answer |
@@ -33,6 +34,7 @@ mod members;
 mod message_check;
 mod offload;
 mod peers;
+mod probes;
 mod requests;
 mod snapshot_install;
 mod snapshot_send;

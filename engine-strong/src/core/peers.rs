@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::NodeId;
+use duet_proto::{NodeId, RoundTrips};
 use duet_store::DiskFull;
 use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::ConfState;
@@ -15,6 +15,9 @@ use tokio::time::Instant;
 
 /// A node that has been silent for this long counts as gone. A restart takes less.
 const GONE_AFTER: Duration = Duration::from_secs(10);
+
+/// A timeout grants a distant node so many round trips more. A message that is lost twice needs them.
+const MARGIN_ROUND_TRIPS: u32 = 4;
 
 /// What the drivers of an engine know of the other nodes together.
 #[derive(Debug, Default)]
@@ -60,6 +63,8 @@ pub(crate) struct Peers {
     /// The members of all groups of this driver, without this node.
     known: BTreeSet<NodeId>,
     silent: BTreeSet<NodeId>,
+    /// The time by which timeouts are longer, for each distant node.
+    margins: BTreeMap<NodeId, Duration>,
 }
 
 impl Peers {
@@ -72,6 +77,7 @@ impl Peers {
             full: BTreeMap::new(),
             known: BTreeSet::new(),
             silent: BTreeSet::new(),
+            margins: BTreeMap::new(),
         }
     }
 
@@ -95,6 +101,28 @@ impl Peers {
         self.neighbours.known().members.insert(self.driver, Members { nodes, joining });
     }
 
+    /// Learns the present round trips.
+    pub(crate) fn measure(&mut self, round_trips: &RoundTrips) {
+        let margins = self.heard.keys().map(|node| (*node, round_trips.to(*node) * MARGIN_ROUND_TRIPS));
+        self.margins = margins.filter(|(_, margin)| !margin.is_zero()).collect();
+    }
+
+    /// Returns the time by which a timeout that waits for a node is longer. It is zero unless the node is distant.
+    pub(crate) fn margin(&self, node: NodeId) -> Duration {
+        self.margins.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns the margin of a group's most distant voter.
+    pub(crate) fn group_margin(&self, conf: &ConfState) -> Duration {
+        let voters = conf.voters.iter().chain(&conf.voters_outgoing);
+        voters.map(|voter| self.margin(NodeId(*voter as u32))).max().unwrap_or_default()
+    }
+
+    /// Returns whether a node was heard within a time and its margin.
+    pub(crate) fn was_heard(&self, node: NodeId, now: Instant, within: Duration) -> bool {
+        self.heard(node, now).is_some_and(|heard| now - heard <= within + self.margin(node))
+    }
+
     /// Returns the nodes that need a beat: those that share a group with this one. While a replica
     /// waits to join its group, all nodes that were heard recently get one. The group's leader may
     /// be asleep and must learn that this node is alive. The first driver sends the beats of all.
@@ -112,7 +140,7 @@ impl Peers {
 
     /// Returns the nodes that have become silent or active since the last call.
     pub(crate) fn take_changes(&mut self, now: Instant, silent_after: Duration) -> Vec<NodeId> {
-        let silent = |node: &NodeId| self.heard.get(node).is_none_or(|heard| now - *heard > silent_after);
+        let silent = |node: &NodeId| !self.was_heard(*node, now, silent_after);
         let silent: BTreeSet<NodeId> = self.known.iter().copied().filter(silent).collect();
         let changed = silent.symmetric_difference(&self.silent).copied().collect();
         self.silent = silent;
@@ -149,7 +177,9 @@ impl Peers {
     /// Removes the nodes that have not repeated their report recently, because their disks have
     /// room again.
     pub(crate) fn forget_full_disks(&mut self, now: Instant, recently: Duration) {
-        let recent = |_: &NodeId, (reported, _): &mut (Instant, DiskFull)| now - *reported <= recently;
+        let margin = |node: &NodeId| self.margins.get(node).copied().unwrap_or_default();
+        let recent =
+            |node: &NodeId, (reported, _): &mut (Instant, DiskFull)| now - *reported <= recently + margin(node);
         self.full.retain(recent);
         self.neighbours.known().full.retain(recent);
     }

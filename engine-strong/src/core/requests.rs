@@ -17,6 +17,8 @@ const PROPOSAL_BYTES: usize = 1 << 20;
 const ANSWER_WAIT: Duration = Duration::from_millis(30);
 /// A write without an answer for this long is proposed again.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
+/// A link to a distant leader is expected to deliver this much within one margin.
+const MARGIN_BYTES: usize = 256 << 10;
 /// Writes share an entry up to this size. A single write may be larger.
 const ENTRY_BYTES: usize = 64 << 10;
 
@@ -196,9 +198,10 @@ impl Writes {
     }
 
     /// Holds the writes without an answer for [`REPEAT_AFTER`]. The time doubles with each
-    /// proposal, because copies make a slow connection slower.
-    pub(crate) fn repeat_overdue(&mut self, now: Instant) {
-        self.repeat(|write| now - write.arrived >= REPEAT_AFTER * (1 << (write.proposals - 1).min(5)));
+    /// proposal, because copies make a slow connection slower. With distant voters, the time grows with the bytes under way.
+    pub(crate) fn repeat_overdue(&mut self, now: Instant, margin: Duration) {
+        let first = REPEAT_AFTER + margin * (1 + self.bytes / MARGIN_BYTES).min(16) as u32;
+        self.repeat(|write| now - write.arrived >= first * (1 << (write.proposals - 1).min(5)));
     }
 
     fn repeat(&mut self, which: impl Fn(&WaitingWrite) -> bool) {
@@ -416,7 +419,7 @@ mod tests {
         let expired = || Err::<(), _>(Error::SessionExpired { floor: 2, seen: 0 });
         let mut after = Vec::new();
         for second in 0..40 {
-            writes.repeat_overdue(now);
+            writes.repeat_overdue(now, Duration::ZERO);
             if writes.has_held() {
                 after.push(second);
                 writes.proposed(&[1], now);

@@ -23,8 +23,10 @@ use crate::{
     snapshot::{Installer, Phase, Point, SnapshotError, SnapshotId},
 };
 
-/// Chunks that are requested at once.
+/// The most chunks that are requested at once.
 const WINDOW: Portion = Portion::new("snapshot window", 8, 1);
+/// The time that the chunks of one request should take at most. On a slow link, fewer are requested.
+const WINDOW_TIME: Duration = Duration::from_secs(4);
 /// Chunks that have not arrived after this time are requested again. The time doubles with each
 /// request, because copies would delay the chunks that are still on their way.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -40,14 +42,19 @@ pub(super) struct Download {
     installer: Option<Installer>,
     /// Chunks that were requested and have not arrived.
     outstanding: u32,
+    /// Chunks in the next request.
+    window: u32,
     requested: Instant,
     heard: Instant,
     retry_after: Duration,
 }
 
 impl Download {
-    pub(super) fn new(id: SnapshotId, from: NodeId, now: Instant) -> Download {
-        Download { id, from, installer: None, outstanding: 0, requested: now, heard: now, retry_after: RETRY_AFTER }
+    pub(super) fn new(id: SnapshotId, from: NodeId, cx: &StepContext<'_>) -> Download {
+        let (now, margin) = (cx.now, cx.peers.margin(from));
+        let window = if margin.is_zero() { WINDOW.get() } else { WINDOW.get().div_ceil(2) } as u32;
+        let retry_after = RETRY_AFTER + 2 * margin;
+        Download { id, from, installer: None, outstanding: 0, window, requested: now, heard: now, retry_after }
     }
 
     /// Returns whether all chunks have arrived. The installation begins once the group has a
@@ -64,7 +71,7 @@ impl Download {
     /// Requests the next chunks. A complete download requests none, which only tells the sender
     /// that the receiver is alive.
     pub(super) fn request(&mut self, now: Instant) -> Bulk {
-        let chunks = if self.is_complete() { 0 } else { WINDOW.get() as u32 };
+        let chunks = if self.is_complete() { 0 } else { self.window };
         (self.outstanding, self.requested) = (chunks, now);
         let point = match self.installer.as_ref().map(Installer::phase) {
             Some(Phase::Receiving(point)) => point.clone(),
@@ -91,6 +98,9 @@ impl Download {
                 cx.store.write(batch)?;
                 self.outstanding = self.outstanding.saturating_sub(1);
                 if !self.is_complete() && self.outstanding == 0 {
+                    let in_time =
+                        (WINDOW_TIME * self.window).as_millis() / (cx.now - self.requested).as_millis().max(1);
+                    self.window = in_time.clamp(1, WINDOW.get() as u128) as u32;
                     let request = self.request(cx.now);
                     cx.bulk.push((self.from, request));
                 }

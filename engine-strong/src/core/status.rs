@@ -90,7 +90,7 @@ pub(super) fn failed_status(id: EpochId, name: NamespaceName) -> NamespaceStatus
 }
 
 fn health(group: &Group, cx: &StepContext<'_>) -> QuorumHealth {
-    if group.is_doubtful(cx.config, cx.now) {
+    if group.is_doubtful(cx) {
         return QuorumHealth::Lost;
     }
     let all = group.quorum_view(cx.peers, cx.config, cx.now);
@@ -111,7 +111,7 @@ fn progress(group: &Group, cx: &StepContext<'_>) -> Vec<MemberProgress> {
                 node,
                 matched: progress.matched,
                 lag: last.saturating_sub(progress.matched),
-                active: snapshot || cx.peers.heard(node, cx.now).is_some_and(|h| cx.now - h <= cx.config.doubt_after),
+                active: snapshot || cx.peers.was_heard(node, cx.now, cx.config.doubt_after),
                 snapshot,
                 learner: learners.contains(id),
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_proto::{EpochId, NodeId};
+use duet_proto::{EpochId, Flow, NodeId};
 use duet_store::Batch;
 use tokio::sync::oneshot;
 
@@ -13,7 +13,7 @@ use crate::GroupError;
 /// The tasks that one step leaves to the driver.
 pub(crate) struct Step {
     /// Frames that may be sent at once.
-    pub(crate) frames: Vec<(NodeId, Bytes)>,
+    pub(crate) frames: Vec<(NodeId, Flow, Bytes)>,
     /// Messages about snapshots.
     pub(crate) bulk: Vec<(NodeId, Bytes)>,
     /// The write that must be durable before the messages that depend on it are sent.

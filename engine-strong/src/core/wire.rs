@@ -13,7 +13,7 @@
 //! Each message of the lane `bulk` is a version byte and a [`Bulk`] in postcard.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use duet_proto::{Epoch, EpochId, Error, NamespaceId, NodeId};
+use duet_proto::{Epoch, EpochId, Error, Flow, NamespaceId, NodeId};
 use duet_store::DiskFull;
 use prost::Message as _;
 use raft::eraftpb::Message;
@@ -51,20 +51,25 @@ pub(crate) enum Item {
 /// Messages to peers, packed into as few frames as possible.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// The last frame to each node, ordered by id. There are few, and each step begins without any.
-    open: Vec<(NodeId, BytesMut)>,
-    closed: Vec<(NodeId, Bytes)>,
+    /// The last frame to each node in each flow, in order. There are few, and each step begins without any.
+    open: Vec<((NodeId, Flow), BytesMut)>,
+    closed: Vec<(NodeId, Flow, Bytes)>,
 }
 
 impl Outbox {
+    /// Adds an item without data.
     pub(crate) fn push(&mut self, to: NodeId, group: EpochId, item: &Item) {
+        self.push_in(Flow::Control, to, group, item);
+    }
+
+    pub(crate) fn push_in(&mut self, flow: Flow, to: NodeId, group: EpochId, item: &Item) {
         let (kind, length) = match item {
             Item::Raft(message) => (RAFT, message.encoded_len()),
             Item::Sleep { .. } => (SLEEP, 16),
             Item::Wake => (WAKE, 0),
             Item::Replicated { .. } => (REPLICATED, 16),
         };
-        let frame = self.begin(to, group, kind, length);
+        let frame = self.begin((to, flow), group, kind, length);
         match item {
             Item::Raft(message) => {
                 // Encoding fails only if the buffer is full, and this one grows.
@@ -79,7 +84,7 @@ impl Outbox {
     }
 
     /// Returns the frame for the next item, with the item's header.
-    fn begin(&mut self, to: NodeId, group: EpochId, kind: u8, length: usize) -> &mut BytesMut {
+    fn begin(&mut self, to: (NodeId, Flow), group: EpochId, kind: u8, length: usize) -> &mut BytesMut {
         let place = self.place(to);
         if self.open[place].1.len() + length > FRAME_BYTES {
             self.close(place);
@@ -98,7 +103,7 @@ impl Outbox {
     }
 
     /// Returns the place of the last frame to a node. A new one is empty.
-    fn place(&mut self, to: NodeId) -> usize {
+    fn place(&mut self, to: (NodeId, Flow)) -> usize {
         self.open.binary_search_by_key(&to, |(node, _)| *node).unwrap_or_else(|place| {
             self.open.insert(place, (to, BytesMut::new()));
             place
@@ -107,9 +112,9 @@ impl Outbox {
 
     /// Lets the next item begin a new frame.
     fn close(&mut self, place: usize) {
-        let (to, frame) = &mut self.open[place];
+        let ((to, flow), frame) = &mut self.open[place];
         if !frame.is_empty() {
-            self.closed.push((*to, std::mem::take(frame).freeze()));
+            self.closed.push((*to, *flow, std::mem::take(frame).freeze()));
         }
     }
 
@@ -117,14 +122,14 @@ impl Outbox {
     /// while.
     pub(crate) fn full(&mut self, to: NodeId, full: DiskFull) {
         let no_group = EpochId { namespace: NamespaceId::SYSTEM, epoch: Epoch(0) };
-        let frame = self.begin(to, no_group, FULL, 16);
+        let frame = self.begin((to, Flow::Control), no_group, FULL, 16);
         frame.put_u64_le(full.free);
         frame.put_u64_le(full.reserve);
     }
 
     /// Shows that this node is alive, unless another message to that node does.
     pub(crate) fn beat(&mut self, to: NodeId) {
-        let place = self.place(to);
+        let place = self.place((to, Flow::Control));
         let frame = &mut self.open[place].1;
         if frame.is_empty() {
             frame.put_u8(VERSION);
@@ -133,22 +138,22 @@ impl Outbox {
 
     /// Returns the bytes of all messages to a node.
     pub(crate) fn bytes(&self, to: NodeId) -> u64 {
-        let closed = self.closed.iter().filter(|(node, _)| *node == to).map(|(_, frame)| frame.len());
-        let open = self.open.iter().filter(|(node, _)| *node == to).map(|(_, frame)| frame.len());
+        let closed = self.closed.iter().filter(|(node, ..)| *node == to).map(|(.., frame)| frame.len());
+        let open = self.open.iter().filter(|((node, _), _)| *node == to).map(|(_, frame)| frame.len());
         closed.chain(open).sum::<usize>() as u64
     }
 
     pub(crate) fn append(&mut self, other: Outbox) {
-        for (to, frame) in other.into_frames() {
-            let place = self.place(to);
+        for (to, flow, frame) in other.into_frames() {
+            let place = self.place((to, flow));
             self.close(place);
-            self.closed.push((to, frame));
+            self.closed.push((to, flow, frame));
         }
     }
 
-    pub(crate) fn into_frames(self) -> Vec<(NodeId, Bytes)> {
+    pub(crate) fn into_frames(self) -> Vec<(NodeId, Flow, Bytes)> {
         let Outbox { open, mut closed } = self;
-        closed.extend(open.into_iter().filter(|(_, f)| !f.is_empty()).map(|(to, f)| (to, f.freeze())));
+        closed.extend(open.into_iter().filter(|(_, f)| !f.is_empty()).map(|((to, flow), f)| (to, flow, f.freeze())));
         closed
     }
 }
@@ -305,7 +310,7 @@ mod tests {
         outbox.beat(NodeId(3));
         let full = DiskFull { free: 1, reserve: 2 };
         outbox.full(NodeId(4), full);
-        let frames = outbox.into_frames();
+        let frames: Vec<_> = outbox.into_frames().into_iter().map(|(to, _, frame)| (to, frame)).collect();
         assert_eq!(frames.iter().map(|(to, _)| to.0).collect::<Vec<_>>(), [2, 2, 3, 4]);
         let mut found = Vec::new();
         for (to, frame) in frames {
@@ -336,7 +341,7 @@ mod tests {
         assert_eq!([2, 3, 4].map(|node| outbox.bytes(NodeId(node))), [1 + 2 * 33, 3 * (1 + 33), 0]);
         let items = |frame| read(frame, |_| true).unwrap().items.into_iter().map(|(_, item)| item).collect();
         let frames: Vec<(_, Vec<_>)> =
-            outbox.into_frames().into_iter().map(|(to, frame)| (to.0, items(frame))).collect();
+            outbox.into_frames().into_iter().map(|(to, _, frame)| (to.0, items(frame))).collect();
         assert_eq!(frames, [(3, vec![item(1)]), (3, vec![item(3)]), (2, vec![item(2), item(5)]), (3, vec![item(4)])]);
     }
 

@@ -1,7 +1,7 @@
 //! The engine's side of the transport.
 
 use bytes::Bytes;
-use duet_proto::{NodeId, frame::FrameSink};
+use duet_proto::{FrameSink, NodeId};
 use tokio::sync::mpsc;
 
 use super::Sorter;
@@ -29,7 +29,7 @@ impl PeerLink {
     /// Connects an engine with a single driver.
     #[must_use]
     pub fn single(raft_out: Outgoing, raft_in: Incoming, bulk_out: Outgoing, bulk_in: Incoming) -> PeerLink {
-        let raft_out = FrameSink::new(move |to, frame| raft_out.try_send((to, frame)).is_ok());
+        let raft_out = FrameSink::new(move |to, _, frame| raft_out.try_send((to, frame)).is_ok());
         PeerLink { raft_out, raft_in: vec![raft_in], bulk_out, bulk_in: vec![bulk_in], sorter: Sorter::new(1) }
     }
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duet_proto::{NodeId, frame::FrameSink};
+use duet_proto::{Flow, FrameSink, NodeId};
 use duet_store::{Committer, Submission};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const BUSY_WITHIN: Duration = Duration::from_millis(10);
 
 /// A frame with its receiver.
-type Frame = (NodeId, Bytes);
+type Frame = (NodeId, Flow, Bytes);
 
 pub(super) struct Outlet {
     committer: Committer,
@@ -70,8 +70,8 @@ impl Outlet {
         pending.gathering = false;
         // Start the write first, so that the disk works while the frames travel.
         self.committer.submit_all(std::mem::take(&mut pending.writes));
-        for (to, frame) in pending.frames.drain(..) {
-            self.peers.send(to, frame);
+        for (to, flow, frame) in pending.frames.drain(..) {
+            self.peers.send(to, flow, frame);
         }
     }
 }
@@ -85,7 +85,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn output_waits_only_if_several_drivers_are_busy() {
         let committer = Committer::start_task(MemoryStore::new(), || Duration::from_millis(1));
-        let outlet = Outlet::new(committer.clone(), FrameSink::new(|_, _| true));
+        let outlet = Outlet::new(committer.clone(), FrameSink::new(|_, _, _| true));
         let add =
             |driver| outlet.add(driver, Some(committer.prepare(Batch::new(), drop)), Vec::new(), Instant::now());
         let queued = || committer.stats().queued;

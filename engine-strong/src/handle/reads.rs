@@ -129,6 +129,8 @@ impl Handle {
         let snapshot = self.store.snapshot();
         let view: &dyn View = &*snapshot;
         let state = get::<State>(view, &state_key(namespace))?.filter(|state| state.applied.epoch == epoch);
+        // A retired group leaves its state, but no history.
+        let state = state.filter(|state| state.sealed.is_none() || !self.groups_of(namespace).is_empty());
         let timeline = get::<Timeline>(view, &timeline_key(namespace))?.filter(|_| state.is_some());
         Ok(match timeline {
             None => Past::Later,
@@ -245,6 +247,20 @@ impl Handle {
                 Ok(sessions)
             }
         }
+    }
+
+    /// Returns the store, which both engines share.
+    #[must_use]
+    pub fn store(&self) -> &Arc<dyn duet_store::Store> {
+        &self.store
+    }
+
+    /// Counts the rows of typed values that wait for their sweep, in either mode. See [`duet_typed::hidden`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn hidden(&self, namespace: NamespaceId) -> Result<duet_proto::Hidden, StoreError> {
+        Ok(duet_typed::hidden(&*self.store.snapshot(), namespace)?)
     }
 
     /// Returns the size that a namespace's table has stored last, in either mode.

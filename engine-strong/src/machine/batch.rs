@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, Body, Change, Compare, Comparison, Condition, Element, Error, Expect, Expiry,
-    Hlc, KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Stamp, Test,
-    TxnResult, TypedAction,
+    Action, ActionResult, Attributes, BatchWork, Body, Change, Compare, Comparison, Condition, Element, Error,
+    Expect, Expiry, Hlc, KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions,
+    Stamp, Test, TxnResult, TypedAction,
     audit::{self, Chain},
     limits, parts,
     portion::PAGE_BYTES,
@@ -60,6 +60,7 @@ pub(super) struct BatchRun<'a> {
     results: Vec<ActionResult>,
     /// The size of the entries in the results.
     size: usize,
+    work: BatchWork,
     /// A later time with which the batch must run again, because a cut would hide some of its rows.
     pub(super) needed_time: Option<Hlc>,
 }
@@ -80,6 +81,7 @@ impl<'a> BatchRun<'a> {
             order: Vec::new(),
             results: Vec::new(),
             size: 0,
+            work: BatchWork::default(),
             needed_time: None,
         }
     }
@@ -100,6 +102,7 @@ impl<'a> BatchRun<'a> {
             order: Vec::new(),
             results: Vec::new(),
             size: 0,
+            work: BatchWork::default(),
             needed_time: None,
         }
     }
@@ -289,7 +292,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Checks a condition.
-    fn holds(&self, condition: &Condition) -> Result<bool, Abort> {
+    fn holds(&mut self, condition: &Condition) -> Result<bool, Abort> {
         let Condition { range, test } = condition;
         if let (Some(key), Test::Element(kind, name, check)) = (range.only_key(), test) {
             let item = duet_typed::get(&self.rows(), &Element { key: key.clone(), kind: *kind, name: name.clone() })?;
@@ -298,7 +301,7 @@ impl<'a> BatchRun<'a> {
         if let Some(key) = range.only_key() {
             return Ok(self.test(test, self.get(key)?.as_ref())?);
         }
-        let (found, more) = self.entries(range, limits::DELETED_KEYS, |_, _| true)?;
+        let (found, more) = self.entries(range, (limits::DELETED_KEYS, false), |_, _| true)?;
         if more {
             let why = format!("a condition compares more than {} keys", limits::DELETED_KEYS);
             return Err(Error::InvalidRequest { why }.into());
@@ -335,8 +338,28 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    /// Returns the live entries of a range, and whether there are more.
+    /// Like [`BatchRun::find`], within the limits for the work of a batch. `is_part` says that the client asks for the rest.
     fn entries(
+        &mut self,
+        range: &KeyRange,
+        (most, is_part): (usize, bool),
+        mut fits: impl FnMut(&Bytes, &Bytes) -> bool,
+    ) -> Result<(Vec<(Bytes, Record)>, bool), Abort> {
+        if self.level < Level::DISK_QUOTAS {
+            return Ok(self.find(range, most, fits)?);
+        }
+        let (room, mut loaded) = (if is_part { limits::RANGE_BYTES } else { limits::BATCH_BYTES }, 0);
+        let (found, more) = self.find(range, most, |key, value| {
+            let has_room = loaded <= room;
+            loaded += value.len();
+            has_room && fits(key, value)
+        })?;
+        self.work.add(&found)?;
+        Ok((found, more))
+    }
+
+    /// Returns the live entries of a range, and whether there are more.
+    fn find(
         &self,
         range: &KeyRange,
         most: usize,
@@ -370,7 +393,7 @@ impl<'a> BatchRun<'a> {
             limit => (limit.min(limits::SCAN_ENTRIES), PAGE_BYTES.get()),
         };
         let mut size = 0;
-        let (found, more) = self.entries(range, most as usize, |key, value| {
+        let (found, more) = self.entries(range, (most as usize, limit > 0), |key, value| {
             size += key.len() + if keys_only { 0 } else { value.len() };
             size <= bytes
         })?;
@@ -396,7 +419,7 @@ impl<'a> BatchRun<'a> {
 
     fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<(), Abort> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
-        let (found, more) = self.entries(range, most, |_, _| true)?;
+        let (found, more) = self.entries(range, (most, limit > 0), |_, _| true)?;
         let typed = self.delete_typed(range, most - found.len())?;
         let more = more || typed.rest.is_some();
         if limit == 0 && more {

@@ -306,16 +306,19 @@ pub(crate) fn page_at(
     let most = limit.entries.min(limits::SCAN_ENTRIES) as usize;
     let bytes = PAGE_BYTES.get().min(limit.bytes as usize);
     let mut page = PastPage { records: Vec::new(), more: false, total: None };
-    let (mut size, mut total) = (0, 0);
+    let (mut size, mut loaded, mut total) = (0, 0, 0);
     let wide = range.only_key().is_none();
     let parts = row::plain_parts(range).map(|part| records_at(view, namespace, &part, revision, wide));
     for found in parts.flat_map(|part| part.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))) {
         let (key, record) = found?;
         let Some(value) = record.live() else { continue };
         total += 1;
-        page.more |= page.records.len() == most || (size >= bytes && !page.records.is_empty());
+        page.more |= page.records.len() == most
+            || loaded >= limits::RANGE_BYTES
+            || (size >= bytes && !page.records.is_empty());
         if !page.more {
             size += key.len() + if limit.keys_only { 0 } else { value.len() };
+            loaded += value.len();
             page.records.push((key, timeline.complete(record)));
         } else if !count {
             break;

@@ -53,8 +53,8 @@ pub(crate) use self::{
     history::{AsOf, changes_after, compaction, page_at},
     leases::needed_leases,
     rows::{
-        answer_key, answer_position, answers, clear, decode, drop_answers, extra_range, get, install_key, leased_row,
-        put, staging, state_key, timeline_key,
+        answer_key, answer_position, answers, clear, decode, drop_answers, drop_history, extra_range, get,
+        install_key, leased_row, put, staging, state_key, timeline_key,
     },
     sessions::{Remembered, Sessions, Verdict, recall},
 };

@@ -308,10 +308,17 @@ pub(super) const KEYS: &[Key] = &[
         "Maximum number of unanswered requests on one connection; beyond it, the node reads no further ones",
     ),
     key(
+        "limits.memory_bytes",
+        number("bytes", crate::memory::LEAST as u64, 1 << 44),
+        Absent("4294967296"),
+        "Memory for caches, queues and requests; if not set, that of the machine or the control group. Near its \
+         end, the node refuses requests of busy namespaces",
+    ),
+    key(
         "limits.fairness",
         Kind::Choice(&["on", "off"]),
         Default("on"),
-        "In a cluster with grants, let a namespace with very many requests wait while a quiet one is in use",
+        "While the node is full, let busy namespaces take turns, and quiet ones go first",
     ),
     key(
         "audit.dir",
@@ -337,8 +344,8 @@ pub(super) const KEYS: &[Key] = &[
         "disk.cache_bytes",
         number("bytes", 1 << 20, 1 << 40),
         Absent("1073741824"),
-        "Memory for recently used data; if not set, a quarter of the memory of the machine or the control \
-         group. Records take three quarters of it, and blocks of the store's tables the rest",
+        "Memory for recently used data; if not set, a quarter of `limits.memory_bytes`, or an eighth below \
+         1 GiB. Records take three quarters of it, and blocks of the store's tables the rest",
     ),
     key("log.format", Kind::Choice(&["text", "json"]), Default("text"), "Format of the log lines"),
     key("log.level", Kind::Directives, Default("info"), "Log level, or directives such as `info,duet_node=debug`"),
@@ -390,7 +397,7 @@ pub(super) const KEYS: &[Key] = &[
         "timing.connection_age_s",
         number("s", 5, 31_536_000),
         Default("50"),
-        "Maximum age of a connection. A new one replaces it, and certificates are checked again. A revoked \
+        "Longest time between two checks of the certificates of a connection. A revoked \
          certificate loses access within this time plus 10 s",
     ),
     key(

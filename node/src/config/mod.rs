@@ -101,7 +101,9 @@ pub struct Limits {
     pub connections: usize,
     /// The greatest number of unanswered requests on one connection.
     pub in_flight: usize,
-    /// Whether busy namespaces wait while quiet ones are in use.
+    /// The budget of memory, in bytes. `None` lets the daemon choose.
+    pub memory_bytes: Option<usize>,
+    /// Whether busy namespaces take turns.
     pub fair: bool,
 }
 
@@ -372,6 +374,7 @@ impl Reader<'_> {
     fn web(&self, base: &Path) -> Result<Option<duet_front::Settings>, Fault> {
         let Some((Value::Socket(Some(address)), _)) = self.0.get("web.listen") else { return Ok(None) };
         Ok(Some(duet_front::Settings {
+            connections: duet_front::CONNECTIONS,
             section: "web",
             protocols: duet_console::PROTOCOLS,
             listeners: vec![duet_front::Listener { address: *address, namespace: None }],
@@ -394,6 +397,7 @@ impl Reader<'_> {
             namespace: namespace.clone(),
         };
         Ok(Some(duet_front::Settings {
+            connections: duet_front::CONNECTIONS,
             section: "etcd",
             protocols: duet_etcd::PROTOCOLS,
             listeners: listeners.iter().map(listener).collect(),
@@ -420,6 +424,7 @@ impl Reader<'_> {
             value_bytes: self.number("limits.value_bytes") as usize,
             connections: self.number("limits.connections") as usize,
             in_flight: self.number("limits.in_flight") as usize,
+            memory_bytes: self.optional("limits.memory_bytes"),
             fair: self.text("limits.fairness").is_ok_and(|word| word == "on"),
         }
     }

@@ -270,8 +270,18 @@ fn the_example_file_has_the_real_defaults() {
     let disk = Disk { cache_bytes: None, ..whole.disk };
     let tls = bare.tls.clone();
     let audit = whole.audit.clone().map(|files| duet_gate::Files { folder: bare.data_dir.join("audit"), ..files });
-    let shown =
-        Resolved { expect: BTreeMap::new(), tls, threads: None, disk, etcd: None, web: None, audit, ..whole.clone() };
+    let limits = Limits { memory_bytes: None, ..whole.limits };
+    let shown = Resolved {
+        limits,
+        expect: BTreeMap::new(),
+        tls,
+        threads: None,
+        disk,
+        etcd: None,
+        web: None,
+        audit,
+        ..whole.clone()
+    };
     assert_eq!(format!("{shown:?}"), format!("{bare:?}"));
     assert_eq!(whole.expect.len(), 1);
     assert_eq!(whole.etcd.unwrap().access.hosts.len(), 1);

@@ -79,6 +79,10 @@ impl Host for NodeHost {
         self.node.upgrade().map_or(LocalTerm::Untold, |node| node.term(name))
     }
 
+    fn sickness(&self) -> Option<String> {
+        self.node.upgrade().ok()?.sickness()
+    }
+
     fn in_contact(&self, name: &NamespaceName) -> bool {
         self.node.upgrade().is_ok_and(|node| node.router().in_contact(name))
     }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Admin, Answer, Class, Consistency, Constraint, DataRequest, Error, LeaseId, Mode, NamespaceName, Op, Operation,
-    Outcome, Query, Response, Role, Topology, WatchStart, limits, readable::span,
+    Admin, Answer, Class, Consistency, Constraint, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op,
+    Operation, Outcome, Query, Response, Role, Topology, WatchStart, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use futures::future::BoxFuture;
@@ -87,14 +87,14 @@ impl<'a> Service<'a> {
         result
     }
 
-    /// Counts an operation that runs on this node, and refuses it if the node is stopping.
+    /// Counts an operation that runs on this node, and refuses it if the node is stopping or sick.
     fn admit(self, operation: &Operation) -> Result<CountedRequest<'a>, Error> {
         let counted = self.node.count_request(operation);
-        match self.node.admit() {
+        match self.node.admit(operation) {
             Ok(()) => Ok(counted),
-            Err(stopping) => {
-                counted.end(Some(&stopping));
-                Err(stopping)
+            Err(refusal) => {
+                counted.end(Some(&refusal));
+                Err(refusal)
             }
         }
     }
@@ -129,8 +129,8 @@ impl<'a> Service<'a> {
             let response = Box::pin(self.handle_control(client, operation, route, deadline)).await?;
             return Ok(filter_visible(client, response));
         };
-        let lease_keys = |lease| -> BoxFuture<'_, _> { Box::pin(self.lease_keys(data, lease, route, deadline)) };
-        let permit = client.enter(&data.namespace, &data.op, charge, &lease_keys, deadline.at).await?;
+        let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
+        let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
         let running = self.run(operation, route, deadline);
         let result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, running)).await?,
@@ -278,6 +278,8 @@ impl<'a> Service<'a> {
             Operation::Query(Query::Peers) => Response::Peers(node.endpoint().peers().status()),
             Operation::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
             Operation::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
+            Operation::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
+            Operation::Query(Query::Problems) => Response::Problems(node.problems()),
             Operation::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
             Operation::Query(Query::Whoami) | Operation::Admin(..) | Operation::Data(..) => {
                 return Err(self.internal("the request has no client"));
@@ -285,21 +287,19 @@ impl<'a> Service<'a> {
         })
     }
 
-    /// Returns the keys of a lease in the namespace of a request.
-    async fn lease_keys(
+    /// Returns one lease or all leases in the namespace of a request.
+    async fn read_leases(
         self,
         data: &DataRequest,
-        lease: LeaseId,
+        id: Option<LeaseId>,
         route: Route,
         deadline: Deadline,
-    ) -> Result<Vec<Bytes>, Error> {
-        let request = DataRequest::new(data.namespace.clone(), Op::Leases { id: Some(lease) });
+    ) -> Result<Vec<LeaseInfo>, Error> {
+        let request = DataRequest::new(data.namespace.clone(), Op::Leases { id });
         let operation = Operation::Data(DataRequest { epoch: data.epoch, ..request }, Constraint::None);
         let route = if let Route::Member(_) = route { Route::Member(None) } else { route };
         match self.run(&operation, route, deadline).await? {
-            Response::Data(Answer { outcome: Outcome::Leases { leases, .. }, .. }) => {
-                Ok(leases.into_iter().flat_map(|lease| lease.keys).collect())
-            }
+            Response::Data(Answer { outcome: Outcome::Leases { leases, .. }, .. }) => Ok(leases),
             _ => Err(self.internal("a request for a lease has another answer")),
         }
     }
@@ -344,6 +344,7 @@ fn filter_visible(client: &ClientContext, mut response: Response) -> Response {
             status.expected.retain(|(name, _)| client.sees(name));
             status.answered.retain(|answered| client.sees(&answered.namespace));
         }
+        Response::Storage(all) => all.retain(|storage| client.sees(&storage.namespace)),
         Response::Usage(usage) => usage.retain(|usage| client.sees(&usage.namespace)),
         _ => {}
     }

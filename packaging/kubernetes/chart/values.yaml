@@ -17,7 +17,7 @@ storage:
   # Empty for the default class.
   className: ""
 
-# A node uses a quarter of its memory limit as a cache.
+# A node keeps within its memory limit, and serves requests with one thread for each requested core.
 resources:
   requests:
     cpu: 500m

@@ -6,10 +6,9 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use duet_proto::{
-    Admin, Denial, Error, KeyRange, LeaseId, Missing, NamespaceName, NamespacePolicy, Op, QuotaLimit, Requester,
-    Right, Role, Ungranted, Watch, WatchStart, Who,
+    Admin, Denial, Error, KeyRange, LeaseChange, LeaseId, LeaseInfo, Missing, NamespaceName, NamespacePolicy, Op,
+    QuotaLimit, Requester, Right, Role, Ungranted, Watch, WatchStart, Who,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -19,13 +18,14 @@ use crate::{
     Gate, Permit, Planted, changes,
     event::{action, describe},
     gate::Tenant,
+    lease_shares,
     needs::{self, AdminNeed},
     privileges::Privileges,
     whoami,
 };
 
-/// Returns the keys of a lease.
-pub type LeaseKeys<'a> = &'a (dyn Fn(LeaseId) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> + Sync);
+/// Returns one lease with its keys, or all leases without them.
+pub type ReadLeases<'a> = &'a (dyn Fn(Option<LeaseId>) -> BoxFuture<'a, Result<Vec<LeaseInfo>, Error>> + Sync);
 
 /// Whether an operation counts for the quota of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(crate) struct NamespaceAccess {
     /// `None` if the policy has no such namespace.
     pub(crate) tenant: Option<Arc<Tenant>>,
     pub(crate) terms: NamespacePolicy,
-    pub(crate) is_queued: bool,
+
     granted: Privileges,
     is_open: bool,
     is_restoring: bool,
@@ -85,13 +85,13 @@ impl ClientContext {
     ///
     /// # Errors
     /// [`Error::Denied`], [`Error::Unauthorized`], [`Error::QuotaExceeded`] and [`Error::NamespaceNotFound`];
-    /// [`Error::TimedOut`] without a turn; [`Error::Unavailable`] if the operation must be recorded and cannot be.
+    /// [`Error::Overloaded`] without room; [`Error::Unavailable`] if the operation must be recorded and cannot be.
     pub async fn enter(
         &self,
         name: &NamespaceName,
         op: &Op,
         charge: Charge,
-        lease_keys: LeaseKeys<'_>,
+        read_leases: ReadLeases<'_>,
         deadline: Instant,
     ) -> Result<Permit, Error> {
         // The node that a guest is connected to has decided already.
@@ -111,14 +111,18 @@ impl ClientContext {
         let (mut access, mut has_leases) = (self.access(name), false);
         if access.tenant.is_none() || access.decide(op, |_, _| has_leases = true).is_err() || has_leases {
             // This is rare. The box keeps the future of all other requests small.
-            access = Box::pin(self.authorize_slow(name, op, lease_keys, deadline)).await?;
+            access = Box::pin(self.authorize_slow(name, op, read_leases, deadline)).await?;
         }
         if op.is_conditional() {
             access.note_comparison();
         }
-        let (mut permit, place) = Permit::begin(access, op, charge)?;
-        if let Some(place) = place {
-            Box::pin(permit.wait(place, deadline)).await?;
+        if let Some((share, tenant)) = access.lease_share(op).zip(access.tenant.as_ref()) {
+            Box::pin(tenant.leases.admit(share, read_leases)).await?;
+        }
+        let mut permit = Permit::begin(access, op, charge)?;
+        if let Err(error) = permit.wait(op, deadline).await {
+            permit.end(Some(&error));
+            return Err(error);
         }
         Ok(permit)
     }
@@ -144,7 +148,7 @@ impl ClientContext {
         &self,
         name: &NamespaceName,
         op: &Op,
-        lease_keys: LeaseKeys<'_>,
+        read_leases: ReadLeases<'_>,
         deadline: Instant,
     ) -> Result<Arc<NamespaceAccess>, Error> {
         let (access, mut leases) =
@@ -158,7 +162,8 @@ impl ClientContext {
         while decided.is_ok()
             && let Some((right, lease)) = leases.pop()
         {
-            if !lease_keys(lease).await?.iter().all(|key| access.granted.covers_key(right, key)) {
+            let found = read_leases(Some(lease)).await?;
+            if !found.iter().flat_map(|lease| &lease.keys).all(|key| access.granted.covers_key(right, key)) {
                 decided = Err(access.denied(Missing::Lease(right, lease)));
             }
         }
@@ -285,7 +290,7 @@ impl ClientContext {
             revision: policy.revision(),
             tenant: id.map(|id| gate.tenant(name, id)),
             terms: id.map(|id| policy.namespace_policy(id)).unwrap_or_default(),
-            is_queued: gate.config.fair && policy.has_rights(),
+
             granted: Privileges::granted(&*policy, &requester.who, name),
             is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,
             is_restoring: policy.is_restoring(name),
@@ -356,6 +361,16 @@ impl NamespaceAccess {
             *used = self.granted.missing(op, |_, _| ()).or(used.take());
         }
         Ok(())
+    }
+
+    /// Returns the client's share of the leases, if the operation creates one and the client may not take all.
+    fn lease_share(&self, op: &Op) -> Option<usize> {
+        let creates = matches!(op, Op::Lease { change: LeaseChange::Create { .. } | LeaseChange::Grant { .. }, .. });
+        if creates && !self.is_open && !self.client.requester.rules_cluster() {
+            lease_shares::share(&self.granted)
+        } else {
+            None
+        }
     }
 
     /// Decides the administration of some keys, or with `None` a look at the settings.

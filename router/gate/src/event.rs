@@ -93,6 +93,10 @@ pub(crate) fn action(op: &Op) -> &'static str {
 #[must_use]
 pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
     let limit = |limit: Option<u64>| limit.map_or("off".into(), |limit| limit.to_string());
+    let limits = |quota: &duet_proto::Quota| {
+        let [bytes, keys, requests, watches] = [quota.bytes, quota.keys, quota.requests, quota.watches].map(limit);
+        format!("bytes {bytes}, keys {keys}, requests {requests}, watches {watches}")
+    };
     let ids = |nodes: &[duet_proto::NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let (action, detail) = match admin {
         Admin::CreateNamespace { mode, .. } => ("create namespace", mode.to_string()),
@@ -121,15 +125,16 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::RaiseRevision { .. } => ("raise revision", String::new()),
         Admin::NoteBackup { namespaces } => ("begin backup", counted(*namespaces, "namespace")),
         Admin::ChangeRights { change, .. } => describe_change(change),
-        Admin::SetQuota { quota, .. } => {
-            let [bytes, keys, requests, watches] =
-                [quota.bytes, quota.keys, quota.requests, quota.watches].map(limit);
-            ("set quota", format!("bytes {bytes}, keys {keys}, requests {requests}, watches {watches}"))
+        Admin::SetQuota { quota, .. } => ("set quota", limits(quota)),
+        Admin::SetDiskQuota { bytes, .. } => ("set quota", format!("disk {}", limit(*bytes))),
+        Admin::SetDefaultQuota(new) => {
+            ("set default quota", format!("{}: {}, disk {}", new.pattern, limits(&new.quota), limit(new.disk)))
         }
         Admin::SetRecording { recording, .. } => {
             ("set recording", format!("{:?}, when full {:?}", recording.requests, recording.when_full).to_lowercase())
         }
         Admin::ListNamespaces
+        | Admin::ShowDefaultQuotas
         | Admin::ShowNamespace { .. }
         | Admin::ShowSwitch { .. }
         | Admin::ListLate { .. }

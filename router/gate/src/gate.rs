@@ -11,40 +11,47 @@ use std::{
 };
 
 use duet_proto::{
-    Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, Requester, Ungranted, Who,
-    audit::AuditEvent,
+    Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, Requester, Ungranted,
+    Who, audit::AuditEvent,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use crate::{
-    ClientContext, Demand, Files, Planted, Policy,
-    changes::Changes,
-    comparisons::Comparisons,
-    event::bounds,
-    fair_queue::{Demands, FairQueue},
-    rate::Rate,
-    recorder::Recorder,
-    refusals::Refusals,
+    ClientContext, Files, Planted, Policy, changes::Changes, comparisons::Comparisons, event::bounds,
+    fair_queue::FairQueue, lease_shares::LeaseCount, rate::Rate, recorder::Recorder, refusals::Refusals,
+    write_window::WriteWindow,
 };
 
 /// The time for which a refusal waits for news of the catalog. A node that is cut off then decides by its last view.
 const NEWS_WAIT: Duration = Duration::from_millis(300);
-/// The pause between two measurements of the demands.
-const MEASURE: Duration = Duration::from_millis(250);
 
 /// Makes the gate follow a catalog that is at least as new as the call, before a deadline.
 pub type Refresh = Box<dyn Fn(Instant) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
+/// A budget of memory.
+pub trait Memory: fmt::Debug + Send + Sync {
+    /// Returns the most bytes of writes that one namespace may have in flight.
+    fn write_bytes(&self) -> usize;
+
+    /// Returns an explanation if the budget is nearly used up. The gate calls this for each request.
+    fn shortage(&self) -> Option<String>;
+}
+
 /// The settings of a gate.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// Whether busy namespaces wait while quiet ones are in use, as soon as the cluster has rights.
+    /// Whether busy namespaces take turns.
     pub fair: bool,
+
+    /// The activity of the namespaces, including the writes that other nodes send.
+    pub activity: Arc<Activity>,
+    /// The node's budget of memory, if it has one.
+    pub memory: Option<Arc<dyn Memory>>,
     /// The files for recorded requests. Without them, nothing is recorded.
     pub files: Option<Files>,
     /// The bug that the simulation has planted.
@@ -73,9 +80,10 @@ pub struct Gate {
     pub(crate) revision: AtomicU64,
     tenants: Mutex<BTreeMap<NamespaceName, Arc<Tenant>>>,
     contexts: Mutex<Vec<Weak<ClientContext>>>,
-    pub(crate) demands: Demands,
+    pub(crate) fair_queue: Arc<FairQueue>,
+    pub(crate) catalog_margin: Mutex<Duration>,
     pub(crate) recorder: Recorder,
-    pub(crate) delayed: AtomicU64,
+
     /// The changes of the catalog that administrators of namespaces have made here.
     pub(crate) changes: Mutex<Rate>,
     refusals: Mutex<Refusals>,
@@ -85,8 +93,11 @@ pub struct Gate {
 /// The use of one namespace.
 #[derive(Debug)]
 pub(crate) struct Tenant {
-    id: NamespaceId,
-    pub(crate) fair_queue: Arc<FairQueue>,
+    pub(crate) id: NamespaceId,
+    /// The cost of the requests that run or wait for their turn.
+    pub(crate) in_flight: AtomicU64,
+    pub(crate) writes: WriteWindow,
+    pub(crate) leases: LeaseCount,
     pub(crate) requests: Mutex<Rate>,
     pub(crate) changes: Mutex<Changes>,
     pub(crate) watches: AtomicU64,
@@ -117,9 +128,10 @@ impl Gate {
             policy: watch::Sender::new(policy),
             tenants: Mutex::default(),
             contexts: Mutex::default(),
-            demands: Demands::default(),
+            fair_queue: FairQueue::new(config.activity.clone()),
+            catalog_margin: Mutex::default(),
             recorder: Recorder::new(config.files.clone()),
-            delayed: AtomicU64::new(0),
+
             changes: Mutex::default(),
             refusals: Mutex::default(),
             refused: Notify::new(),
@@ -152,14 +164,15 @@ impl Gate {
     /// request to the catalog.
     pub async fn catch_up(&self) {
         let called = Instant::now();
+        let deadline = called + NEWS_WAIT + *self.catalog_margin.lock();
         let ask = async {
             let mut asked = self.asked.lock().await;
             if asked.is_none_or(|asked| asked <= called) {
                 let begun = Instant::now();
-                *asked = (self.refresh)(called + NEWS_WAIT).await.ok().map(|()| begun);
+                *asked = (self.refresh)(deadline).await.ok().map(|()| begun);
             }
         };
-        timeout_at(called + NEWS_WAIT, ask).await.ok();
+        timeout_at(deadline, ask).await.ok();
     }
 
     /// Admits a connection. Its requests pass through the returned context.
@@ -188,8 +201,9 @@ impl Gate {
         if let Some(tenant) = tenants.get(name).filter(|tenant| tenant.id == id) {
             return tenant.clone();
         }
-        let (requests, changes, watches, comparisons) = Default::default();
-        let tenant = Arc::new(Tenant { id, fair_queue: FairQueue::new(id), requests, changes, watches, comparisons });
+        let (in_flight, leases, requests, changes, watches, comparisons) = Default::default();
+        let writes = WriteWindow::new(self.config.memory.as_ref().map_or(usize::MAX, |memory| memory.write_bytes()));
+        let tenant = Arc::new(Tenant { id, in_flight, writes, leases, requests, changes, watches, comparisons });
         tenants.insert(name.clone(), tenant.clone());
         tenant
     }
@@ -218,10 +232,16 @@ impl Gate {
         self.recorder.fault(name).is_some()
     }
 
+    /// Returns an explanation if the gate refuses requests for lack of memory.
+    #[must_use]
+    pub fn memory_shortage(&self) -> Option<String> {
+        self.config.memory.as_ref()?.shortage()
+    }
+
     /// Returns the counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        Counts { delayed: self.delayed.load(Relaxed), unrecorded: self.recorder.lost() }
+        Counts { delayed: self.fair_queue.delayed(), unrecorded: self.recorder.lost() }
     }
 
     /// Writes the recorded requests that still wait. This blocks the thread.
@@ -229,21 +249,9 @@ impl Gate {
         self.recorder.close();
     }
 
-    /// Measures the demands of the namespaces a moment after their next use. Returns those that the other nodes must hear of.
-    /// The caller repeats this for ever.
-    pub async fn measure(&self) -> Vec<Demand> {
-        self.demands.used.notified().await;
-        sleep(MEASURE).await;
-        let least = self.demands.measure(self.node, Instant::now());
-        if !least.is_empty() {
-            self.demands.used.notify_one();
-        }
-        least
-    }
-
-    /// Notes what another node has measured.
-    pub fn hear(&self, node: NodeId, demands: Vec<Demand>) {
-        self.demands.note(node, demands, Instant::now());
+    /// Sets the time by which news of the catalog take longer because nodes are distant.
+    pub fn set_catalog_margin(&self, margin: Duration) {
+        *self.catalog_margin.lock() = margin;
     }
 
     /// Returns the beginning of an entry for the audit log.

@@ -12,7 +12,8 @@
 //! | `needs`, `privileges` | pure: the rights that a request needs, and those that a user has |
 //! | `rights_table`, `listing` | pure: changes of the table of rights, and the part of it that a user sees |
 //! | `gate`, `context`, `permit` | the state of a node, of a connection, and of a request |
-//! | `rate`, `fair_queue` | quotas over time; a busy namespace waits so that quiet ones need not |
+//! | `rate`, `lease_shares` | quotas over time; the leases that a user may take |
+//! | `fair_queue`, `write_window` | busy namespaces take turns; their writes follow what links and disks deliver |
 //! | `event`, `refusals`, `recorder` | entries of the audit log, for the catalog and for files |
 //!
 //! The crate decides by a [`Policy`], which is the router's view of the catalog. It knows no engine, so the router itself
@@ -26,6 +27,7 @@ mod context;
 mod event;
 mod fair_queue;
 mod gate;
+mod lease_shares;
 mod listing;
 mod needs;
 mod permit;
@@ -35,11 +37,12 @@ mod rate;
 mod recorder;
 mod refusals;
 mod rights_table;
+mod write_window;
 
-pub use context::{Charge, ClientContext, LeaseKeys};
+pub use context::{Charge, ClientContext, ReadLeases};
 pub use event::{describe, escaped, lines};
-pub use fair_queue::Demand;
-pub use gate::{Config, Counts, Gate, Refresh};
+
+pub use gate::{Config, Counts, Gate, Memory, Refresh};
 pub use listing::{exported, shown, whoami};
 pub use permit::Permit;
 pub use policy::{Planted, Policy};

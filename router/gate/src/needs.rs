@@ -80,13 +80,39 @@ pub(crate) fn always_works(op: &Op) -> bool {
     };
     match op {
         Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
-        Op::Transaction { then, otherwise, .. } => {
-            then.len() + otherwise.len() > 0 && then.iter().chain(otherwise).all(deletes)
+        Op::Transaction { compares, then, otherwise, reads } => {
+            let changes = || then.iter().chain(otherwise);
+            let mut looks = compares.iter().map(|compare| &compare.key).chain(reads);
+            changes().next().is_some()
+                && changes().all(deletes)
+                && reads.len() <= 1
+                && looks.all(|key| changes().any(|change| change.key == key))
         }
-        Op::Batch { actions } => op.is_write() && actions.iter().filter(|action| action.is_write()).all(removes),
+        Op::Batch { actions } => {
+            op.is_write()
+                && actions.iter().filter(|action| action.is_write()).all(removes)
+                && reads_only_deleted(actions)
+        }
         Op::Lease { change, .. } => matches!(change, LeaseChange::Renew | LeaseChange::Revoke),
         _ => false,
     }
+}
+
+/// Returns whether a batch reads no more than the values that it deletes. Under a condition, that is a single key.
+fn reads_only_deleted(actions: &[Action]) -> bool {
+    let is_conditional = actions.iter().any(|action| matches!(action, Action::If { .. }));
+    let is_deleted = |read: &KeyRange| {
+        (!is_conditional || read.only_key().is_some())
+            && actions.iter().any(|action| matches!(action, Action::Delete { range, .. } if range == read))
+    };
+    let mut others = actions.iter().filter(|action| !action.is_write());
+    // etcd's conditional delete has a condition, and a read in each branch.
+    others.clone().count() <= 3
+        && others.all(|action| match action {
+            Action::Read { range, .. } => is_deleted(range),
+            Action::If { conditions, .. } => conditions.iter().all(|condition| condition.range.only_key().is_some()),
+            _ => false,
+        })
 }
 
 /// Who may make a request for administration, apart from the administrators of the cluster.
@@ -112,6 +138,9 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::SetMembers { .. }
         | Admin::SetHistory { .. }
         | Admin::SetQuota { .. }
+        | Admin::SetDiskQuota { .. }
+        | Admin::SetDefaultQuota(_)
+        | Admin::ShowDefaultQuotas
         | Admin::SetRecording { .. }
         | Admin::SetRestoring { .. }
         | Admin::AddNode { .. }

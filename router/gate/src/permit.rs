@@ -2,35 +2,39 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use duet_proto::{Action, Error, Op, QuotaLimit, Recorded, WatchStart, WhenFull, Who, audit::AuditEvent};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until, timeout_at},
-};
+use duet_proto::{Action, Class, Error, Op, QuotaLimit, Recorded, WatchStart, WhenFull, Who, audit::AuditEvent};
+use tokio::time::{Instant, timeout};
 
 use crate::{
-    Charge,
+    Charge, Planted,
     context::NamespaceAccess,
     event::{action, with_keys},
-    fair_queue::QueueSlot,
+    fair_queue::{FREE, Seat},
     gate::Tenant,
     needs::always_works,
     rate::Pace,
+    write_window::InFlight,
 };
 
 /// So many written bytes weigh as much as a small request.
 const WEIGHT_BYTES: usize = 8 << 10;
+/// While memory is short, a namespace may have so many small requests in flight, and so many watches.
+const LITTLE: u64 = 8;
 /// The weight of a read of many keys.
 const SCAN_WEIGHT: u32 = 8;
 /// A request through another protocol than Duet's takes about so many times the processor time.
 const GUEST_FACTOR: u32 = 2;
 
-/// A request that may run. It keeps its turn, or its place among the watches, until it is dropped.
+/// A request that may run. It counts as in flight, or among the watches, until it is dropped.
 #[derive(Debug, Default)]
 pub struct Permit {
     /// `None` for a request of a node.
     access: Option<Arc<NamespaceAccess>>,
-    slot: Option<QueueSlot>,
+    /// The cost that the request adds to its namespace's requests in flight.
+    cost: u32,
+    write: Option<InFlight>,
+    seat: Option<Seat>,
+    is_delivered: bool,
     is_watch: bool,
     action: &'static str,
     /// The entry of a recorded request.
@@ -38,49 +42,56 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Checks the quotas of an operation that has the rights. If it must wait, also returns its place in the line.
-    pub(crate) fn begin(
-        access: Arc<NamespaceAccess>,
-        op: &Op,
-        charge: Charge,
-    ) -> Result<(Permit, Option<oneshot::Receiver<QueueSlot>>), Error> {
-        let (mut permit, mut place) = (Permit::default(), None);
-        let (Some(tenant), gate) = (&access.tenant, &access.client.gate) else { return Ok((permit, None)) };
+    /// Checks the quotas of an operation that has the rights.
+    pub(crate) fn begin(access: Arc<NamespaceAccess>, op: &Op, charge: Charge) -> Result<Permit, Error> {
+        let mut permit = Permit::default();
+        let Some(tenant) = &access.tenant else { return Ok(permit) };
+        within_memory(&access, tenant, op)?;
         permit.event = event(&access, op)?;
         within_quotas(&access, tenant, op, charge)
             .map_err(|quota| access.refuse(action(op), access.exceeded(quota)))?;
         (permit.is_watch, permit.action) = (op.watch().is_some(), action(op));
-        // A renewal that waits could cost the lease.
-        if access.is_queued && !permit.is_watch && !matches!(op, Op::Lease { .. }) {
-            let factor = if matches!(access.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
-            (permit.slot, place) = match tenant.fair_queue.take(factor * weight(op), &gate.demands) {
-                Ok(slot) => (Some(slot), None),
-                Err(place) => (None, Some(place)),
-            };
-        }
         permit.access = Some(access);
         if permit.is_watch {
             permit.record("ok");
         }
-        Ok((permit, place))
+        Ok(permit)
     }
 
-    /// Waits for the turn.
-    pub(crate) async fn wait(&mut self, place: oneshot::Receiver<QueueSlot>, deadline: Instant) -> Result<(), Error> {
-        let began = Instant::now();
-        self.access.iter().for_each(|access| _ = access.client.gate.delayed.fetch_add(1, Relaxed));
-        self.slot = timeout_at(deadline, place).await.ok().and_then(Result::ok);
-        if let Some(slot) = &mut self.slot {
-            if let Some(begins) = slot.begins.filter(|begins| *begins > Instant::now()) {
-                sleep_until(begins).await;
-                slot.begins = Some(Instant::now());
-            }
+    /// Waits for room in the namespace's window of writes, and for its turn.
+    pub(crate) async fn wait(&mut self, op: &Op, deadline: Instant) -> Result<(), Error> {
+        // A renewal that waits could cost the lease.
+        let access = self.access.as_ref().filter(|_| !self.is_watch && !matches!(op, Op::Lease { .. }));
+        let Some((access, tenant)) = access.and_then(|access| Some((access, access.tenant.as_ref()?))) else {
             return Ok(());
+        };
+        let (gate, bytes) = (&access.client.gate, op.written_bytes());
+        if bytes > 0 && !gate.has_planted(Planted::NoWriteWindow) {
+            if tenant.writes.is_too_late(deadline) {
+                return Err(too_many_writes(access));
+            }
+            self.write = Some(match tenant.writes.try_begin(bytes) {
+                Some(write) => write,
+                None => {
+                    let margin = *gate.catalog_margin.lock();
+                    Box::pin(tenant.writes.begin(bytes, deadline, margin))
+                        .await
+                        .ok_or_else(|| too_many_writes(access))?
+                }
+            });
         }
-        let why = "the namespace has more requests than its share of the node".into();
-        let error = Error::TimedOut { after_ms: began.elapsed().as_millis() as u64, why };
-        self.record(error.code());
-        Err(error)
+        let factor = if matches!(access.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
+        self.cost = factor * weight(op);
+        gate.config.activity.note(tenant.id);
+        if tenant.in_flight.fetch_add(self.cost.into(), Relaxed) >= FREE && gate.config.fair {
+            self.seat = match gate.fair_queue.take(tenant.id, self.cost) {
+                Ok(seat) => Some(seat),
+                Err(turn) => {
+                    Box::pin(timeout((deadline - Instant::now()) / 2, turn)).await.map_err(|_| no_turn(access))?.ok()
+                }
+            };
+        }
+        Ok(())
     }
 
     /// Ends the request. `error` is its error, if it has failed.
@@ -88,6 +99,7 @@ impl Permit {
         if let (Some(access), Some(error @ Error::QuotaExceeded { .. })) = (&self.access, error) {
             access.refuse(self.action, error.clone());
         }
+        self.is_delivered = error.is_none_or(|error| error.class() == Class::Caller);
         self.record(error.map_or("ok", Error::code));
     }
 
@@ -102,11 +114,41 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.record("outcome_unknown");
-        if let Some(tenant) = self.access.as_ref().filter(|_| self.is_watch).and_then(|access| access.tenant.as_ref())
-        {
+        let Some(tenant) = self.access.as_ref().and_then(|access| access.tenant.as_ref()) else { return };
+        tenant.in_flight.fetch_sub(self.cost.into(), Relaxed);
+        if let Some(write) = self.write.take() {
+            tenant.writes.end(write, self.is_delivered);
+        }
+        if self.is_watch {
             tenant.watches.fetch_sub(1, Relaxed);
         }
     }
+}
+
+fn no_turn(access: &NamespaceAccess) -> Error {
+    let why = format!(
+        "the node is full, and {} has more than its share of requests; send fewer at the same time",
+        access.name
+    );
+    Error::Overloaded { why }
+}
+
+fn too_many_writes(access: &NamespaceAccess) -> Error {
+    let why =
+        format!("{} gets more writes than its links and disks deliver; send fewer at the same time", access.name);
+    Error::Overloaded { why }
+}
+
+/// Refuses an operation if memory is short. A namespace with little in flight is not the cause, and is still served.
+fn within_memory(access: &NamespaceAccess, tenant: &Tenant, op: &Op) -> Result<(), Error> {
+    let in_use = match op.watch() {
+        Some(watch) if matches!(watch.start, WatchStart::After(_)) => 0,
+        Some(_) => tenant.watches.load(Relaxed),
+        None if matches!(op, Op::Lease { .. }) => 0,
+        None => tenant.in_flight.load(Relaxed),
+    };
+    let memory = access.client.gate.config.memory.as_ref().filter(|_| in_use >= LITTLE);
+    memory.and_then(|memory| memory.shortage()).map_or(Ok(()), |why| Err(Error::Overloaded { why }))
 }
 
 /// Returns the entry of an operation that must be recorded.

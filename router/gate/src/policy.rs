@@ -16,11 +16,6 @@ pub trait Policy: Send + Sync + 'static {
     /// Returns the rights tables of all namespaces that have one, but not that of the cluster.
     fn rights_tables(&self) -> Vec<(&NamespaceName, &RightsTable)>;
 
-    /// Returns whether any rights table exists. Until then, the cluster has no tenants.
-    fn has_rights(&self) -> bool {
-        self.cluster().is_some() || !self.rights_tables().is_empty()
-    }
-
     /// Returns the policy of a namespace.
     fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy;
 
@@ -68,4 +63,6 @@ pub enum Planted {
     RightsOfFirstRequest,
     /// Lets a watch wait on although its right has ended.
     WatchesOutliveRights,
+    /// Admits any amount of writes, whatever the links deliver.
+    NoWriteWindow,
 }

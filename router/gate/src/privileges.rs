@@ -85,6 +85,11 @@ impl Privileges {
         self.0.iter().all(Vec::is_empty)
     }
 
+    /// Returns whether the client has a right to some key.
+    pub(crate) fn has_any(&self, right: Right) -> bool {
+        !self.0[right as usize].is_empty()
+    }
+
     /// Returns the only range with a right that can have a key.
     fn around(&self, right: Right, key: &[u8]) -> Option<&KeyRange> {
         let ranges = &self.0[right as usize];

@@ -30,8 +30,8 @@ pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_d
 /// Replicas of a new namespace by default, if there are enough nodes.
 const DEFAULT_REPLICAS: usize = 3;
 /// Namespaces that one transaction changes, at most.
-const NAMESPACES_AT_ONCE: usize = 120;
-const _: () = assert!(8 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
+const NAMESPACES_AT_ONCE: usize = 110;
+const _: () = assert!(9 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
 
 /// The revisions between the last one that is known of a deleted namespace, and the first one of the next namespace with
 /// its name. The members that remove their replicas first may lack the latest changes.
@@ -60,6 +60,8 @@ pub(crate) enum Goal {
     History(NamespaceId),
     /// The policy of the namespace.
     Policy(NamespaceId),
+    /// The quotas of new namespaces.
+    DefaultQuotas,
     /// The safeguards of the namespace.
     Safeguards(NamespaceName),
     /// A confirmation, once the namespace is deleted.
@@ -150,6 +152,9 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::SetRecording { name, recording } => {
             teams::change_terms(view, name, |terms| NamespacePolicy { recording: *recording, ..terms })
         }
+        Admin::SetDiskQuota { name, bytes } => teams::set_disk_quota(view, name, *bytes),
+        Admin::SetDefaultQuota(new) => teams::set_default_quota(view, new),
+        Admin::ShowDefaultQuotas => Ok(Plan::new(Goal::DefaultQuotas)),
         Admin::ShowTerms { name } => Ok(Plan::new(Goal::Policy(find(view, name)?.record.id))),
         Admin::ListNamespaces
         | Admin::ListLate { .. }
@@ -240,6 +245,7 @@ fn create(
     let after = Counters { namespace: NamespaceId(record.id.0 + 1), ..*next.record };
     let plan = Plan::new(Goal::Namespace(name.clone()));
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);
+    let plan = teams::with_default_quota(plan, view, name, record.id);
     // All members then count from the first write on. The founders of a strong group look at `reached` themselves.
     let counts = mode == Mode::Strong && view.cluster_level().level >= Level::REVISIONS;
     let reached = if mode == Mode::Strong { 0 } else { view.reached(name) };
@@ -548,6 +554,7 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
             .delete(Key::Revision(record.id))
             .delete(Key::History(record.id))
             .delete(Key::Rights(record.id))
+            .delete(Key::DiskQuota(record.id))
             .delete(Key::Policy(record.id));
         let plan = if view.safeguards.contains_key(name) { plan.delete(Key::Safeguards(name.clone())) } else { plan };
         return if remembers(view, name, record) { remember_revisions(plan, view, name, entry) } else { plan };

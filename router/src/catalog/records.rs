@@ -447,6 +447,10 @@ pub enum Key {
     Safeguards(NamespaceName),
     /// `k/secret`.
     Secret,
+    /// `b/…`.
+    DiskQuota(NamespaceId),
+    /// `q/defaults`.
+    DefaultQuotas,
 }
 
 impl Key {
@@ -463,6 +467,8 @@ impl Key {
             Key::Rights(namespace) => format!("a/{:020}", namespace.0).into(),
             Key::Policy(namespace) => format!("q/{:020}", namespace.0).into(),
             Key::Safeguards(name) => format!("g/{name}").into(),
+            Key::DiskQuota(namespace) => format!("b/{:020}", namespace.0).into(),
+            Key::DefaultQuotas => Bytes::from_static(b"q/defaults"),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -481,6 +487,8 @@ impl Key {
             ("h/", id) => Key::History(id.parse().ok()?),
             ("d/", name) => Key::Reached(name.parse().ok()?),
             ("a/", id) => Key::Rights(id.parse().ok()?),
+            ("b/", id) => Key::DiskQuota(id.parse().ok()?),
+            ("q/", "defaults") => Key::DefaultQuotas,
             ("q/", id) => Key::Policy(id.parse().ok()?),
             ("g/", name) => Key::Safeguards(name.parse().ok()?),
             ("k/", "secret") => Key::Secret,

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo, Phase, RightsTable,
-    Safeguards, Stamp,
+    DefaultQuota, History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo,
+    Phase, RightsTable, Safeguards, Stamp,
 };
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
@@ -57,6 +57,10 @@ pub struct View {
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
     pub terms: OrdMap<NamespaceId, Entry<NamespacePolicy>>,
+    /// The quotas of disk space, in bytes.
+    pub disk_quotas: OrdMap<NamespaceId, Entry<u64>>,
+    /// The quotas of new namespaces, ordered by pattern.
+    pub default_quotas: Option<Entry<Vec<DefaultQuota>>>,
     /// The safeguards of namespaces. Those of the catalog's namespace concern the rights table of the cluster.
     pub safeguards: OrdMap<NamespaceName, Entry<Safeguards>>,
     /// The secret of the cluster, from feature level 4 on.
@@ -116,6 +120,10 @@ impl View {
             Key::Safeguards(name) => read(stamp, bytes).map(|entry| {
                 self.safeguards.insert(name, entry);
             }),
+            Key::DiskQuota(namespace) => read(stamp, bytes).map(|entry| {
+                self.disk_quotas.insert(namespace, entry);
+            }),
+            Key::DefaultQuotas => read(stamp, bytes).map(|entry| self.default_quotas = Some(entry)),
             Key::Secret => read(stamp, bytes).map(|entry| self.secret = Some(entry)),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
             Key::Build(node) => read(stamp, bytes).map(|entry| {
@@ -157,6 +165,10 @@ impl View {
             Key::Safeguards(name) => {
                 self.safeguards.remove(name);
             }
+            Key::DiskQuota(namespace) => {
+                self.disk_quotas.remove(namespace);
+            }
+            Key::DefaultQuotas => self.default_quotas = None,
             Key::Secret => self.secret = None,
             Key::Level => self.level = None,
             Key::Build(node) => {
@@ -196,6 +208,18 @@ impl View {
     #[must_use]
     pub fn reached(&self, name: &NamespaceName) -> u64 {
         self.reached.get(name).map_or(0, |entry| entry.record.revision)
+    }
+
+    /// Returns the quota of a namespace's disk space, in bytes.
+    #[must_use]
+    pub fn disk_quota(&self, id: NamespaceId) -> Option<u64> {
+        self.disk_quotas.get(&id).map(|entry| *entry.record)
+    }
+
+    /// Returns the quotas of new namespaces.
+    #[must_use]
+    pub fn defaults(&self) -> &[DefaultQuota] {
+        self.default_quotas.as_ref().map_or(&[], |entry| &entry.record)
     }
 
     /// Returns the safeguards of a namespace.
@@ -299,10 +323,6 @@ impl Policy for View {
         let generations = [name, &NamespaceName::system()].map(|name| self.safeguards_of(name).token_generation);
         let id = self.id(name).map_or(0, |id| id.0);
         [&secret.record.0[..], &id.to_be_bytes(), generations.map(u64::to_be_bytes).as_flattened()].concat()
-    }
-
-    fn has_rights(&self) -> bool {
-        !self.realms.is_empty()
     }
 
     fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy {

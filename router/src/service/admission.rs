@@ -26,8 +26,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_gate::Demand;
-use duet_proto::{DiskId, Epoch, Error, Level, NamespaceId, NodeId, frame};
+
+use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, frame};
 use duet_store::{Founders, founders_batch};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,7 @@ use tokio::{
 
 use super::{
     RouterState,
+    direct_reports::DirectReport,
     reconcile::{LATER, SOON, execute},
     system_group::refuse,
 };
@@ -74,8 +75,10 @@ enum Message {
     /// The node with this start no longer belongs to the cluster. This is not `Never`, because a
     /// delayed `Never` may date from the time when a founder was blank.
     Gone(Started, String),
-    /// The quietest namespaces that the sender serves. From [`Level::TEAMS`] on.
-    Demands(Vec<Demand>),
+    /// The load of some namespaces. Only builds of feature level 3 send or use it.
+    Load(Vec<(u32, u64)>),
+    /// The sender's state in a short attempt to switch. From feature level 4 on.
+    Report(Box<DirectReport>),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -207,27 +210,20 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
-            Ok(Message::Demands(demands)) => {
-                inner.gate.hear(from, demands);
+            Ok(Message::Report(report)) => {
+                inner.direct_reports.note(from, *report);
                 continue;
             }
+
             _ => continue,
         };
         let _ = link.out.send((Some(from), frame::encode(&answer))).await;
     }
 }
 
-/// Tells the other nodes which quiet namespaces are in use here, so that busy ones wait at their gates, too. Runs until the
-/// router ends.
-pub(crate) async fn broadcast_demands(inner: &RouterState, out: mpsc::Sender<(Option<NodeId>, Bytes)>) -> Error {
-    loop {
-        let demands = inner.gate.measure().await;
-        let view = inner.view();
-        // The catalog's namespace is one of them.
-        if !demands.is_empty() && view.cluster_level().level >= Level::TEAMS && view.namespaces.len() > 2 {
-            let _ = out.try_send((None, frame::encode(&Message::Demands(demands))));
-        }
-    }
+/// Returns the message with a report for another member.
+pub(super) fn encode_report(report: DirectReport) -> Bytes {
+    frame::encode(&Message::Report(Box::new(report)))
 }
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as

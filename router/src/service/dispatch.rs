@@ -133,6 +133,9 @@ impl RouterState {
         if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
         }
+        if let Some(limit) = view.disk_quota(record.id).filter(|_| request.op.is_write()) {
+            Box::pin(self.check_disk_quota(&record, limit, request)).await?;
+        }
         let quota = view.terms.get(&record.id).map(|terms| terms.record.quota);
         let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some() && request.op.is_write()) {
             Some(quota) => Some(Box::pin(self.reserve(&record, quota, request, deadline)).await?),
@@ -212,7 +215,11 @@ impl RouterState {
         for fresh in [false, true] {
             if fresh {
                 let known = self.view().namespace(&request.namespace).is_some();
-                let patience = if known { deadline.min(Instant::now() + CATALOG_WAIT) } else { deadline };
+                let patience = if known {
+                    deadline.min(Instant::now() + CATALOG_WAIT + self.catalog_margin())
+                } else {
+                    deadline
+                };
                 if let Err(error) = Box::pin(self.refresh(patience)).await {
                     // The catalog has no quorum, which says nothing about the namespace.
                     let why = format!(

@@ -8,11 +8,13 @@
 //! | `local_view` | the catalog as this node's replica has applied it |
 //! | `dispatch` | the way of a request to a replica, also during a switch |
 //! | `reconcile` | makes the local replicas match the catalog |
+//! | `direct_reports` | the reports between distant members during a switch |
 //! | `system_group` | the catalog's own replica on this node |
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `feature_level` | this node's part in raising the feature level |
 //! | `audit` | the entries of the audit log that the catalog gets |
 //! | `reservations` | the quotas of bytes and keys |
+//! | `storage` | the disk space of namespaces, its quota, and reads that take long |
 //! | `timestamps` | numbers that rise across the cluster |
 //! | `watch` | the changes after a position, in both modes |
 //! | `switch_status`, `metrics` | reports for operators |
@@ -20,6 +22,7 @@
 
 mod admission;
 mod audit;
+mod direct_reports;
 mod dispatch;
 mod feature_level;
 mod local_view;
@@ -30,6 +33,7 @@ mod reservations;
 mod router;
 mod sessions;
 mod state;
+mod storage;
 mod switch_status;
 mod system_group;
 mod timestamps;
@@ -64,7 +68,7 @@ async fn run(
     if let Err(error) = system_group::create(&inner, &founders).await {
         return inner.fatal(&error.into());
     }
-    let out = link.out.clone();
+
     tokio::select! {
         biased;
         error = system_group::follow(&inner) => error,
@@ -74,6 +78,5 @@ async fn run(
         error = feature_level::run(&inner) => error,
         error = timestamps::serve(&inner, requests) => error,
         error = audit::write_refusals(&inner) => error,
-        error = admission::broadcast_demands(&inner, out) => error,
     }
 }

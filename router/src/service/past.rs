@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use duet_engine_strong::{Past, PastPage};
+use duet_engine_strong::{Handle as Strong, Past, PastPage};
 use duet_proto::{
     ActionResult, Answer, BatchResult, EpochId, Error, ItemScan, KeyRange, Meta, Mode, Outcome, ScanLimit, Stamp,
 };
@@ -27,8 +27,10 @@ impl RouterState {
         count: bool,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let read = || self.strong.page_at(record.id, record.epoch, range, revision, limit, count);
-        self.as_of(record, revision, deadline, read, |PastPage { records, more, total }| {
+        let (id, epoch, range) = (record.id, record.epoch, range.clone());
+        let is_long = count && range.only_key().is_none();
+        let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
+        self.as_of(record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
             let mut read = ActionResult::read(records, more, limit.keys_only);
             if let ActionResult::Read { total: counted, .. } = &mut read {
                 *counted = total;
@@ -46,17 +48,19 @@ impl RouterState {
         revision: u64,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let read = || self.strong.items_at(EpochId { namespace: record.id, epoch: record.epoch }, scan, revision);
-        self.as_of(record, revision, deadline, read, |page| page.map(Outcome::Items)).await
+        let (id, scan) = (EpochId { namespace: record.id, epoch: record.epoch }, scan.clone());
+        let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
+        self.as_of(record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
     }
 
     /// Reads the past, as soon as this member has the revision.
-    async fn as_of<T>(
+    async fn as_of<T: Send + 'static>(
         &self,
         record: &NamespaceRecord,
         revision: u64,
         deadline: Instant,
-        read: impl Fn() -> Result<Past<T>, StoreError>,
+        is_long: bool,
+        read: impl Fn(&Strong) -> Result<Past<T>, StoreError> + Clone + Send + 'static,
         outcome: impl FnOnce(T) -> Result<Outcome, Error>,
     ) -> Result<Answer, Error> {
         if record.mode == Mode::Eventual {
@@ -64,7 +68,11 @@ impl RouterState {
         }
         let (id, epoch) = (record.id, record.epoch);
         loop {
-            match read().map_err(|error| error.at(self.config.me))? {
+            let past = match is_long {
+                true => self.long_read(id, read.clone()).await?,
+                false => read(&self.strong).map_err(|error| error.at(self.config.me))?,
+            };
+            match past {
                 Past::Found(found) => {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
                     return Ok(Answer {

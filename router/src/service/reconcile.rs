@@ -116,7 +116,7 @@ impl EngineError {
 pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
     let mut known_peers = None;
     let groups = inner.strong.groups().into_iter().map(|group| group.id.namespace);
-    let spaces = inner.eventual.replicas().into_iter().map(|reservations| reservations.id.namespace);
+    let spaces = inner.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
     // A deleted namespace may have left only late writes.
     let late = inner.eventual.with_stash().unwrap_or_default();
     let mut queue = Queue::default();
@@ -125,6 +125,7 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
     loop {
         let now = Instant::now();
         inner.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
+        inner.gate.set_catalog_margin(inner.catalog_margin());
         let current_peers = inner.peers(&inner.view());
         if known_peers.as_ref() != Some(&current_peers) {
             peers(&current_peers);
@@ -215,7 +216,7 @@ async fn may_remove(inner: &RouterState, view: &View, id: NamespaceId) -> bool {
     if !exists || !view.is_active(inner.config.me) {
         return true;
     }
-    if inner.refresh(Instant::now() + LATER).await.is_err() {
+    if inner.refresh(Instant::now() + LATER + inner.catalog_margin()).await.is_err() {
         return false;
     }
     let view = inner.view();
@@ -227,11 +228,12 @@ async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), Eng
         inner.strong.remove(group.id.namespace, group.id.epoch).await?;
         tracing::info!(namespace = %group.name, id = %group.id, "removed a replica");
     }
-    for reservations in inner.eventual.replicas_of(id) {
-        inner.eventual.remove(reservations.id).await?;
-        tracing::info!(namespace = %reservations.name, id = %reservations.id, "removed an eventual replica");
+    for replica in inner.eventual.replicas_of(id) {
+        inner.eventual.remove(replica.id).await?;
+        tracing::info!(namespace = %replica.name, id = %replica.id, "removed an eventual replica");
     }
     inner.strong.end_feed(id);
+    inner.meters.forget(id);
     Ok(())
 }
 

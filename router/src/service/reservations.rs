@@ -3,6 +3,9 @@
 //! The engines count the records in the same step in which they change them. A write passes if these counts, the writes under
 //! way on this node, and its own growth fit the quota. Near the quota, the router reads what the write replaces, so a write
 //! that frees space or needs none always passes. Nothing is remembered, so there is no alarm to reset.
+//!
+//! A write of several keys may pay for one with the space of another. Near the quota, such a write runs alone. Otherwise many
+//! of them would count the same freed space.
 
 use std::{collections::BTreeMap, ops::Add};
 
@@ -12,7 +15,10 @@ use duet_proto::{
     NamespaceId, NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::Instant;
+use tokio::{
+    sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard},
+    time::Instant,
+};
 
 use super::RouterState;
 use crate::catalog::NamespaceRecord;
@@ -57,6 +63,9 @@ pub(super) struct Reserved<'a> {
     id: NamespaceId,
     growth: Growth,
 }
+
+/// The turn of a write under way: beside others, or alone.
+pub(super) type WriteTurn = (Option<OwnedRwLockReadGuard<()>>, Option<OwnedRwLockWriteGuard<()>>);
 
 impl QuotaReservations {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
@@ -112,7 +121,9 @@ impl RouterState {
         quota: Quota,
         request: &DataRequest,
         deadline: Instant,
-    ) -> Result<Reserved<'_>, Error> {
+    ) -> Result<(Reserved<'_>, WriteTurn), Error> {
+        let writes = self.meters.of(record.id).writes.clone();
+        let mut turn = (Some(writes.clone().read_owned().await), None);
         let stored = || {
             let amount = self.amount(record.id);
             // While the replica measures its size, the last known one must do.
@@ -127,9 +138,17 @@ impl RouterState {
             planted_bug!(
                 self,
                 SpaceNotReserved,
-                return Ok(Reserved { reservations: &self.reservations, id: record.id, growth: Growth::default() })
+                return Ok((
+                    Reserved { reservations: &self.reservations, id: record.id, growth: Growth::default() },
+                    turn
+                ))
             );
-            return Ok(reserved);
+            return Ok((reserved, turn));
+        }
+        let mut values = replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_)));
+        if values.next().is_some_and(|first| values.any(|other| other != first)) {
+            drop(turn);
+            turn = (None, Some(writes.write_owned().await));
         }
         let mut sizes = Vec::with_capacity(replaced.len());
         for (at, read) in replaced.iter().enumerate() {
@@ -143,8 +162,11 @@ impl RouterState {
         }
         let mut sizes = sizes.into_iter();
         let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-        let reserved = self.reservations.reserve(record.id, quota, exact, stored);
-        reserved.map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
+        let hidden = self.hidden(record).await?;
+        let reserved = self.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+        reserved
+            .map(|reserved| (reserved, turn))
+            .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
     }
 
     /// Returns the size of a replaced value, if it exists.

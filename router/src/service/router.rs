@@ -8,8 +8,8 @@ use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, DiskId, Error, Level, NamespaceId,
-    NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, Topology,
-    UpgradeInfo, Usage, limits, planted_bug,
+    NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, RoundTrips,
+    Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -54,6 +54,8 @@ pub struct Config {
     pub secret: Secret,
     /// The settings of the gate for clients.
     pub gate: duet_gate::Config,
+    /// The round trips to distant nodes.
+    pub round_trips: RoundTrips,
     /// The bug that the simulation has planted.
     pub planted: Option<crate::Planted>,
 }
@@ -87,7 +89,7 @@ impl Router {
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
         let (timestamp_requests, requests) = mpsc::unbounded_channel();
         let inner = Arc::new_cyclic(|me| {
-            RouterState::new(config, strong, eventual, clock, committer, timestamp_requests, me.clone())
+            RouterState::new(config, (strong, eventual), &link, clock, committer, timestamp_requests, me.clone())
         });
         if let Err(error) = inner.catch_up(u64::MAX) {
             // The future meets the same error and returns it.
@@ -222,11 +224,16 @@ impl Router {
     }
 
     async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
-        let (strong, node) = (self.inner.strong.clone(), self.inner.config.me);
         let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        let counted = tokio::task::spawn_blocking(move || strong.recount(id)).await;
-        let counted = counted.map_err(|error| Error::Internal { node, why: error.to_string() })?;
-        Ok(Response::Recount(Box::new(counted.map_err(|error| error.at(node))?)))
+        Ok(Response::Recount(Box::new(self.inner.long_read(id, move |strong| strong.recount(id)).await?)))
+    }
+
+    /// Returns the disk space of a namespace on this node, or that of all namespaces with a quota.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn storage(&self, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
+        self.inner.storage(&self.view(), only).await
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.

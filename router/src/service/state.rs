@@ -25,8 +25,8 @@ use tokio::{
 };
 
 use super::{
-    Config, Founder, Metrics, local_view::LocalView, reconcile::EngineError, reservations::QuotaReservations,
-    timestamps::TimestampRequest, write_ids::WriteIds,
+    Config, Founder, Metrics, direct_reports::DirectReports, local_view::LocalView, reconcile::EngineError,
+    reservations::QuotaReservations, storage::Meters, timestamps::TimestampRequest, write_ids::WriteIds,
 };
 use crate::catalog::{
     Key, NodeState, View, namespace_info,
@@ -44,7 +44,9 @@ pub(crate) struct RouterState {
     pub(crate) committer: Committer,
     pub(crate) gate: Arc<Gate>,
     pub(super) reservations: QuotaReservations,
+    pub(super) meters: Meters,
     pub(super) local_view: LocalView,
+    pub(super) direct_reports: DirectReports,
     /// Notified when a local replica was created or removed, or accepts writes again.
     pub(crate) replicas_changed: Notify,
     /// Notified when there is something to reconcile.
@@ -75,8 +77,8 @@ pub(super) type Connected = Box<dyn Fn() -> Vec<NodeId> + Send + Sync>;
 impl RouterState {
     pub(super) fn new(
         config: Config,
-        strong: Strong,
-        eventual: Eventual,
+        (strong, eventual): (Strong, Eventual),
+        link: &super::PeerLink,
         clock: Arc<NodeClock>,
         committer: Committer,
         timestamp_requests: mpsc::UnboundedSender<TimestampRequest>,
@@ -88,10 +90,11 @@ impl RouterState {
             Box::pin(async move { inner?.refresh(deadline).await })
         });
         let planted = if let Some(crate::Planted::Gate(bug)) = config.planted { Some(bug) } else { None };
-        let gate = duet_gate::Config { planted, ..config.gate.clone() };
+        let gate = duet_gate::Config { planted, activity: committer.activity(), ..config.gate.clone() };
         RouterState {
             gate: Gate::new(node, gate, Arc::new(View::default()), move || time.now_ms(), refresh),
             reservations: QuotaReservations::default(),
+            meters: Meters::default(),
             tenants: tokio::sync::Mutex::default(),
             required: watch::Sender::new(config.start.level),
             timestamp_requests,
@@ -103,6 +106,7 @@ impl RouterState {
             config,
             metrics: Mutex::default(),
             local_view: LocalView::default(),
+            direct_reports: DirectReports::new(node, &link.out),
             replicas_changed: Notify::new(),
             work: Notify::new(),
             dirty: Mutex::default(),
@@ -115,6 +119,11 @@ impl RouterState {
 
     pub(crate) fn view(&self) -> Arc<View> {
         self.local_view.load()
+    }
+
+    /// Returns the time by which a request to the catalog may take longer because nodes are distant.
+    pub(super) fn catalog_margin(&self) -> Duration {
+        3 * self.config.round_trips.longest(self.view().nodes.keys())
     }
 
     /// Updates the view to the state of the catalog at the time of the call, or a later one.
@@ -276,6 +285,7 @@ impl RouterState {
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
             Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
             Goal::Policy(id) => Ok(Response::Policy(Box::new(view.namespace_policy(id)))),
+            Goal::DefaultQuotas => Ok(Response::DefaultQuotas(view.defaults().to_vec())),
             Goal::Safeguards(name) => Ok(Response::Safeguards(view.safeguards_of(&name))),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);

@@ -150,6 +150,7 @@ impl Cluster {
             process: Process { boot: start.boot, word: self.bought },
             secret: Default::default(),
             gate: Default::default(),
+            round_trips: Default::default(),
             #[cfg(feature = "planted")]
             planted: self.planted,
         };

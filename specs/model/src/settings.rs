@@ -22,6 +22,10 @@ pub enum Setting {
     ThreeCopies,
     /// Eventual to strong: five members, two copies, E may be excluded, one attempt.
     FiveMembers,
+    /// Like `OneCopy`, with the short attempts of distant members.
+    DistantOneCopy,
+    /// The same for `TwoCopies`.
+    DistantTwoCopies,
     /// Strong to eventual.
     ToEventual,
     /// Late writes and tombstones.
@@ -48,6 +52,8 @@ impl Setting {
         Setting::TwoCopies,
         Setting::ThreeCopies,
         Setting::FiveMembers,
+        Setting::DistantOneCopy,
+        Setting::DistantTwoCopies,
         Setting::ToEventual,
         Setting::Late,
         Setting::Retry,
@@ -81,6 +87,12 @@ impl Setting {
             Setting::TwoCopies => question.of(&to_strong::two_copies(of(1, 2), rules)),
             Setting::ThreeCopies => question.of(&to_strong::three_copies(of(1, 2), rules)),
             Setting::FiveMembers => question.of(&to_strong::five_members(rules)),
+            Setting::DistantOneCopy => {
+                question.of(&to_strong::ToStrong { short_attempts: true, ..to_strong::one_copy(of(1, 2), rules) })
+            }
+            Setting::DistantTwoCopies => {
+                question.of(&to_strong::ToStrong { short_attempts: true, ..to_strong::two_copies(1, rules) })
+            }
             Setting::ToEventual => question.of(&ToEventual { writes: of(2, 3), rules }),
             Setting::Late => question.of(&Late { writes: of(2, 3), proposals: of(2, 3), rules }),
             Setting::Retry => question.of(&Retry { tries: of(3, 4), rules }),
@@ -140,6 +152,8 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::SealAtMajority, Setting::ToEventual, to_eventual::KEPT),
     (Rule::InstallReplaces, Setting::ToEventual, to_eventual::RESURRECTED),
     (Rule::EnoughForCopies, Setting::OneCopy, to_strong::READS),
+    (Rule::EnoughForCopies, Setting::DistantOneCopy, to_strong::READS),
+    (Rule::Cas, Setting::DistantTwoCopies, to_strong::AGREE),
     (Rule::EnoughForMajority, Setting::ThreeCopies, to_strong::LOST),
     (Rule::WithoutKeepsCount, Setting::FiveMembers, to_strong::READS),
     (Rule::FenceDurable, Setting::OneCopy, to_strong::LOST),

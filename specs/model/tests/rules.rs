@@ -50,6 +50,8 @@ settings! {
     two_copies: TwoCopies;
     three_copies: ThreeCopies;
     five_members: FiveMembers;
+    distant_one_copy: DistantOneCopy;
+    distant_two_copies: DistantTwoCopies;
     to_eventual: ToEventual;
     late: Late;
     retry: Retry;

@@ -2,58 +2,61 @@
 
 use std::{sync::Arc, thread};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{CompactOptions, DB};
 
 use super::handle;
-use crate::{Batch, Edit, Family, layout};
+use crate::{Batch, Edit, Family, RowRange, layout};
 
 /// The number of ranges that are remembered separately.
 const RANGES: usize = 256;
 
-/// Rows of a family, from the first key to the second.
-type Range = (Family, Bytes, Bytes);
-
 /// Ranges of deleted rows that may still be in table files.
 #[derive(Default)]
 pub(super) struct Reclaimer {
-    ranges: Arc<Mutex<Vec<Range>>>,
+    ranges: Arc<Mutex<Vec<RowRange>>>,
     /// The thread that compacts the ranges. The database must not be closed on that thread.
     compaction: Mutex<Option<thread::JoinHandle<()>>>,
 }
 
 impl Reclaimer {
-    /// Remembers the records that a batch deletes, with or without a tombstone, and the log entries
-    /// that it removes.
+    /// Remembers the rows that a batch deletes, with or without a tombstone.
     pub(super) fn note(&self, batch: &Batch) {
         let deleted = batch.edits().iter().filter_map(|edit| match edit {
             Edit::Put(Family::Data, key, row) if layout::is_tombstone(row) => Some((Family::Data, key, key)),
             Edit::Delete(Family::Data, key) => Some((Family::Data, key, key)),
-            Edit::DeleteRange(family @ (Family::Data | Family::RaftLog), from, to) => Some((*family, from, to)),
-            _ => None,
+            Edit::DeleteRange(family, from, to) => Some((*family, from, to)),
+            Edit::Put(..) | Edit::Delete(..) => None,
         });
-        let mut deleted = deleted.peekable();
+        // Most writes delete some rows of the other families, so one range for each family must do.
+        let spans = Family::ALL.into_iter().filter(|family| *family != Family::Data).filter_map(|family| {
+            let keys = batch.edits().iter().filter_map(|edit| match edit {
+                Edit::Delete(of, key) if *of == family => Some((key, key)),
+                _ => None,
+            });
+            keys.reduce(|(from, to), (key, _)| (from.min(key), to.max(key))).map(|(from, to)| (family, from, to))
+        });
+        let mut deleted = deleted.chain(spans).peekable();
         if deleted.peek().is_some() {
             let mut ranges = self.ranges.lock();
             deleted.for_each(|(family, from, to)| note(&mut ranges, (family, from.clone(), to.clone())));
         }
     }
 
-    /// Compacts the tables with deleted rows. A flush may have to wait for others, so this runs on
+    /// Compacts the tables with deleted rows, or `only` some ranges. A flush may have to wait for others, so this runs on
     /// its own thread.
-    pub(super) fn reclaim(&self, db: &Arc<DB>) {
+    pub(super) fn reclaim(&self, db: &Arc<DB>, only: Option<&[RowRange]>) {
         let mut compaction = self.compaction.lock();
         if compaction.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
-        let ranges = std::mem::take(&mut *self.ranges.lock());
+        let ranges = only.map_or_else(|| std::mem::take(&mut *self.ranges.lock()), Vec::from);
         if ranges.is_empty() {
             return;
         }
         let (db, again) = (db.clone(), self.ranges.clone());
         let compact = move || {
-            for family in [Family::RaftLog, Family::Data] {
+            for family in Family::ALL {
                 let mut ranges = ranges.iter().filter(|(of, ..)| *of == family).peekable();
                 let (Ok(handle), true) = (handle(&db, family), ranges.peek().is_some()) else { continue };
                 if db.flush_cf(handle).is_err() {
@@ -83,11 +86,11 @@ impl Reclaimer {
 }
 
 /// Adds a range. If there are too many, neighbouring ranges are joined.
-fn note(ranges: &mut Vec<Range>, range: Range) {
+fn note(ranges: &mut Vec<RowRange>, range: RowRange) {
     ranges.push(range);
     if ranges.len() > RANGES {
         ranges.sort_unstable();
-        let mut joined: Vec<Range> = Vec::with_capacity(RANGES);
+        let mut joined: Vec<RowRange> = Vec::with_capacity(RANGES);
         for pair in ranges.chunks(2) {
             match pair {
                 [(one, from, to), (other, _, end)] if one == other => {

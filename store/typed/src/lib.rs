@@ -26,6 +26,7 @@
 //! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
 //! | `late.rs` | finds the late rows that a later epoch has superseded |
 //! | `sweep.rs` | removes the rows that no reader needs |
+//! | `hidden.rs` | counts those rows until then |
 //! | `events.rs` | turns changes of rows into events for watchers |
 //! | `ledger.rs` | for tests: a workload, and the checks of its results |
 //!
@@ -36,6 +37,7 @@
 
 mod edit;
 mod events;
+mod hidden;
 mod late;
 #[cfg(feature = "ledger")]
 pub mod ledger;
@@ -47,6 +49,7 @@ mod sweep;
 
 pub use edit::{Changes, Context, Deleted, Editor};
 pub use events::{events, notice};
+pub use hidden::hidden;
 pub use late::is_superseded;
 pub use planted::Planted;
 pub use read::{check_plain, get, page, read};

@@ -31,13 +31,15 @@ enum Benchmark {
     Etcd(Options),
     /// Compare Duet's etcd API with etcd, with the same client
     EtcdApi(Options),
+    /// Compare Duet with etcd over slow links; needs root
+    Distant(Options),
     /// Compare eventual namespaces with redis
     Redis(Options),
     /// Compare many records and namespaces with few
     Scale(Options),
     /// Show the busiest driver and thread of a node
     Shares(Options),
-    /// Measure a quiet tenant beside one that sends all it can
+    /// Measure a quiet tenant and one that sends all it can, alone and together
     Tenants(Options),
     /// Measure the time that the messages and disk syncs of a request take by themselves
     Floor(floor::Args),
@@ -66,6 +68,7 @@ fn main() -> Result<()> {
         match benchmark {
             Benchmark::Etcd(options) => etcd::run(options.resolved()).await,
             Benchmark::EtcdApi(options) => etcd_api::run(options.resolved()).await,
+            Benchmark::Distant(options) => benchmarks::distant::run(options.resolved()).await,
             Benchmark::Redis(options) => redis::run(options.resolved()).await,
             Benchmark::Scale(options) => scale::run(options.resolved()).await,
             Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,

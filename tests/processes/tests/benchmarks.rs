@@ -27,8 +27,13 @@ fn brief(name: &str, folder: &TempDir) -> Result<Command> {
 
 /// Runs a short comparison.
 fn measured(name: &str) -> Result<Value> {
+    measured_only(name, "")
+}
+
+/// The same for the loads whose names contain a text.
+fn measured_only(name: &str, only: &str) -> Result<Value> {
     let folder = TempDir::with_prefix("duet-bench-")?;
-    let output = brief(name, &folder)?.output().context("starting it")?;
+    let output = brief(name, &folder)?.args(["--only", only]).output().context("starting it")?;
     let (shown, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{}\n{shown}\n{errors}", output.status);
     ensure!(shown.contains("ratio (min to max)") && !shown.contains("not measured"), "{shown}");
@@ -69,7 +74,12 @@ fn eventual_namespaces_beside_redis() -> Result<()> {
 
 #[test]
 fn a_quiet_tenant_beside_a_busy_one() -> Result<()> {
-    complete(&measured("tenants")?, 5, 10)
+    complete(&measured_only("tenants", "strong")?, 6, 10)
+}
+
+#[test]
+fn beside_etcd_over_slow_links() -> Result<()> {
+    complete(&measured_only("distant", "80 ms")?, 2, 4)
 }
 
 #[test]

@@ -41,7 +41,7 @@ const SILENCE_CHECKS: u32 = 4;
 const COPY_CHECK_TIME: Duration = Duration::from_millis(700);
 /// The largest greeting of a peer, with all positions that it knows.
 const PEER_GREETING: usize = 64 << 10;
-/// The time for one attempt. It is short, so that a healed network is noticed soon.
+/// The time for the first answer to an attempt. It is short, so that a healed network is noticed soon.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The greeting of the connecting side in protocol version 1. The other side answers with
@@ -86,28 +86,49 @@ struct DiskGreeting {
 pub(super) struct Introduction {
     pub(super) process: Option<Process>,
     pub(super) start: Option<Beginning>,
+    /// Whether it accepts a stream for each flow.
+    pub(super) all_flows: bool,
 }
 
 /// The certificates for connections to peers, and the list of revoked ones. Both can be replaced.
 #[derive(Debug)]
-pub(crate) struct PeerTls(Mutex<(quinn::ClientConfig, Revoked)>);
+pub(crate) struct PeerTls(Mutex<Certificates>);
+
+#[derive(Debug)]
+struct Certificates {
+    client: quinn::ClientConfig,
+    tls: Tls,
+    renewals: u64,
+}
 
 impl PeerTls {
     pub(crate) fn new(tls: &Tls, limits: &Limits, build: &Build) -> Result<PeerTls, TlsError> {
-        Ok(PeerTls(Mutex::new((PeerTls::config(tls, limits, build)?, tls.revoked().clone()))))
+        let client = PeerTls::config(tls, limits, build)?;
+        Ok(PeerTls(Mutex::new(Certificates { client, tls: tls.clone(), renewals: 0 })))
     }
 
     pub(crate) fn renew(&self, tls: &Tls, limits: &Limits, build: &Build) -> Result<(), TlsError> {
-        *self.lock() = (PeerTls::config(tls, limits, build)?, tls.revoked().clone());
+        let (client, mut current) = (PeerTls::config(tls, limits, build)?, self.lock());
+        *current = Certificates { client, tls: tls.clone(), renewals: current.renewals + 1 };
         Ok(())
     }
 
     pub(crate) fn revoked(&self) -> Revoked {
-        self.lock().1.clone()
+        self.lock().tls.revoked().clone()
+    }
+
+    /// Returns how often the certificates were replaced.
+    pub(super) fn renewals(&self) -> u64 {
+        self.lock().renewals
+    }
+
+    /// See [`Tls::trusts`].
+    pub(super) fn trusts(&self, connection: &Connection) -> bool {
+        self.lock().tls.trusts(connection)
     }
 
     fn client(&self) -> quinn::ClientConfig {
-        self.lock().0.clone()
+        self.lock().client.clone()
     }
 
     fn config(tls: &Tls, limits: &Limits, build: &Build) -> Result<quinn::ClientConfig, TlsError> {
@@ -116,7 +137,7 @@ impl PeerTls {
         Ok(client)
     }
 
-    fn lock(&self) -> MutexGuard<'_, (quinn::ClientConfig, Revoked)> {
+    fn lock(&self) -> MutexGuard<'_, Certificates> {
         self.0.lock()
     }
 }
@@ -199,7 +220,11 @@ impl Inner {
         }
         self.check_process(node, theirs.process).await?;
         let start = disk.map(|disk| self.check_disk(node, theirs.process, disk)).transpose()?;
-        Ok(Introduction { process: Some(theirs.process), start })
+        Ok(Introduction {
+            process: Some(theirs.process),
+            start,
+            all_flows: theirs.build.newest >= Level::DISTANT_SITES,
+        })
     }
 
     /// Learns the positions that a peer knows, and refuses the peer if its disk has gone back in
@@ -247,7 +272,7 @@ impl Inner {
         let Some(earlier) = self.state().peers.get(&node).and_then(|peer| peer.other_process(process)) else {
             return Ok(());
         };
-        if timeout(COPY_CHECK_TIME, answers(&earlier)).await == Ok(true) {
+        if timeout(COPY_CHECK_TIME + 2 * self.distances.to(node), answers(&earlier)).await == Ok(true) {
             tracing::error!(peer = %node, "two processes run with the identity of this node; the later one is refused");
             return Err(Refusal::Copied);
         }
@@ -288,7 +313,7 @@ impl Inner {
                     continue;
                 }
             };
-            match timeout(DIAL_TIMEOUT.min(self.config.limits.handshake), self.greet(node, connecting)).await {
+            match self.greet_in_time(node, connecting).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(refusal)) => {
                     self.config.counters.refused(refusal);
@@ -298,6 +323,18 @@ impl Inner {
             }
         }
         Err(why)
+    }
+
+    /// Greets a peer. The time until its first answer shows how long the rest may take.
+    async fn greet_in_time(
+        self: &Arc<Self>,
+        node: NodeId,
+        mut connecting: quinn::Connecting,
+    ) -> Result<Result<(), Refusal>, tokio::time::error::Elapsed> {
+        let (began, longest) = (Instant::now(), self.config.limits.handshake);
+        // The greeting reports a failure.
+        drop(timeout(longest.min(DIAL_TIMEOUT + 2 * self.distances.to(node)), connecting.handshake_data()).await?);
+        timeout(longest.min(DIAL_TIMEOUT + 6 * began.elapsed()), self.greet(node, connecting)).await
     }
 
     async fn greet(self: &Arc<Self>, node: NodeId, connecting: quinn::Connecting) -> Result<(), Refusal> {

@@ -9,7 +9,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duet_proto::{
-    NodeId, Process, frame,
+    Flow, NodeId, Process, frame,
     limits::{NODES, PEER_FRAME},
 };
 use quinn::Connection;
@@ -24,6 +24,7 @@ use super::{
     Inner, Lane,
     dial::{DIAL_TIMEOUT, Introduction},
     disks::{Beginning, Position},
+    streams::{self, Streams},
 };
 use crate::{
     Limits, Refusal, config,
@@ -37,6 +38,9 @@ use crate::{
 /// network.
 const REPLACED_LINK_TIME: Duration = Duration::from_secs(5);
 
+/// The part of the greatest age after which the certificates are checked again. If they pass, the age begins anew, so the
+/// connection keeps its congestion window.
+const CHECK_AGE: f64 = 0.5;
 /// The part of the greatest age after which the connecting side opens a new connection.
 const RENEW_AGE: f64 = 2.0 / 3.0;
 /// The same for the other side, in case the first one failed to do so.
@@ -69,7 +73,7 @@ pub(super) struct Peer {
     pub(super) start: Option<Beginning>,
     /// The remote address of its last connection.
     pub(super) seen: Option<SocketAddr>,
-    pub(super) lanes: [Arc<Outbox>; Lane::ALL.len()],
+    pub(super) streams: Streams,
     /// The tasks that send the lanes. Each ends when all of its messages have arrived.
     pumps: JoinSet<()>,
     pub(super) links: Vec<Link>,
@@ -86,20 +90,29 @@ pub(super) struct Link {
     /// Whether the peer reads positions of disks.
     positions: bool,
     since: Instant,
+    /// When the certificates last passed their check.
+    checked: Instant,
+    /// How often the certificates of this node had been replaced when the connection began.
+    renewals: u64,
     /// The number of received datagrams, and when it last increased.
     heard: (u64, Instant),
 }
 
 impl Link {
+    fn is(&self, connection: &Connection) -> bool {
+        self.connection.stable_id() == connection.stable_id()
+    }
+
     /// Returns when to replace the connection because it is old, or because the peer is silent.
-    fn renewal_time(&mut self, limits: &Limits) -> Instant {
+    fn renewal_time(&mut self, limits: &Limits, round_trip: Duration) -> Instant {
         let received = self.connection.stats().udp_rx.datagrams;
         if received > self.heard.0 {
             self.heard = (received, Instant::now());
         }
         let (age, silence) =
             if self.called { (RENEW_AGE, RENEW_SILENCE) } else { (RENEW_AGE_OTHER_SIDE, RENEW_SILENCE_OTHER_SIDE) };
-        (self.since + limits.max_age.mul_f64(age)).min(self.heard.1 + limits.keep_alive.mul_f64(silence))
+        let silence = limits.keep_alive.mul_f64(silence) + 3 * round_trip;
+        (self.checked + limits.max_age.mul_f64(age)).min(self.heard.1 + silence)
     }
 
     /// Closes a replaced connection after the messages under way have arrived.
@@ -120,7 +133,7 @@ impl Peer {
 
     /// Accepts no further messages. The returned tasks end when all queued messages have arrived.
     pub(super) fn finish(&mut self) -> JoinSet<()> {
-        self.lanes.iter().for_each(|lane| lane.close());
+        self.streams.queues().for_each(|queue| queue.close());
         std::mem::take(&mut self.pumps)
     }
 }
@@ -130,7 +143,7 @@ impl Drop for Peer {
         if let Some(dial_task) = &self.dial_task {
             dial_task.abort();
         }
-        self.lanes.iter().for_each(|lane| lane.close());
+        self.streams.queues().for_each(|queue| queue.close());
         self.links.iter().for_each(|link| Refusal::Done.close(&link.connection));
     }
 }
@@ -149,7 +162,7 @@ impl Inner {
         node: NodeId,
         connection: Connection,
         called: bool,
-        Introduction { process, start }: Introduction,
+        Introduction { process, start, all_flows }: Introduction,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         if state.stopped {
@@ -164,11 +177,24 @@ impl Inner {
         let peer = state.peers.entry(node).or_default();
         peer.seen = Some(connection.remote_address());
         peer.start = start;
+        peer.streams.set_all_accepted(all_flows);
+        config::allow_streams(&connection, peer.streams.queues().len());
+        self.distances.note(node, connection.rtt());
         let (since, positions) = (Instant::now(), start.is_some());
-        let link =
-            Link { serial, connection: connection.clone(), called, process, positions, since, heard: (0, since) };
+        let link = Link {
+            serial,
+            connection: connection.clone(),
+            called,
+            process,
+            positions,
+            since,
+            checked: since,
+            renewals: self.config.tls.renewals(),
+            heard: (0, since),
+        };
         peer.links.extract_if(.., |old| old.process != process).for_each(Link::close_later);
-        let crossed = |other: &Link| other.called != called && other.since.elapsed() < DIAL_TIMEOUT;
+        let dial_time = DIAL_TIMEOUT + 2 * self.distances.to(node);
+        let crossed = |other: &Link| other.called != called && other.since.elapsed() < dial_time;
         if called == (self.config.me > node) && peer.links.last().is_some_and(crossed) {
             link.close_later();
         } else {
@@ -183,8 +209,7 @@ impl Inner {
         if config::signals(&self.config.build) {
             tokio::spawn(receive_signals(self.clone(), node, connection.clone()));
         }
-        let ends = since + self.config.limits.max_age;
-        tokio::spawn(watch(self.clone(), node, connection.clone(), serial, ends));
+        tokio::spawn(watch(self.clone(), node, connection.clone(), since));
         // `Endpoint::renew` does not see peers whose greeting was still under way.
         if tls::is_revoked(&connection, &self.config.tls.revoked()) { Err(Refusal::Revoked) } else { Ok(()) }
     }
@@ -193,34 +218,31 @@ impl Inner {
     fn send_on(self: &Arc<Self>, node: NodeId, peer: &mut Peer) {
         peer.changed.notify_one();
         let Some(link) = peer.links.last() else {
-            peer.lanes.iter().for_each(|lane| lane.clear());
+            peer.streams.queues().for_each(|queue| queue.clear());
             return;
         };
         while peer.pumps.try_join_next().is_some() {}
-        for lane in Lane::ALL {
-            let outbox = peer.lanes[lane as usize].clone();
+        for (stream, outbox) in peer.streams.accepted() {
             outbox.set_taker(link.serial);
             let connection = (link.connection.clone(), link.positions);
-            peer.pumps.spawn(pump(self.clone(), node, lane, outbox, link.serial, connection));
+            peer.pumps.spawn(pump(self.clone(), node, *stream, outbox.clone(), link.serial, connection));
         }
     }
 
     /// Removes a connection that has ended.
-    fn lost(self: &Arc<Self>, node: NodeId, serial: u64) {
+    fn lost(self: &Arc<Self>, node: NodeId, connection: &Connection) {
         let mut state = self.state();
         state.serial += 1;
         let fresh = state.serial;
         let Some(peer) = state.peers.get_mut(&node) else { return };
-        let was_last = peer.links.last().is_some_and(|link| link.serial == serial);
-        peer.links.retain(|link| link.serial != serial);
+        let was_last = peer.links.last().is_some_and(|link| link.is(connection));
+        peer.links.retain(|link| !link.is(connection));
         if !was_last {
             return;
         }
         if let Some(link) = peer.links.last_mut() {
             // The first writers of this link have ended. New ones need a new serial number.
             link.serial = fresh;
-            let ends = link.since + self.config.limits.max_age;
-            tokio::spawn(watch(self.clone(), node, link.connection.clone(), fresh, ends));
         }
         self.send_on(node, peer);
         if peer.links.is_empty() && peer.addresses.is_empty() {
@@ -228,27 +250,47 @@ impl Inner {
         }
     }
 
+    /// Checks the certificates of a connection again. Returns `false` if a new connection must take its place, or has.
+    fn check_again(&self, node: NodeId, connection: &Connection) -> bool {
+        let (trusted, renewals) = (self.config.tls.trusts(connection), self.config.tls.renewals());
+        let mut state = self.state();
+        let link = state.peers.get_mut(&node).and_then(|peer| peer.links.last_mut());
+        let Some(link) = link.filter(|link| trusted && link.is(connection) && link.renewals == renewals) else {
+            return false;
+        };
+        link.checked = Instant::now();
+        true
+    }
+
+    /// Measures the connection to a peer, and returns its state.
     pub(super) fn link_state(&self, node: NodeId) -> LinkState {
         let mut state = self.state();
         let Some(peer) = state.peers.get_mut(&node) else { return LinkState::Gone };
         match peer.links.last_mut() {
             None => LinkState::Down,
-            Some(link) => LinkState::Up { renew: link.renewal_time(&self.config.limits) },
+            Some(link) => {
+                self.distances.note(node, link.connection.rtt());
+                LinkState::Up { renew: link.renewal_time(&self.config.limits, self.distances.to(node)) }
+            }
         }
     }
 }
 
-/// Sends a lane over one connection, until another one replaces it.
+/// Sends a flow over one connection, until another one replaces it.
 async fn pump(
     inner: Arc<Inner>,
     node: NodeId,
-    lane: Lane,
+    (lane, flow): (Lane, Flow),
     outbox: Arc<Outbox>,
     serial: u64,
     (connection, positions): (Connection, bool),
 ) {
+    let interval = (positions && lane == Lane::Gossip).then_some(POSITION_INTERVAL);
+    if interval.is_none() && !outbox.filled(serial).await {
+        return;
+    }
     let Ok(mut stream) = connection.open_uni().await else { return };
-    stream.set_priority(lane.priority()).ok();
+    stream.set_priority(streams::priority(flow)).ok();
     if write_frame(&mut stream, frame::encode(&LaneHello { lane: lane as u8 })).await.is_err() {
         return;
     }
@@ -259,7 +301,7 @@ async fn pump(
         let synced = inner.config.disk.synced();
         (positions && std::mem::replace(&mut told, synced) < synced).then(|| position_mark(synced))
     };
-    let interval = (positions && lane == Lane::Gossip).then_some(POSITION_INTERVAL);
+
     if outbox.pump(serial, &mut stream, (position, interval), |bytes| add(sent, bytes as u64)).await {
         stream.finish().ok();
         stream.stopped().await.ok();
@@ -325,13 +367,22 @@ async fn receive_lane(
     Ok(())
 }
 
-/// Waits for the end of a connection, and ends it when it reaches the greatest age. Certificates
-/// are checked only when a connection begins.
-async fn watch(inner: Arc<Inner>, node: NodeId, connection: Connection, serial: u64, ends: Instant) {
+/// Waits for the end of a connection. Ends it if its certificates have not passed a check within the greatest age.
+async fn watch(inner: Arc<Inner>, node: NodeId, connection: Connection, mut checked: Instant) {
+    let max_age = inner.config.limits.max_age;
+    let aged = async {
+        loop {
+            sleep_until(checked + max_age.mul_f64(CHECK_AGE)).await;
+            if !inner.check_again(node, &connection) {
+                return sleep_until(checked + max_age).await;
+            }
+            checked = Instant::now();
+        }
+    };
     let error = tokio::select! {
         biased;
         error = connection.closed() => error,
-        () = sleep_until(ends) => {
+        () = aged => {
             if connection.close_reason().is_none() {
                 inner.config.counters.refused(Refusal::Aged);
                 Refusal::Aged.close(&connection);
@@ -344,5 +395,5 @@ async fn watch(inner: Arc<Inner>, node: NodeId, connection: Connection, serial: 
         inner.learn_from_refusal(refusal);
     }
     tracing::info!(peer = %node, %error, "the connection to a peer has ended");
-    inner.lost(node, serial);
+    inner.lost(node, &connection);
 }

@@ -1,4 +1,4 @@
-//! The connections to the other nodes, one for each. Each lane has a stream of its own. While a
+//! The connections to the other nodes, one for each. Each flow has a stream of its own. While a
 //! peer is unreachable, a task keeps trying to connect.
 //!
 //! Each message arrives at most once, and in order as long as the connection lasts. If it breaks,
@@ -7,7 +7,9 @@
 
 mod dial;
 mod disks;
+mod distances;
 mod link;
+mod streams;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +21,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Build, ClusterName, DiskId, Level, NodeId, PeerStatus, Process, limits::PEER_FRAME};
+use duet_proto::{
+    Build, ClusterName, DiskId, Flow, Level, NodeId, PeerStatus, Process, RoundTrips, limits::PEER_FRAME,
+};
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendDatagramError};
 use tokio::{
@@ -41,7 +45,7 @@ use crate::{
     wire::{Outbox, Refused},
 };
 
-/// A class of messages between nodes. Each lane has its own stream and queue, so a slow lane does
+/// A class of messages between nodes. Each lane has its own streams and queues, so a slow lane does
 /// not delay the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Lane {
@@ -61,14 +65,12 @@ impl Lane {
     /// All lanes.
     pub const ALL: [Lane; 5] = [Lane::Raft, Lane::Bulk, Lane::Sync, Lane::Gossip, Lane::Admission];
 
-    /// Returns the priority of the stream. If the connection is the bottleneck, higher ones go
-    /// first.
-    fn priority(self) -> i32 {
+    /// Returns the flow of a message whose sender names none.
+    fn usual_flow(self) -> Flow {
         match self {
-            Lane::Raft => 3,
-            Lane::Gossip | Lane::Admission => 2,
-            Lane::Sync => 1,
-            Lane::Bulk => 0,
+            Lane::Raft | Lane::Gossip | Lane::Admission => Flow::Control,
+            Lane::Sync => Flow::Shared,
+            Lane::Bulk => Flow::Copy,
         }
     }
 
@@ -184,6 +186,7 @@ struct Inner {
     /// Tells whether the catalog contradicts a start of a node.
     is_superseded: OnceLock<Box<IsSuperseded>>,
     disks: Mutex<Disks>,
+    distances: Arc<distances::Distances>,
 }
 
 impl fmt::Debug for Inner {
@@ -224,6 +227,7 @@ impl Peers {
             registered: AtomicBool::new(false),
             is_superseded: OnceLock::new(),
             disks: Mutex::default(),
+            distances: Arc::default(),
         }))
     }
 
@@ -310,7 +314,15 @@ impl Peers {
     /// # Errors
     /// [`SendError`]. The message is then dropped.
     pub fn try_send(&self, node: NodeId, lane: Lane, body: Bytes) -> Result<(), SendError> {
-        let outbox = self.outbox(node, lane, &body)?;
+        self.try_send_in(node, lane, lane.usual_flow(), body)
+    }
+
+    /// Like [`Peers::try_send`], in one of the lane's flows.
+    ///
+    /// # Errors
+    /// [`SendError`]. The message is then dropped.
+    pub fn try_send_in(&self, node: NodeId, lane: Lane, flow: Flow, body: Bytes) -> Result<(), SendError> {
+        let outbox = self.outbox(node, lane, flow, &body)?;
         outbox.push(&body, self.0.config.limits.lane).map(|_| ()).map_err(|refused| match refused {
             Refused::Closed => SendError::Unknown,
             Refused::Full => self.dropped(lane, SendError::Full),
@@ -323,7 +335,7 @@ impl Peers {
     /// # Errors
     /// [`SendError`], except [`SendError::Full`].
     pub async fn send(&self, node: NodeId, lane: Lane, body: Bytes) -> Result<(), SendError> {
-        let outbox = self.outbox(node, lane, &body)?;
+        let outbox = self.outbox(node, lane, lane.usual_flow(), &body)?;
         outbox.push_wait(&body, self.0.config.limits.lane).await.map_err(|_| SendError::Unknown)
     }
 
@@ -383,6 +395,13 @@ impl Peers {
         self.0.signal_outlet.lock().take()
     }
 
+    /// Returns the round trips to the other nodes. They stay up to date.
+    #[must_use]
+    pub fn round_trips(&self) -> RoundTrips {
+        let distances = self.0.distances.clone();
+        RoundTrips::new(move |node| distances.to(node))
+    }
+
     /// Returns the connected nodes, ordered by id.
     #[must_use]
     pub fn connected(&self) -> Vec<NodeId> {
@@ -415,13 +434,13 @@ impl Peers {
         nodes.into_iter().map(status).collect()
     }
 
-    fn outbox(&self, node: NodeId, lane: Lane, body: &Bytes) -> Result<Arc<Outbox>, SendError> {
+    fn outbox(&self, node: NodeId, lane: Lane, flow: Flow, body: &Bytes) -> Result<Arc<Outbox>, SendError> {
         if body.len() > PEER_FRAME {
             return Err(self.dropped(lane, SendError::TooLarge));
         }
         let state = self.0.state();
         let peer = state.peers.get(&node).ok_or(SendError::Unknown)?;
-        if peer.links.is_empty() { Err(SendError::Down) } else { Ok(peer.lanes[lane as usize].clone()) }
+        peer.streams.queue(lane, flow).filter(|_| !peer.links.is_empty()).cloned().ok_or(SendError::Down)
     }
 
     fn dropped(&self, lane: Lane, why: SendError) -> SendError {

@@ -17,6 +17,10 @@ impl Report {
     /// Adds what the nodes say of their connections to each other. `links` lacks the nodes of earlier
     /// versions.
     pub fn add_links(&mut self, links: &BTreeMap<NodeId, Vec<PeerStatus>>) {
+        self.is_distant = links
+            .values()
+            .flatten()
+            .any(|peer| u128::from(peer.rtt_us) >= duet_proto::RoundTrips::DISTANT.as_micros());
         if !self.exists {
             self.problems.push(
                 "the cluster does not exist yet: it begins when all founders run and reach each other over UDP"
@@ -68,7 +72,10 @@ impl Report {
 
     /// Whether nodes may have just started, and are about to connect.
     pub(crate) fn connecting(&self) -> bool {
+        // The handshake with a distant node can take longer than one look.
+        let is_heard = |node: &NodeId| self.nodes.iter().any(|other| other.connected.contains(node));
         !self.cut_links().is_empty()
+            || self.is_distant && self.nodes.iter().any(|node| !node.reachable && is_heard(&node.id))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use duet_client::EachNode;
 use duet_proto::{
-    NamespaceName, Quota, Usage,
+    NamespaceName, NodeId, Quota, Storage, Usage,
     readable::{count, size},
 };
 use serde::Serialize;
@@ -20,13 +20,32 @@ pub struct Used {
     pub bytes: Option<u64>,
     pub keys: Option<u64>,
     pub watches: Option<u64>,
+    pub disk: Option<u64>,
+}
+
+/// All quotas of a namespace.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Quotas {
+    #[serde(flatten)]
+    pub quota: Quota,
+    pub disk: Option<u64>,
 }
 
 /// Returns the quotas and the use of each namespace of which the nodes have told.
-pub fn used(answers: &EachNode<Vec<Usage>>) -> BTreeMap<&NamespaceName, (Quota, Used)> {
-    let mut all = BTreeMap::new();
-    for Usage { namespace, terms, amount, watches, .. } in answers.values().flatten().flatten() {
-        let (_, used) = all.entry(namespace).or_insert((terms.quota, Used::default()));
+pub fn used<'a>(
+    answers: &'a EachNode<Vec<Usage>>,
+    storage: &'a EachNode<Vec<Storage>>,
+) -> BTreeMap<&'a NamespaceName, (Quotas, Used)> {
+    let (mut all, mut hidden) = (BTreeMap::<_, (Quotas, Used)>::new(), BTreeMap::new());
+    for (node, storage) in each(storage) {
+        let (quotas, used) = all.entry(&storage.namespace).or_default();
+        (quotas.disk, used.disk) = (quotas.disk.or(storage.quota), used.disk.max(storage.disk));
+        hidden.insert((node, &storage.namespace), storage.hidden);
+    }
+    for (node, Usage { namespace, terms, amount, watches, .. }) in each(answers) {
+        let (quotas, used) = all.entry(namespace).or_default();
+        let amount = amount.map(|amount| amount.without(hidden.get(&(node, namespace)).copied().unwrap_or_default()));
+        quotas.quota = terms.quota;
         used.bytes = used.bytes.max(amount.and_then(|amount| amount.bytes));
         used.keys = used.keys.max(amount.map(|amount| amount.keys));
         used.watches = used.watches.max(Some(*watches));
@@ -34,15 +53,21 @@ pub fn used(answers: &EachNode<Vec<Usage>>) -> BTreeMap<&NamespaceName, (Quota, 
     all
 }
 
+/// Returns the items of all answers, each with its node.
+fn each<T>(answers: &EachNode<Vec<T>>) -> impl Iterator<Item = (NodeId, &T)> {
+    answers.iter().flat_map(|(node, answer)| answer.iter().flatten().map(|item| (*node, item)))
+}
+
 impl Report {
     /// Adds what the nodes say of quotas and recorded requests. A full namespace is a matter of its team, and no problem of the
     /// cluster.
-    pub fn add_usage(&mut self, answers: &EachNode<Vec<Usage>>) {
-        for (name, (quota, used)) in used(answers) {
+    pub fn add_usage(&mut self, answers: &EachNode<Vec<Usage>>, storage: &EachNode<Vec<Storage>>) {
+        for (name, (Quotas { quota, disk }, used)) in used(answers, storage) {
             self.quotas.insert(name.to_string(), (quota, used));
             let quotas = [
                 ("bytes", used.bytes.zip(quota.bytes), size as fn(u64) -> String),
                 ("keys", used.keys.zip(quota.keys), count),
+                ("disk", used.disk.zip(disk), size),
             ];
             for (what, both, text) in quotas {
                 let Some((used, limit)) =

@@ -170,7 +170,7 @@ impl Cluster {
         }
         drop(clocks);
         let disk = DiskGuard::new(store.clone(), RESERVE);
-        let sync_out = duet_proto::frame::FrameSink::new(move |to, frame| sync_out.try_send((to, frame)).is_ok());
+        let sync_out = duet_proto::FrameSink::new(move |to, _, frame| sync_out.try_send((to, frame)).is_ok());
         let link = PeerLink { sync_out, sync_in, gossip_out, gossip_in, sorter };
         let (handle, driver) = EventualEngine::start(config, store.clone(), committer.clone(), clock, disk, link);
         let task = tokio::spawn(driver);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use duet_proto::{NodeId, QuorumView};
-use raft::StateRole;
+
 use tokio::time::Instant;
 
 use super::{Group, StepContext, notify_members};
@@ -33,12 +33,12 @@ impl Group {
 
     pub(crate) fn campaign(&mut self, cx: &mut StepContext<'_>) -> Result<(), GroupError> {
         self.wake(cx, false);
-        // A candidate has won a pre-vote and is about to get its votes. A new campaign would only
-        // delay that.
-        if self.raw.raft.state == StateRole::Candidate || self.applier.is_installing() {
+        if self.applier.is_installing() {
             return Ok(());
         }
-        self.raw.campaign().map_err(|error| GroupError::Busy { why: error.to_string() })
+        let is_distant = !cx.peers.group_margin(self.conf()).is_zero();
+        crate::core::election::campaign(&mut self.raw, is_distant)
+            .map_err(|error| GroupError::Busy { why: error.to_string() })
     }
 
     pub(crate) fn transfer(&mut self, to: NodeId, cx: &mut StepContext<'_>) -> Result<(), GroupError> {
@@ -88,13 +88,14 @@ impl Group {
     }
 
     /// Returns whether a write that is proposed now would probably not be committed.
-    pub(in crate::core) fn is_doubtful(&self, config: &Config, now: Instant) -> bool {
-        self.leader().is_none() || now - self.quorum_seen > config.doubt_after
+    pub(in crate::core) fn is_doubtful(&self, cx: &StepContext<'_>) -> bool {
+        self.leader().is_none()
+            || cx.now - self.quorum_seen > cx.config.doubt_after + cx.peers.group_margin(self.conf())
     }
 
     pub(in crate::core) fn quorum_view(&self, peers: &Peers, config: &Config, now: Instant) -> QuorumView {
         let voters: Vec<NodeId> = self.conf().voters.iter().map(|v| NodeId(*v as u32)).collect();
-        let recent = |n: &NodeId| peers.heard(*n, now).is_some_and(|heard| now - heard <= config.doubt_after);
+        let recent = |n: &NodeId| peers.was_heard(*n, now, config.doubt_after);
         let reachable = voters.iter().copied().filter(recent).collect();
         QuorumView { term: self.raw.raft.term, leader: self.leader(), voters, reachable }
     }
@@ -113,7 +114,7 @@ impl Group {
             && self.is_settled(last)
             && raft.lead_transferee.is_none()
             && self.conf().voters_outgoing.is_empty()
-            && !self.is_doubtful(cx.config, cx.now)
+            && !self.is_doubtful(cx)
             && raft.prs().iter().all(|(id, progress)| {
                 *id == raft.id || progress.matched == last || cx.peers.is_silent(NodeId(*id as u32))
             });

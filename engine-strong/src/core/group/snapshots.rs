@@ -33,7 +33,7 @@ impl Group {
         }
         match &mut self.download {
             Some(download) if download.id == id => download.continue_from(from, cx.now),
-            download => *download = Some(Download::new(id, from, cx.now)),
+            download => *download = Some(Download::new(id, from, cx)),
         }
         cx.bulk.extend(self.download.as_mut().map(|download| (from, download.request(cx.now))));
     }

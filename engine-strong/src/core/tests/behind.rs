@@ -233,3 +233,27 @@ fn a_transfer_without_progress_is_reported_until_it_advances() {
         assert_eq!(script.applied(2), script.applied(1));
     }
 }
+
+#[test]
+fn answers_to_heartbeats_do_not_send_more_entries_over_a_slow_link() {
+    let mut script = led_by_one();
+    script.fill(20, MIB);
+    let (mut sent, has_append) = (0, |frame: &Bytes| {
+        let items = crate::core::wire::read(frame.clone(), |_| true).unwrap().items;
+        items.iter().any(|(_, item)| matches!(item, crate::core::wire::Item::Raft(message) if message.msg_type() == raft::eraftpb::MessageType::MsgAppend))
+    });
+    for _ in 0..100 {
+        script.turn();
+        // Heartbeats reach node 3, and its appends are still on their way.
+        script.net.retain(|(_, to, frame)| {
+            let is_slow = *to == 3 && has_append(frame);
+            sent += if is_slow { frame.len() } else { 0 };
+            !is_slow
+        });
+        while script.deliver() {}
+        script.tick();
+    }
+    assert!((MIB..LANE).contains(&sent), "{sent}");
+    // In fact they are lost.
+    script.catch_up(200);
+}

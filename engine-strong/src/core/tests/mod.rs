@@ -111,7 +111,7 @@ impl Script {
             let _ = writeln!(out, "{id} write {} {}", node.writes.len() + 1, edits(&write.batch));
             node.writes.push_back(write);
         }
-        self.send(id, frames, out);
+        self.send(id, frames.into_iter().map(|(to, _, frame)| (to, frame)).collect(), out);
         did
     }
 

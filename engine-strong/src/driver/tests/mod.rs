@@ -116,7 +116,7 @@ impl Cluster {
         });
         let clock = NodeClock::new(Arc::new(Wall), 500);
         let disk = DiskGuard::new(store.clone(), RESERVE);
-        let raft_out = duet_proto::frame::FrameSink::new(move |to, frame| raft_out.try_send((to, frame)).is_ok());
+        let raft_out = duet_proto::FrameSink::new(move |to, _, frame| raft_out.try_send((to, frame)).is_ok());
         let link = PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter };
         let (handle, driver) =
             StrongEngine::start(config, store.clone(), committer.clone(), clock, disk, link).unwrap();

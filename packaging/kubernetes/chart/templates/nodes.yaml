@@ -106,6 +106,12 @@ spec:
               value: /etc/duet/tls/pod-$(POD_INDEX).pem
             - name: DUETD_TLS_KEY
               value: /etc/duet/tls/pod-$(POD_INDEX).key
+            {{- if and (dig "requests" "cpu" "" (.Values.resources | default dict)) (not (hasKey .Values.settings "DUETD_THREADS")) }}
+            - name: DUETD_THREADS
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.cpu
+            {{- end }}
             {{- range $name, $value := .Values.settings }}
             - name: {{ $name }}
               {{- /* Helm reads numbers as floating point, and would print large ones with an exponent. */}}

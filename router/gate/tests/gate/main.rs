@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_gate::{Charge, ClientContext, Config, Gate, Permit, Policy};
 use duet_proto::{
-    Admin, Error, Grant, Grantee, Guest, KeyRange, LeaseId, Mutation, NamespaceId, NamespaceName, NamespacePolicy,
-    NodeId, Op, PasswordHash, Proof, Requester, Right, RightsChange, RightsTable, Role, Who,
+    Admin, Error, Grant, Grantee, Guest, KeyRange, LeaseId, LeaseInfo, Mutation, NamespaceId, NamespaceName,
+    NamespacePolicy, NodeId, Op, PasswordHash, Proof, Requester, Right, RightsChange, RightsTable, Role, Who,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -56,13 +56,17 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
+        Node::with(Config { fair: true, ..Config::default() })
+    }
+
+    fn with(config: Config) -> Node {
         let catalog = Catalog {
             revision: 0,
             names: NAMES.map(name),
             realms: BTreeMap::new(),
             terms: NamespacePolicy::default(),
         };
-        let config = Config { fair: true, ..Config::default() };
+
         Node {
             gate: Gate::new(
                 NodeId(1),
@@ -121,8 +125,14 @@ fn put(key: &'static str) -> Op {
 const LEASES: [&[&str]; 3] = [&[], &["a"], &["ab", "b"]];
 
 async fn enter(context: &ClientContext, namespace: &str, op: &Op) -> Result<Permit, Error> {
-    let keys = |lease: LeaseId| -> BoxFuture<'_, _> {
-        Box::pin(async move { Ok(LEASES[lease.0 as usize].iter().copied().map(Bytes::from).collect()) })
+    let keys = |id: Option<LeaseId>| -> BoxFuture<'_, _> {
+        let lease = |id: LeaseId| LeaseInfo {
+            id,
+            ttl_ms: 1000,
+            renewed_ms: 0,
+            keys: LEASES[id.0 as usize].iter().copied().map(Bytes::from).collect(),
+        };
+        Box::pin(async move { Ok(Vec::from_iter(id.map(lease))) })
     };
     context.enter(&name(namespace), op, Charge::Request, &keys, soon()).await
 }

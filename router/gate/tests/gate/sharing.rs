@@ -1,12 +1,8 @@
 //! Quotas over time, and fairness.
 
-use duet_proto::{Quota, QuotaLimit, Watch, WatchStart};
+use duet_proto::{Action, LeaseChange, Quota, QuotaLimit, Watch, WatchStart, limits};
 use futures::FutureExt;
-use tokio::{
-    sync::Semaphore,
-    task::JoinSet,
-    time::{sleep, sleep_until},
-};
+use tokio::{task::JoinSet, time::sleep};
 
 use super::*;
 
@@ -39,71 +35,115 @@ async fn requests_and_watches_have_quotas_but_deletes_have_none() {
     assert_eq!(node.gate.watches(&name("a.one")), 0);
 }
 
-/// Runs 512 clients of one namespace, and maybe one client of another, against a server with some workers. Each request takes
-/// a worker for 1 ms, and then travels. Returns the answers to the first namespace, and the longest time of the quiet client.
-async fn share(workers: usize, travel: Duration, with_quiet: bool, has_rights: bool) -> (usize, Duration) {
-    let (mut node, server) = (Node::new(), Arc::new(Semaphore::new(workers)));
-    if has_rights {
-        node.change(None, RightsChange::AddRole("any".into())).unwrap();
-    }
-    let gate = node.gate.clone();
-    let measures = tokio::spawn(async move {
-        loop {
-            gate.measure().await;
-        }
-    });
-    let (from, until) = (Instant::now() + Duration::from_secs(2), Instant::now() + Duration::from_secs(4));
-    let client = |namespace: &'static str, begin: Instant| {
-        let (context, server) = (node.client(namespace), server.clone());
-        async move {
-            let mut times = Vec::new();
-            sleep_until(begin).await;
-            while Instant::now() < until {
-                let (began, _permit) = (Instant::now(), enter(&context, namespace, &put("k")).await.unwrap());
-                let worker = server.acquire().await;
-                sleep(Duration::from_millis(1)).await;
-                drop(worker);
-                sleep(travel).await;
-                times.extend((began >= from).then(|| began.elapsed()));
+#[tokio::test(start_paused = true)]
+async fn a_delete_does_not_take_other_reads_past_the_quota() {
+    let mut node = Node::new();
+    node.catalog.terms.quota.requests = Some(0);
+    node.publish();
+    let with_delete = |range| Op::Batch {
+        actions: vec![
+            Action::Read { range, limit: 0, keys_only: false },
+            Action::Delete { range: KeyRange::key("k"), limit: 0 },
+        ],
+    };
+    assert_eq!(outcome(&node.client("app"), "a.one", &with_delete(KeyRange::key("k"))).await, "ok");
+    assert_eq!(outcome(&node.client("app"), "a.one", &with_delete(KeyRange::all())).await, "quota_exceeded");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_namespace_waits_only_on_a_node_that_is_shared_and_full() {
+    for (is_shared, is_full) in [(false, true), (true, false), (true, true)] {
+        let node = Node::new();
+        let (app, op) = (node.client("app"), put("k"));
+        // None of these ends, as if their disk hung.
+        let _busy = futures::future::try_join_all((0..500).map(|_| enter(&app, "a.one", &op))).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        for _ in 0..3 {
+            if is_shared {
+                assert_eq!(outcome(&app, "b.one", &op).now_or_never(), Some("ok"));
             }
-            times
+            // A jump of the clock makes timers late.
+            if is_full {
+                tokio::time::advance(Duration::from_millis(10)).await;
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(outcome(&app, "a.one", &op).await, "ok");
+        assert_eq!(node.gate.counts().delayed, u64::from(is_shared && is_full));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_fill_a_slow_link_and_the_rest_is_refused() {
+    let (node, link) = (Node::new(), Arc::new(tokio::sync::Mutex::new(())));
+    let end = Instant::now() + Duration::from_secs(30);
+    let client = |_| {
+        let (app, link) = (node.client("app"), link.clone());
+        async move {
+            let (op, mut delivered) = (Op::Write { mutation: Mutation::put("k", vec![0; 100_000]) }, 0);
+            let no_leases = |_| -> BoxFuture<'_, _> { unreachable!() };
+            while Instant::now() < end {
+                let deadline = Instant::now() + Duration::from_secs(5);
+                match app.enter(&name("a.one"), &op, Charge::Request, &no_leases, deadline).await {
+                    Ok(permit) => {
+                        let sending = link.lock().await;
+                        sleep(Duration::from_millis(100)).await;
+                        drop(sending);
+                        sleep(Duration::from_millis(300)).await;
+                        assert!(Instant::now() < deadline, "the outcome is unknown");
+                        permit.end(None);
+                        delivered += 1;
+                    }
+                    Err(error) => {
+                        assert_eq!(error.code(), "overloaded");
+                        sleep(Duration::from_millis(100)).await;
+                    }
+                }
+            }
+            delivered
         }
     };
-    let busy: JoinSet<_> = (0..512).map(|_| client("a.one", Instant::now())).collect();
-    // The quiet one comes when the other is busy already.
-    let quiet =
-        if with_quiet { client("b.one", Instant::now() + Duration::from_millis(500)).await } else { Vec::new() };
-    let answers = busy.join_all().await.iter().map(Vec::len).sum();
-    measures.abort();
-    (answers, quiet.into_iter().max().unwrap_or_default())
+    let delivered: u32 = JoinSet::from_iter((0..200).map(client)).join_all().await.into_iter().sum();
+    assert!(delivered >= 290, "{delivered}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_namespace_keeps_no_quiet_one_waiting_and_still_uses_the_server() {
-    for (workers, travel_ms) in [(4, 2), (32, 2), (4, 30)] {
-        let travel = Duration::from_millis(travel_ms);
-        let ((alone, _), (shared, longest)) =
-            (share(workers, travel, false, true).await, share(workers, travel, true, true).await);
-        let what = format!("{workers} workers, {travel:?}: {shared} of {alone} answers, {longest:?}");
-        assert!(longest <= 2 * (travel + Duration::from_millis(1)) && 3 * shared >= alone, "{what}");
+async fn a_reader_leaves_leases_for_the_writers() {
+    let mut node = Node::new();
+    node.grant("a.one", "reader", Right::Read, "public");
+    node.grant("a.one", "writer", Right::Write, "jobs/");
+    node.catalog.realms.values_mut().for_each(|table| table.closed = true);
+    node.publish();
+    let (reader, create) =
+        (node.client("reader"), Op::Lease { id: LeaseId(0), change: LeaseChange::Create { ttl_ms: 1000 } });
+    for _ in 0..limits::LEASES / 10 {
+        assert_eq!(outcome(&reader, "a.one", &create).await, "ok");
+    }
+    assert_eq!(outcome(&reader, "a.one", &create).await, "invalid_request");
+    assert_eq!(outcome(&node.client("writer"), "a.one", &create).await, "ok");
+}
+
+#[derive(Debug)]
+struct UsedUp;
+
+impl duet_gate::Memory for UsedUp {
+    fn write_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    fn shortage(&self) -> Option<String> {
+        Some("no memory".into())
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_waits_in_a_cluster_without_rights() {
-    let (answers, longest) = share(4, Duration::from_millis(2), true, false).await;
-    assert!(answers > 7000 && longest > Duration::from_millis(100), "{answers} answers, {longest:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn half_as_many_requests_of_guests_run_beside_a_quiet_namespace() {
-    for (is_guest, expected) in [(false, 16), (true, 8)] {
-        let mut node = Node::new();
-        node.change(None, RightsChange::AddRole("any".into())).unwrap();
-        enter(&node.client("quiet"), "b.one", &put("k")).await.unwrap();
-        node.gate.measure().await;
-        let busy = if is_guest { node.guest("a.one", None) } else { node.client("busy") };
-        let running = Vec::from_iter((0..100).map_while(|_| enter(&busy, "a.one", &put("k")).now_or_never()));
-        assert_eq!(running.iter().flatten().count(), expected);
-    }
+async fn without_memory_only_busy_namespaces_are_refused() {
+    let app = Node::with(Config { memory: Some(Arc::new(UsedUp)), ..Config::default() }).client("app");
+    let large = enter(&app, "a.one", &Op::Write { mutation: Mutation::put("k", vec![0; 100_000]) }).await.unwrap();
+    assert_eq!(
+        [outcome(&app, "a.one", &put("k")).await, outcome(&app, "b.one", &put("k")).await],
+        ["overloaded", "ok"]
+    );
+    drop(large);
+    assert_eq!(outcome(&app, "a.one", &put("k")).await, "ok");
 }

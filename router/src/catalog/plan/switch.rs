@@ -16,6 +16,9 @@
 //! reported that they are alive and lack nothing. A member outside the base set may have writes
 //! that no other member has. The entry lists such members (`owed`) until they have delivered their
 //! late writes. `specs/switch.md` has the protocol and its rules.
+//!
+//! Each report in the entry costs two round trips, one after another. So the first attempt of distant members is *short*:
+//! the members that have gathered are the base set, they report to each other, and one transaction ends the attempt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,9 +43,10 @@ const REPORT_VALIDITY: Duration = Duration::from_secs(5);
 /// If an attempt has stopped writes for this long, the fences are lifted and the switch gathers
 /// again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Factor for both waits in later attempts. If the members are far apart, each step takes several
-/// slow round trips.
+/// Factor for both waits in later attempts.
 const RETRY_TIMEOUT_FACTOR: u32 = 2;
+/// Each wait grants a distant member so many round trips for each of its reports.
+const REPORT_ROUND_TRIPS: u32 = 3;
 /// Pause after an attempt that took too long. Each further attempt doubles it, up to 16 times this
 /// value.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -65,6 +69,8 @@ pub(crate) enum ReplicaReport {
         /// Its durable data.
         held: Box<Held>,
     },
+    /// In a short attempt: the data of all members of the base set, after they have converged.
+    BaseSet(Vec<(NodeId, Held)>),
     /// A strong replica: the data with which the epoch ended, if the seal is applied here.
     Strong(Option<Base>),
     /// No replica, or one that has failed.
@@ -78,6 +84,10 @@ pub(crate) struct ReportTime {
     pub(crate) waited: Duration,
     /// The member's clock, in milliseconds since 1970.
     pub(crate) wall_ms: u64,
+    /// The round trip to the most distant member, or zero if none is distant.
+    pub(crate) round_trip: Duration,
+    /// Whether all nodes know short attempts.
+    pub(crate) short_attempts: bool,
     /// The bug that the simulation has planted.
     pub(crate) planted: Option<Planted>,
 }
@@ -271,11 +281,15 @@ fn gather(
     let since = switch.asked_ms.max(switch.sealed_ms);
     let switch = Switch { sealed_ms: now(entry, at), ..switch.clone() };
     // Old reports may be from members that are gone by now, so all members must report again.
-    if switch.sealed_ms.saturating_sub(since) > REPORT_VALIDITY.as_millis() as u64 {
+    if switch.sealed_ms.saturating_sub(since) > (REPORT_VALIDITY + 2 * step_time(record, at)).as_millis() as u64 {
         near.retain(|node| *node == me && matches!(report, ReplicaReport::Eventual { near: true, .. }));
         return with_step(entry, &switch, StepRecord::Gathering { near });
     }
-    let step = StepRecord::Sealing { expected: near, sealed: Vec::new() };
+    let step = if at.short_attempts && !at.round_trip.is_zero() && switch.attempts == 0 {
+        StepRecord::Converging { base: near, target: Frontier::default(), held: Vec::new() }
+    } else {
+        StepRecord::Sealing { expected: near, sealed: Vec::new() }
+    };
     let switch = Switch { attempts: switch.attempts + 1, ..switch };
     NamespaceRecord { fence_generation: record.fence_generation + 1, ..with_step(entry, &switch, step) }
 }
@@ -291,19 +305,20 @@ fn seal(
     at: ReportTime,
 ) -> NamespaceRecord {
     let record = &entry.record;
+    let is_late = at.waited >= timeout(switch, STRAGGLER_WAIT + step_time(record, at));
     if let ReplicaReport::Eventual { whole: true, fence, held, .. } = report
         && *fence == Some(record.fence_generation)
         && takes_part(record, switch, me)
         // The expected members are enough, unless one of them is gone. Another member may lack many
         // writes. It could not get them in time, and the attempt would fail.
-        && (expected.contains(&me) || at.waited >= timeout(switch, STRAGGLER_WAIT))
+        && (expected.contains(&me) || is_late)
         && sealed.iter().all(|(node, _)| *node != me)
     {
         sealed.push((me, held.frontier.clone()));
     }
     let have: Vec<NodeId> = sealed.iter().map(|(node, _)| *node).collect();
     let all = expected.iter().all(|node| have.contains(node));
-    if !enough(record, &switch.without, &have, at) || !(all || at.waited >= timeout(switch, STRAGGLER_WAIT)) {
+    if !enough(record, &switch.without, &have, at) || !(all || is_late) {
         return timed_out(entry, switch, at)
             .unwrap_or_else(|| with_step(entry, switch, StepRecord::Sealing { expected, sealed }));
     }
@@ -333,6 +348,11 @@ fn converge(
         && held.iter().all(|(node, _)| *node != me)
     {
         held.push((me, Held::clone(mine)));
+    }
+    if let ReplicaReport::BaseSet(all) = report
+        && all.iter().map(|(node, _)| node).eq(&base)
+    {
+        held.clone_from(all);
     }
     if held.len() == base.len()
         && let Some((common, frontier)) = agreement(&held)
@@ -385,7 +405,9 @@ fn enough(record: &NamespaceRecord, without: &[NodeId], have: &[NodeId], at: Rep
 fn gathered(record: &NamespaceRecord, switch: &Switch, near: &[NodeId], at: ReportTime) -> bool {
     let all = record.members.iter().all(|node| switch.without.contains(node) || near.contains(node));
     let pause = switch.attempts.checked_sub(1).map_or(Duration::ZERO, |again| RETRY_PAUSE * (1 << again.min(4)));
-    enough(record, &switch.without, near, at) && at.waited >= pause && (all || at.waited >= ABSENT_WAIT)
+    enough(record, &switch.without, near, at)
+        && at.waited >= pause
+        && (all || at.waited >= ABSENT_WAIT + step_time(record, at))
 }
 
 /// Returns the common data and frontier of these members, or `None` if they differ.
@@ -403,6 +425,11 @@ fn agreement(held: &[(NodeId, Held)]) -> Option<(Base, Frontier)> {
     Some((base, one.frontier.clone()))
 }
 
+/// Returns the time that distance adds to a step in which all members report.
+fn step_time(record: &NamespaceRecord, at: ReportTime) -> Duration {
+    at.round_trip * REPORT_ROUND_TRIPS * record.members.len() as u32
+}
+
 fn timeout(switch: &Switch, first: Duration) -> Duration {
     if switch.attempts > 1 { first * RETRY_TIMEOUT_FACTOR } else { first }
 }
@@ -410,7 +437,7 @@ fn timeout(switch: &Switch, first: Duration) -> Duration {
 /// If writes have been stopped for too long, returns to the step `Gathering`, which lifts the
 /// fences.
 fn timed_out(entry: &Entry<NamespaceRecord>, switch: &Switch, at: ReportTime) -> Option<NamespaceRecord> {
-    (at.waited >= timeout(switch, ATTEMPT_TIMEOUT))
+    (at.waited >= timeout(switch, ATTEMPT_TIMEOUT + 2 * step_time(&entry.record, at)))
         .then(|| with_step(entry, switch, StepRecord::Gathering { near: Vec::new() }))
 }
 

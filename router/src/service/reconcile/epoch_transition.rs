@@ -43,8 +43,8 @@ pub(super) async fn advance(
     record: &NamespaceRecord,
     track: &Track,
 ) -> Result<Pace, EngineError> {
-    if let Some(reservations) = earlier_replica(inner, record) {
-        return from_eventual(inner, view, name, record, &reservations).await;
+    if let Some(replica) = earlier_replica(inner, record) {
+        return from_eventual(inner, view, name, record, &replica).await;
     }
     match inner.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
         Some(group) => from_strong(inner, name, record, &group, track).await,
@@ -57,16 +57,16 @@ async fn from_eventual(
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
-    reservations: &EventualReplicaInfo,
+    replica: &EventualReplicaInfo,
 ) -> Result<Pace, EngineError> {
-    let id = reservations.id;
+    let id = replica.id;
     // A group has taken the records over. The catalog may be further by now, if the node has crashed in between.
     if inner.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
         inner.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
-    if let Some(why) = &reservations.failed {
+    if let Some(why) = &replica.failed {
         if record.owed.contains(&(inner.config.me, id.epoch)) {
             // The replica may have writes that no other member has. After a restart it may be
             // readable, or an operator gives it up.
@@ -117,14 +117,14 @@ async fn remove_and_join(
 
 /// Returns whether this node has the replica of the current epoch.
 pub(in crate::service) fn has_current_replica(inner: &RouterState, record: &NamespaceRecord) -> bool {
-    let reservations = EpochId { namespace: record.id, epoch: record.epoch };
-    inner.strong.group(record.id, record.epoch).is_some() || inner.eventual.replica(reservations).is_some()
+    let replica = EpochId { namespace: record.id, epoch: record.epoch };
+    inner.strong.group(record.id, record.epoch).is_some() || inner.eventual.replica(replica).is_some()
 }
 
 /// Returns whether a failed replica, which may have late writes, occupies the place of the current
 /// one.
 pub(super) fn is_blocked(inner: &RouterState, record: &NamespaceRecord) -> bool {
-    earlier_replica(inner, record).is_some_and(|reservations| reservations.failed.is_some())
+    earlier_replica(inner, record).is_some_and(|replica| replica.failed.is_some())
         && !has_current_replica(inner, record)
 }
 
@@ -253,5 +253,5 @@ fn not_the_base(record: &NamespaceRecord, why: String) -> EngineError {
 
 /// Returns the eventual replica of an earlier epoch, if this node still has one.
 pub(super) fn earlier_replica(inner: &RouterState, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
-    inner.eventual.replicas_of(record.id).into_iter().find(|reservations| reservations.id.epoch < record.epoch)
+    inner.eventual.replicas_of(record.id).into_iter().find(|replica| replica.id.epoch < record.epoch)
 }

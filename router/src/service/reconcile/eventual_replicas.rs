@@ -1,10 +1,11 @@
 //! The replicas of eventual namespaces on this node.
 
 use duet_engine_eventual::{EventualReplicaError, EventualReplicaSpec, Standing, Start};
-use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, revision};
+use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, revision};
 use tokio::time::Instant;
 
 use super::{AT_ONCE, EngineError, Pace, Track, execute};
+use crate::service::direct_reports::DirectReport;
 use crate::{
     catalog::{
         Entry, Held, NamespaceRecord, NamespaceState, StepRecord, Switch, View,
@@ -28,7 +29,7 @@ pub(super) async fn reconcile(
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let Some(reservations) = inner.eventual.replica(id) else {
+    let Some(replica) = inner.eventual.replica(id) else {
         if !inner.is_registered() {
             // See `strong_replicas::reconcile`.
             return Ok(Pace::Soon);
@@ -36,14 +37,14 @@ pub(super) async fn reconcile(
         create(inner, name, record).await?;
         return Ok(Pace::Soon);
     };
-    if reservations.failed.is_some() {
+    if replica.failed.is_some() {
         // A failed replica takes no part in a switch, but this node can still end an attempt that
         // takes too long.
         report_switch(inner, name, entry, &ReplicaReport::Nothing, track).await;
         let switching = matches!(record.state, NamespaceState::Switching(_));
         return Ok(Pace::settled(!switching));
     }
-    if reservations.version < record.version {
+    if replica.version < record.version {
         inner.eventual.set_members(id, record.engine_members()).await?;
     }
     if record.state == NamespaceState::Stable && record.fence_generation == 0 {
@@ -58,7 +59,10 @@ pub(super) async fn reconcile(
         NamespaceState::Switching(switch) => {
             let converging = matches!(switch.step, StepRecord::Converging { .. })
                 && standing.converged != Some(record.fence_generation);
-            let report = replica_report(inner, record, switch, standing)?;
+            let mut report = replica_report(inner, record, switch, standing)?;
+            if let Some(base) = short_attempt(inner, record) {
+                report = exchange_reports(inner, record, base, report);
+            }
             report_switch(inner, name, entry, &report, track).await;
             if converging && let Some(news) = news {
                 wait_for_change(inner, name, entry, news).await;
@@ -107,6 +111,8 @@ async fn update_fence(
     if let NamespaceState::Switching(Switch { step: StepRecord::Converging { base, .. }, .. }) = &record.state
         && base.contains(&inner.config.me)
         && standing.converged != Some(record.fence_generation)
+// A member without its fence could still take writes after the session.
+&& short_attempt(inner, record).is_none_or(|base| inner.direct_reports.are_fenced(record, base))
     {
         failpoint("switch.converging");
         inner.eventual.converge(id, record.fence_generation, base.iter().copied().collect()).await?;
@@ -116,6 +122,34 @@ async fn update_fence(
         return Ok(standing);
     }
     Ok(inner.eventual.standing(id).await.ok_or(EventualReplicaError::Unknown(id))?)
+}
+
+/// Returns the base set if the members report to each other in this attempt. Only the step `Sealing` finds a target.
+fn short_attempt<'a>(inner: &RouterState, record: &'a NamespaceRecord) -> Option<&'a [NodeId]> {
+    let NamespaceState::Switching(Switch { step: StepRecord::Converging { base, target, .. }, attempts: 1, .. }) =
+        &record.state
+    else {
+        return None;
+    };
+    (target.iter().next().is_none() && inner.view().cluster_level().level >= Level::DISTANT_SITES).then_some(base)
+}
+
+/// Sends the state of this replica to the base set. Returns the report for the catalog.
+fn exchange_reports(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    base: &[NodeId],
+    own: ReplicaReport,
+) -> ReplicaReport {
+    let generation = record.fence_generation;
+    if let ReplicaReport::Eventual { whole: true, fence, converged, held, .. } = own
+        && fence == Some(generation)
+    {
+        let held = (converged == fence).then_some(*held);
+        inner.direct_reports.send(base, DirectReport { namespace: record.id, generation, held });
+        failpoint("switch.sealed");
+    }
+    inner.direct_reports.converged(record, base).map_or(ReplicaReport::Nothing, ReplicaReport::BaseSet)
 }
 
 /// Returns the state of the replica for a report about a switch.
@@ -144,12 +178,16 @@ async fn wait_for_change(
     entry: &Entry<NamespaceRecord>,
     news: impl Future<Output = ()>,
 ) {
-    let changed = |view: &View| view.namespace(name).is_none_or(|now| now.stamp != entry.stamp);
+    let changed = |view: &View| has_changed(view, name, entry);
     tokio::select! {
         biased;
         () = news => {}
         _ = inner.local_view.until(Instant::now() + AT_ONCE, changed) => {}
     }
+}
+
+fn has_changed(view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
+    view.namespace(name).is_none_or(|now| now.stamp != entry.stamp)
 }
 
 /// Reports the state of a replica during a switch. If the report completes a step, also takes the
@@ -161,13 +199,19 @@ pub(super) async fn report_switch(
     report: &ReplicaReport,
     track: &Track,
 ) {
-    let at = ReportTime { waited: track.in_attempt(), wall_ms: inner.clock.now_ms(), planted: inner.config.planted };
     let (id, view) = (entry.record.id, inner.view());
     let level = view.cluster_level().level;
+    let at = ReportTime {
+        waited: track.in_attempt(),
+        wall_ms: inner.clock.now_ms(),
+        round_trip: inner.config.round_trips.longest(&entry.record.members),
+        short_attempts: level >= Level::DISTANT_SITES,
+        planted: inner.config.planted,
+    };
     let revision = match report {
         ReplicaReport::Strong(_) => inner.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),
         // The revisions of an eventual epoch are times, and the strong epoch must begin above them.
-        ReplicaReport::Eventual { .. } | ReplicaReport::Nothing => {
+        ReplicaReport::Eventual { .. } | ReplicaReport::BaseSet(_) | ReplicaReport::Nothing => {
             (level >= Level::SAFEGUARDS).then(|| revision::above(view.last_revision(name), at.wall_ms))
         }
     };
@@ -187,7 +231,15 @@ pub(super) async fn report_switch(
         }
         _ => {}
     }
-    if execute(inner, &plan).await {
+    // If a distant member was faster, this one need not wait a round trip for the failure of its own transaction.
+    let outdated =
+        inner.local_view.until(Instant::now() + super::PLAN_TIMEOUT, |view| has_changed(view, name, entry));
+    let done = tokio::select! {
+        biased;
+        done = execute(inner, &plan) => done,
+        _ = outdated, if !at.round_trip.is_zero() => false,
+    };
+    if done {
         inner.log_step(name, &entry.record);
         if inner.view().namespace(name).is_some_and(|now| now.record.epoch > entry.record.epoch) {
             failpoint("switch.activated");

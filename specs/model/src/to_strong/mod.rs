@@ -52,6 +52,9 @@ pub struct ToStrong<const N: usize> {
     pub wipes: u8,
     /// Whether an attempt may end without success, also by the operator.
     pub attempts: bool,
+    /// Whether an attempt may fix its base set at once. A report to another member is then modelled as one to the catalog:
+    /// both can be used only within their attempt.
+    pub short_attempts: bool,
     /// The rules that apply.
     pub rules: Rules,
 }
@@ -59,26 +62,62 @@ pub struct ToStrong<const N: usize> {
 /// Returns the model with three members and one copy. C may be excluded.
 #[must_use]
 pub fn one_copy(writes: u8, rules: Rules) -> ToStrong<3> {
-    ToStrong { copies: 1, writes, excludable: Set::of(2), absences: 1, wipes: 0, attempts: true, rules }
+    ToStrong {
+        copies: 1,
+        writes,
+        excludable: Set::of(2),
+        absences: 1,
+        wipes: 0,
+        attempts: true,
+        short_attempts: false,
+        rules,
+    }
 }
 
 /// Returns the model with three members and two copies. A disk may be lost.
 #[must_use]
 pub fn two_copies(writes: u8, rules: Rules) -> ToStrong<3> {
-    ToStrong { copies: 2, writes, excludable: Set::EMPTY, absences: 1, wipes: 1, attempts: true, rules }
+    ToStrong {
+        copies: 2,
+        writes,
+        excludable: Set::EMPTY,
+        absences: 1,
+        wipes: 1,
+        attempts: true,
+        short_attempts: false,
+        rules,
+    }
 }
 
 /// Returns the model with three members and three copies.
 #[must_use]
 pub fn three_copies(writes: u8, rules: Rules) -> ToStrong<3> {
-    ToStrong { copies: 3, writes, excludable: Set::EMPTY, absences: 1, wipes: 0, attempts: true, rules }
+    ToStrong {
+        copies: 3,
+        writes,
+        excludable: Set::EMPTY,
+        absences: 1,
+        wipes: 0,
+        attempts: true,
+        short_attempts: false,
+        rules,
+    }
 }
 
 /// Returns the model with five members and two copies. E may be excluded. This is the smallest
 /// setting in which it matters whether excluded members count.
 #[must_use]
 pub fn five_members(rules: Rules) -> ToStrong<5> {
-    ToStrong { copies: 2, writes: 1, excludable: Set::of(4), absences: 0, wipes: 0, attempts: false, rules }
+    ToStrong {
+        copies: 2,
+        writes: 1,
+        excludable: Set::of(4),
+        absences: 0,
+        wipes: 0,
+        attempts: false,
+        short_attempts: false,
+        rules,
+    }
 }
 
 /// For the first states with a running strong group.

@@ -114,6 +114,8 @@ pub struct Pull {
 pub enum Step {
     /// Start an attempt.
     Begin,
+    /// Start a short attempt, whose base set is fixed before its members have set their fences.
+    BeginWith(Set),
     /// Fix the base set.
     Freeze,
     /// Activate the strong epoch with the frozen base set.

@@ -25,6 +25,10 @@ impl<const N: usize> Catalog<N> {
         let strong = |base: Set| Some(Phase::Strong { base, content: self.agreed(base)? });
         next.phase = match (step, self.phase) {
             (Step::Begin, Phase::Open) | (Step::Restart, Phase::Sealing | Phase::Frozen { .. }) => Phase::Sealing,
+            (Step::BeginWith(base), Phase::Open) if model.enough(base, self.without) => {
+                (next.attempt, next.acks) = (next.attempt + 1, [None; N]);
+                Phase::Frozen { base }
+            }
             (Step::GiveUp, Phase::Sealing | Phase::Frozen { .. }) => Phase::Open,
             (Step::Freeze, Phase::Sealing) if keep(Rule::BaseFrozen) && model.enough(self.told(), self.without) => {
                 Phase::Frozen { base: self.told() }
@@ -94,10 +98,12 @@ impl<const N: usize> ToStrong<N> {
         actions.extend((0..state.written).map(Action::Acknowledge));
         actions.extend([Action::Deliver, Action::Lose, Action::Abort]);
         let mut steps = vec![Step::Begin, Step::Freeze, Step::Activate, Step::Restart, Step::GiveUp];
+        let sets = || (1u8..1 << N).map(|bits| (0..8).filter(|at| bits & (1 << at) != 0).collect());
         if !self.keep(Rule::BaseFrozen) {
-            steps.extend(
-                (1u8..1 << N).map(|bits| Step::ActivateWith((0..8).filter(|at| bits & (1 << at) != 0).collect())),
-            );
+            steps.extend(sets().map(Step::ActivateWith));
+        }
+        if self.short_attempts {
+            steps.extend(sets().map(Step::BeginWith));
         }
         actions.extend(steps.iter().copied().map(Action::Step));
         if !self.keep(Rule::Cas) {
@@ -140,7 +146,7 @@ impl<const N: usize> ToStrong<N> {
     fn may_step(&self, state: &State<N>, step: Step) -> bool {
         let here: Set = state.live().map(|(at, _)| at).filter(|at| !state.away.has(*at)).collect();
         match step {
-            Step::Begin => {
+            Step::Begin | Step::BeginWith(_) => {
                 state.wanted
                     && (!self.keep(Rule::BeginWhenReachable) || self.enough(here, state.catalog.without))
                     && (self.attempts || state.catalog.attempt == 0)
@@ -219,6 +225,9 @@ impl<const N: usize> ToStrong<N> {
                 // Without the rule, a member with an old fence keeps it.
                 (self.keep(Rule::FenceAgain) || member.fence == 0).then_some(())?;
                 member.fence = catalog.attempt;
+            }
+            Phase::Frozen { .. } if self.short_attempts && member.fence < catalog.attempt => {
+                member.fence = catalog.attempt
             }
             Phase::Strong { base, .. } if base.has(at) => {
                 *member = Member { stage: Stage::Based, held: member.held, wiped: member.wiped, ..Member::default() };

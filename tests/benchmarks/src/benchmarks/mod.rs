@@ -1,5 +1,6 @@
 //! One module for each benchmark.
 
+pub(crate) mod distant;
 pub(crate) mod etcd;
 pub(crate) mod etcd_api;
 pub(crate) mod figures;

@@ -1,8 +1,8 @@
-//! `make bench-tenants`: measures the latency of a quiet tenant alone, and beside one that sends all it can. In Duet, each has
-//! a namespace. In etcd, they share the one that it has.
+//! `make bench-tenants`: measures the latency of a quiet tenant and the rate of one that sends all it can, each alone and
+//! beside the other. In Duet, each has a namespace. In etcd, they share the one that it has.
 
 use anyhow::Result;
-use duet_bench::{Duet, Load, Workload};
+use duet_bench::{Duet, Load, Target, Workload};
 use duet_client::{Grant, Grantee, NewNamespace, Retention, Right};
 
 use crate::comparison::{Bound, Case, Connection, Etcd, Figure, Nodes, Of, Options, Samples, System};
@@ -17,6 +17,9 @@ const RATE: u64 = 400;
 
 const ALONE: &str = "alone";
 const BESIDE: &str = "beside";
+const BUSY_ALONE: &str = "busy";
+const BUSY_BESIDE: &str = "busy+400/s";
+const BUSY_BESIDE_ONE: &str = "busy+1/s";
 const NAMESPACES: [&str; 4] = ["quiet.strong", "busy.strong", "quiet.eventual", "busy.eventual"];
 const OWN: [&str; 2] = ["strong, Duet's protocol", "eventual, Duet's protocol"];
 const API: [&str; 2] = ["strong, etcd's API", "eventual, etcd's API"];
@@ -33,39 +36,65 @@ pub(crate) async fn run(options: Options) -> Result<()> {
         let grant = Grant::new(format!("{team}.*"), [Right::Read, Right::Write])?;
         nodes.admin()?.grant(Grantee::User(team.into()), grant).await?;
     }
-    let flood = options.load(Workload::Put, FLOOD);
-    let quiet = Load { rate: Some(RATE), keys: 1000, ..options.load(Workload::Mixed, QUIET) };
-    let case = |name, [alone, beside]: [System; 2]| Case {
-        name,
-        sides: vec![(alone, quiet.clone()), (beside, quiet.clone())],
+    let api = |urls: &[String], connections| {
+        let urls = urls.to_vec();
+        async move || Connection::open_all(&urls, connections).await
     };
-    let through_api = async |quiet_urls: &[String], busy_urls: &[String]| {
-        let (connections, urls) = (Connection::open_all(quiet_urls, 3).await?, busy_urls.to_vec());
-        let open = async move || Connection::open_all(&urls, CONNECTIONS).await;
-        anyhow::Ok([
-            System::new(ALONE, connections.clone()),
-            System::new(ALONE, connections).beside(BESIDE, flood.clone(), open),
-        ])
+    let own = |client: duet_client::Builder, name: &'static str| {
+        async move || Ok(vec![Duet(client.clone().connect().await?.namespace(name)?)])
     };
     let (mut cases, urls) = (Vec::new(), nodes.urls());
     for mode in 0..2 {
-        let target = vec![Duet(nodes.tenant("quiet")?.connect().await?.namespace(NAMESPACES[2 * mode])?)];
-        let busy = nodes.tenant("busy")?;
-        let open = async move || Ok(vec![Duet(busy.clone().connect().await?.namespace(NAMESPACES[2 * mode + 1])?)]);
-        cases.push(case(
-            OWN[mode],
-            [System::new(ALONE, target.clone()), System::new(ALONE, target).beside(BESIDE, flood.clone(), open)],
-        ));
-        cases.push(case(API[mode], through_api(&urls[6 * mode..][..3], &urls[6 * mode + 3..][..3]).await?));
+        let (quiet, busy) =
+            (own(nodes.tenant("quiet")?, NAMESPACES[2 * mode]), own(nodes.tenant("busy")?, NAMESPACES[2 * mode + 1]));
+        cases.push(case(&options, OWN[mode], quiet, busy).await?);
+        let (quiet, busy) = (api(&urls[6 * mode..][..3], 3), api(&urls[6 * mode + 3..][..3], CONNECTIONS));
+        cases.push(case(&options, API[mode], quiet, busy).await?);
     }
     let etcd = if options.wants(ETCD) { Some(Etcd::start().await?) } else { None };
     if let Some(etcd) = &etcd {
-        cases.push(case(ETCD, through_api(etcd.urls(), etcd.urls()).await?));
+        cases.push(case(&options, ETCD, api(etcd.urls(), 3), api(etcd.urls(), CONNECTIONS)).await?);
     }
     cases.retain(|case| options.wants(case.name));
     let mut samples = Samples::default();
     samples.take(options.rounds, &cases).await?;
-    let figure =
-        |case: &Case| Figure { case: case.name, of: Of::P99, ours: BESIDE, theirs: ALONE, bound: Bound::AtMost(2.0) };
-    samples.conclude(&options, "tenants", &Vec::from_iter(cases.iter().map(figure)))
+    let figures = |&Case { name: case, .. }: &Case| {
+        [
+            Figure { case, of: Of::P99, ours: BESIDE, theirs: ALONE, bound: Bound::MillisMore(10.0) },
+            Figure { case, of: Of::PerSecond, ours: BUSY_BESIDE, theirs: BUSY_ALONE, bound: Bound::AtLeast(0.7) },
+            Figure {
+                case,
+                of: Of::PerSecond,
+                ours: BUSY_BESIDE_ONE,
+                theirs: BUSY_ALONE,
+                bound: Bound::AtLeast(0.95),
+            },
+        ]
+    };
+    samples.conclude(&options, "tenants", &Vec::from_iter(cases.iter().flat_map(figures)))
+}
+
+/// Returns the measurements of two tenants. Each function opens the connections of one.
+async fn case<T: Target, Open>(
+    options: &Options,
+    name: &'static str,
+    open_quiet: Open,
+    open_busy: Open,
+) -> Result<Case>
+where
+    Open: AsyncFn() -> Result<Vec<T>> + Clone + Send + 'static,
+{
+    let flood = options.load(Workload::Put, FLOOD);
+    let steady = Load { rate: Some(RATE), keys: 1000, ..options.load(Workload::Mixed, QUIET) };
+    let rare = Load { rate: Some(1), keys: 1000, ..options.load(Workload::Get, 1) };
+    let (quiet, busy) = (open_quiet().await?, open_busy().await?);
+    let (quiet, busy) = (|| System::new(ALONE, quiet.clone()), || System::new(BUSY_ALONE, busy.clone()));
+    let sides = vec![
+        (quiet(), steady.clone()),
+        (quiet().beside(BESIDE, flood.clone(), open_busy), steady.clone()),
+        (busy().beside(BUSY_BESIDE, steady, open_quiet.clone()), flood.clone()),
+        (busy(), flood.clone()),
+        (busy().beside(BUSY_BESIDE_ONE, rare, open_quiet), flood),
+    ];
+    Ok(Case { name, sides })
 }

@@ -77,7 +77,8 @@ impl Nodes {
         Ok(self.clients.first().context("there is no client")?.admin().timeout(PATIENCE))
     }
 
-    async fn start_as(connections: u32, layout: Layout, etcd: Vec<Port>) -> Result<Nodes> {
+    /// Starts nodes on some hosts. `etcd` has the ports that their settings name.
+    pub(crate) async fn start_as(connections: u32, layout: Layout, etcd: Vec<Port>) -> Result<Nodes> {
         println!("starting three nodes of {} …", binary("duetd")?.display());
         let mut cluster = Cluster::prepare_as(&ClusterName::new("bench")?, layout)?;
         for id in cluster.ids() {
@@ -118,6 +119,13 @@ impl Nodes {
     #[must_use]
     pub(crate) fn urls(&self) -> Vec<String> {
         self.etcd.iter().map(|port| format!("http://127.0.0.1:{}", port.number())).collect()
+    }
+
+    /// Returns the sum of the terms of all namespaces. It rises with each election.
+    pub(crate) async fn terms(&self) -> Result<u64> {
+        let status = self.clients.first().context("there is no client")?.status().await?;
+        let of_node = |status: duet_client::NodeStatus| status.namespaces.iter().map(|replica| replica.term).sum();
+        status.nodes.into_iter().flat_map(|node| node.status).map(of_node).max().context("no node answers")
     }
 
     /// Returns the metrics of each node.

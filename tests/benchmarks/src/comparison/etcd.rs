@@ -1,10 +1,11 @@
 //! Three nodes of etcd.
 
+use std::time::Duration;
 use std::{env, ffi::OsString, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{StatusRequest, StatusResponse, maintenance_client::MaintenanceClient};
-use duet_processes::{Port, etcd_program};
+use duet_processes::{Host, Layout, Port, etcd_program};
 use tempfile::TempDir;
 
 use super::{api::Connection, server::Server};
@@ -24,17 +25,31 @@ impl Etcd {
     /// # Errors
     /// If etcd is not installed, or does not become ready.
     pub(crate) async fn start() -> Result<Etcd> {
+        Etcd::start_on(&Layout::local(3), Duration::ZERO).await
+    }
+
+    /// Starts the nodes on three hosts with this round trip between them.
+    pub(crate) async fn start_on(Layout { hosts }: &Layout, round_trip: Duration) -> Result<Etcd> {
+        let heartbeat_ms = round_trip.as_millis().max(100);
         let program = program()?;
         println!("starting three nodes of {} …", program.display());
         let folder = TempDir::with_prefix("duet-bench-etcd-")?;
         let ports = (0..3).map(|_| Ok([Port::claim()?, Port::claim()?])).collect::<Result<Vec<_>>>()?;
-        let url = |port: &Port| format!("http://127.0.0.1:{}", port.number());
-        let members = (1..).zip(&ports).map(|(id, [_, peers])| format!("n{id}={}", url(peers)));
+        let url = |id: usize, port: &Port| format!("http://{}:{}", hosts[id - 1].address, port.number());
+        let members = (1..).zip(&ports).map(|(id, [_, peers])| format!("n{id}={}", url(id, peers)));
         let members = members.collect::<Vec<_>>().join(",");
         let mut servers = Vec::new();
         for (id, [clients, peers]) in (1..).zip(&ports) {
-            let (name, clients, peers) = (format!("n{id}"), url(clients), url(peers));
+            let (name, clients, peers) = (format!("n{id}"), url(id, clients), url(id, peers));
             let mut command = Command::new(&program);
+            if let Host { namespace: Some(namespace), .. } = &hosts[id - 1] {
+                command = Command::new("ip");
+                command.args(["netns", "exec", namespace]).arg(&program);
+            }
+            command.args([
+                format!("--heartbeat-interval={heartbeat_ms}"),
+                format!("--election-timeout={}", 10 * heartbeat_ms),
+            ]);
             command.args(["--name", &name]).arg("--data-dir").arg(folder.path().join(&name));
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
             command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
@@ -43,7 +58,7 @@ impl Etcd {
             let log = folder.path().join(format!("{name}.log"));
             servers.push(Server::start("etcd", "etcd-server", command, log)?);
         }
-        let urls: Vec<String> = ports.iter().map(|[clients, _]| url(clients)).collect();
+        let urls: Vec<String> = (1..).zip(&ports).map(|(id, [clients, _])| url(id, clients)).collect();
         let mut leader = None;
         for (server, url) in servers.iter_mut().zip(&urls) {
             if server.until(async || leads(url).await).await? {
@@ -61,6 +76,11 @@ impl Etcd {
     /// If a connection fails.
     pub(crate) async fn connections(&self, number: usize) -> Result<Vec<Connection>> {
         Connection::open_all(std::slice::from_ref(&self.leader), number).await
+    }
+
+    /// Returns the term, which rises with each election.
+    pub(crate) async fn term(&self) -> Result<u64> {
+        Ok(status(&self.leader).await?.raft_term)
     }
 
     /// Returns the URL of each node.

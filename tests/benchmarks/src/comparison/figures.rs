@@ -50,13 +50,15 @@ pub(crate) enum Bound {
     AtLeast(f64),
     /// At most this ratio.
     AtMost(f64),
+    /// At most so many milliseconds more, whatever the ratio.
+    MillisMore(f64),
 }
 
 impl Bound {
     pub(super) fn holds(self, ratio: f64) -> bool {
         match self {
             Bound::AtLeast(bound) => ratio >= bound,
-            Bound::AtMost(bound) => ratio <= bound,
+            Bound::AtMost(bound) | Bound::MillisMore(bound) => ratio <= bound,
         }
     }
 }
@@ -65,6 +67,7 @@ impl std::fmt::Display for Bound {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Bound::AtLeast(bound) => write!(f, "at least {bound}"),
+            Bound::MillisMore(bound) => write!(f, "at most {bound} ms more"),
             Bound::AtMost(bound) => write!(f, "at most {bound}"),
         }
     }
@@ -96,6 +99,11 @@ struct Ratio {
 }
 
 impl Figure {
+    fn is_reached(&self, ratio: Ratio) -> bool {
+        let is_difference = matches!(self.bound, Bound::MillisMore(_));
+        self.bound.holds(if is_difference { (ratio.ours - ratio.theirs) / 1000.0 } else { ratio.median })
+    }
+
     fn ratio(&self, samples: &Samples) -> Option<Ratio> {
         let (ours, theirs) = (samples.of(self.case, self.ours, self.of), samples.of(self.case, self.theirs, self.of));
         Ratio::new(&ours, &theirs)
@@ -105,6 +113,7 @@ impl Figure {
         let ratio = self.ratio(samples);
         let (kind, bound) = match self.bound {
             Bound::AtLeast(bound) => ("at_least", bound),
+            Bound::MillisMore(bound) => ("at_most_ms_more", bound),
             Bound::AtMost(bound) => ("at_most", bound),
         };
         json!({
@@ -114,7 +123,7 @@ impl Figure {
             "theirs": { "system": self.theirs, "median": ratio.map(|r| r.theirs) },
             "ratio": ratio.map(|r| json!({ "median": r.median, "min": r.least, "max": r.most })),
             "target": { kind: bound },
-            "reached": ratio.map(|r| self.bound.holds(r.median)),
+            "reached": ratio.map(|r| self.is_reached(r)),
         })
     }
 }
@@ -157,7 +166,7 @@ pub(super) fn table(samples: &Samples, figures: &[Figure]) -> String {
                 format!("{:.2} ({:.2} to {:.2})", ratio.median, ratio.least, ratio.most),
             ],
         };
-        let reached = figure.ratio(samples).map_or("-", |r| if figure.bound.holds(r.median) { "yes" } else { "NO" });
+        let reached = figure.ratio(samples).map_or("-", |r| if figure.is_reached(r) { "yes" } else { "NO" });
         let [load, of] = head;
         let [ours, theirs, ratio] = cells;
         table.add_row([load, of, ours, theirs, ratio, figure.bound.to_string(), reached.into()]);

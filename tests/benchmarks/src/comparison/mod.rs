@@ -16,6 +16,7 @@ mod idle;
 mod redis;
 mod server;
 mod shares;
+mod sites;
 mod tenants;
 mod typed;
 
@@ -32,6 +33,7 @@ pub(crate) use figures::{Bound, Figure, Of, thousands};
 pub(crate) use idle::idle;
 pub(crate) use redis::Redis;
 pub(crate) use shares::shares;
+pub(crate) use sites::{Distance, Sites};
 pub(crate) use typed::{Counters, LargeSet};
 
 use duet_bench::{Load, Report, Target};
@@ -61,7 +63,7 @@ pub(crate) struct Options {
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) connections: u32,
-    /// Only the loads of bench-etcd-api, bench-redis, bench-scale or bench-tenants whose names contain this text
+    /// Only the loads of bench-distant, bench-etcd-api, bench-redis, bench-scale or bench-tenants whose names contain this text
     #[arg(long)]
     pub(crate) only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys

@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod certificates;
 mod quotas;
+mod resources;
 mod restores;
 mod rights;
 mod switches;

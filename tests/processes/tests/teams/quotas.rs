@@ -104,3 +104,60 @@ fn a_full_namespace_changes_the_lifetimes_that_it_has() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> Result<()> {
+    let site = Site::start()?;
+    site.all("ops", &["ns default-quota * --keys 7", "ns default-quota team-a.* --disk 20kB --watches 9"])?;
+    site.all(
+        "ops",
+        &["ns create team-a.shop --history 1h", "ns create team-b.shop", "ns quota team-b.shop --keys off"],
+    )?;
+    site.refuse("app-a", "ns default-quota * --keys off", 1, "admin")?;
+    site.refuse("ops", "ns default-quota --keys 1", 2, "PATTERN")?;
+    let put = format!("put team-a.shop one {}", "x".repeat(5000));
+    until("the history fills the quota", || Ok(site.run("app-a", &put)?.1.contains("quota of disk space")))?;
+    let shown = site.json("ops", "ns quota team-a.shop")?;
+    ensure!(shown["used"]["bytes"] == 5003 && shown["used"]["disk"].as_u64() >= Some(20_000), "{shown}");
+    ensure!(shown["quota"] == json!({ "bytes": null, "keys": null, "disk": 20_000, "requests": null, "watches": 9 }));
+    until("etcd's clients are refused", || {
+        Ok(site.call(3, "kv/put", &json!({ "key": base64("k") }))?["message"]
+            == "etcdserver: mvcc: database space exceeded")
+    })?;
+    site.succeed("ops", &format!("ns compact team-a.shop {}", site.revision(1)?))?;
+    until("the compaction makes room", || Ok(site.run("app-a", &put)?.0 == 0))?;
+
+    let (folder, defaults) = (site.cluster.path("backup"), site.json("ops", "ns default-quota")?);
+    site.succeed("ops", &format!("backup {}", folder.display()))?;
+    site.all(
+        "ops",
+        &[
+            "ns delete team-a.shop --yes",
+            "ns delete team-b.shop --yes",
+            "ns default-quota team-a.* --disk off --watches off",
+        ],
+    )?;
+    site.succeed("ops", &format!("restore {}", folder.display()))?;
+    site.settle()?;
+    ensure!(site.json("ops", "ns default-quota")? == defaults);
+    ensure!(site.json("ops", "ns quota team-a.shop")?["quota"] == shown["quota"]);
+    ensure!(site.json("ops", "ns quota team-b.shop")?["quota"]["keys"].is_null());
+    Ok(())
+}
+
+#[test]
+fn transactions_that_free_the_same_key_do_not_pass_the_quota() -> Result<()> {
+    let mut site = Site::start()?;
+    site.all(
+        "ops",
+        &["ns create team-a.shop --members 1", "ns quota team-a.shop --keys 1", "put team-a.shop old 1"],
+    )?;
+    site.settle()?;
+    Runtime::new()?.block_on(async {
+        let namespace = site.client("app-a").await?.namespace("team-a.shop")?;
+        let rename = |new: u32| namespace.batch().delete("old").put(new.to_string(), "1").run();
+        let done = futures::future::join_all((0..100).map(rename)).await.into_iter().flatten().count();
+        ensure!(done == 1, "{done} keys with a quota of 1");
+        Ok(())
+    })
+}

@@ -10,7 +10,7 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Bug, Finding, Plan, RECOVERY, World, simulate, text,
+    Bug, Finding, Plan, RECOVERY, World, simulate, text, until,
     world::{address, client_address},
 };
 
@@ -127,6 +127,43 @@ pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         sleep(Duration::from_secs(5)).await;
         admin.namespace("carts").await.map_err(|error| format!("after a late delete: {error}"))?;
         late.delete_namespace("carts").await.map_err(|error| format!("deleting the new namespace: {error}"))?;
+        world.stop();
+        Ok(())
+    })
+}
+
+/// Lets a member that is cut off take a write. The others then delete its key, and switch to strong without that member.
+///
+/// # Errors
+/// If the key returns with the member.
+pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let (client, carts) = world.create("carts", NewNamespace::eventual()).await?;
+        let (admin, away) = (client.admin(), world.client(2, Role::Client).await?);
+        let (carts, away) = (carts.on(NodeId(1)), away.namespace("carts").map_err(text)?.on(NodeId(3)));
+        until(async || away.put("first", "1").await.map_err(text)).await?;
+        until(async || carts.get("first").await.map_err(text)?.ok_or("a write does not spread".into())).await?;
+        world.cut(&[3], false, true);
+        for key in ["deleted", "kept"] {
+            away.put(key, "1").await.map_err(text)?;
+        }
+        // Longer than the clocks differ.
+        sleep(Duration::from_secs(5)).await;
+        carts.delete("deleted").await.map_err(text)?;
+        until(async || admin.switch_mode("carts", Mode::Strong, vec![NodeId(3)]).await.map_err(text)).await?;
+        let is_strong_with = async |owed| {
+            let info = admin.switch("carts").await.map_err(text)?;
+            (info.namespace.mode == Mode::Strong && info.owed.len() == owed).then_some(()).ok_or(format!("{info:?}"))
+        };
+        until(async || is_strong_with(1).await).await?;
+        world.cut(&[3], false, false);
+        until(async || is_strong_with(0).await).await?;
+        let get = async |key: &'static str| until(async || carts.get(key).await.map_err(text)).await;
+        get("kept").await?.ok_or("a late write is lost")?;
+        if get("deleted").await?.is_some() {
+            return Err("a delete was undone by an older write".into());
+        }
         world.stop();
         Ok(())
     })

@@ -11,12 +11,14 @@
 mod clocks;
 mod copies;
 mod disks;
+mod distant;
 mod late_try;
 mod log;
 mod lost_write;
 mod nemesis;
 mod plan;
 mod product;
+mod resources;
 mod restored;
 mod resuming;
 mod routes;
@@ -30,10 +32,12 @@ use tokio::time::{Instant, sleep};
 
 pub use clocks::run_ahead;
 pub use copies::run_copied;
-pub use late_try::{run_abandoned, run_late_delete, run_late_try};
+pub use distant::{run_distant_copy, run_distant_switch, run_slow_links};
+pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};
 pub use lost_write::run_lost_write;
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};
+pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk};
 pub use restored::{run_restored, run_restored_alone};
 pub use resuming::run_missed_end;
 pub use routes::run_routes;
@@ -57,6 +61,15 @@ async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, Str
             result => return result,
         }
     }
+}
+
+/// Waits until the cluster has all features of this build.
+async fn newest_level(client: &duet_client::Client) -> Result<(), String> {
+    until(async || {
+        let level = client.upgrade().await.map_err(text)?.level;
+        (level == duet_proto::Level::NEWEST).then_some(()).ok_or(format!("the feature level stays at {level}"))
+    })
+    .await
 }
 
 /// A run that has violated a rule.

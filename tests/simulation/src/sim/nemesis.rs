@@ -67,6 +67,10 @@ impl World {
                 self.machines[&node].clock.ahead_at_start_ms.store(ahead_ms, Ordering::Relaxed);
                 (down, Undo::Restart(node))
             }),
+            Fault::SlowDisk { node, sync, heal } => {
+                self.set_sync(node, Some(sync));
+                Some((heal, Undo::FastDisk(node)))
+            }
             Fault::Stop { node, down } => {
                 self.shut_down(node).await;
                 Some((down, Undo::Restart(node)))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duet_proto::{Build, Level};
+use duet_transport::sim::Bottleneck;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -37,6 +38,8 @@ pub struct Plan {
     pub duplicate_permille: u32,
     /// The number of packets that later ones overtake, per thousand.
     pub reorder_permille: u32,
+    /// The bandwidth of each link, if it has a limit.
+    pub bottleneck: Option<Bottleneck>,
     /// The faults, in order of time.
     pub faults: Vec<(Duration, Fault)>,
 }
@@ -115,6 +118,15 @@ pub enum Fault {
         /// The time until it starts again.
         down: Duration,
     },
+    /// The syncs of a node take long for a while.
+    SlowDisk {
+        /// The node.
+        node: u32,
+        /// The duration of a sync.
+        sync: Duration,
+        /// The duration of the fault.
+        heal: Duration,
+    },
     /// A node is stopped cleanly. It starts again later.
     Stop {
         /// The node.
@@ -151,6 +163,7 @@ impl Plan {
             duplicate_permille: if rng.random_ratio(1, 3) { rng.random_range(1..=50) } else { 0 },
             reorder_permille: if rng.random_ratio(1, 3) { rng.random_range(1..=50) } else { 0 },
             faults: Vec::new(),
+            bottleneck: None,
         };
         let mut at = Duration::from_millis(rng.random_range(300..1500));
         while at < work {
@@ -158,6 +171,14 @@ impl Plan {
             at += Duration::from_millis(rng.random_range(100..2500));
         }
         plan
+    }
+
+    /// Moves all hosts apart, far enough for the rules for distant nodes.
+    #[must_use]
+    pub fn distant(self) -> Plan {
+        let delay = Duration::from_millis(13 + self.seed % 20);
+        let bottleneck = Some(Bottleneck { bits_per_second: 2_000_000, queue: 4 * delay });
+        Plan { delay: (delay + self.delay.0, delay + self.delay.1), bottleneck, first_release: false, ..self }
     }
 
     /// Returns the build that the nodes run.
@@ -197,7 +218,8 @@ fn fault(rng: &mut ChaCha8Rng, nodes: u32) -> Fault {
     let some_time = Duration::from_millis(rng.random_range(50..4000));
     let node = rng.random_range(1..=nodes);
     match rng.random_range(0..100) {
-        0..40 => Fault::Crash { node, down: some_time },
+        0..5 => Fault::SlowDisk { node, sync: some_time, heal: some_time.max(Duration::from_secs(1)) },
+        5..40 => Fault::Crash { node, down: some_time },
         40..75 => {
             let mut side: Vec<u32> = (1..=nodes).collect();
             side.shuffle(rng);

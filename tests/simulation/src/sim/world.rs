@@ -64,6 +64,8 @@ pub struct World {
     watch: Watch,
     pub(super) calm: Link,
     sync: Duration,
+    /// The duration of a sync on the machines with a slow disk.
+    slow_disks: Arc<Mutex<BTreeMap<u32, Duration>>>,
     planted: Option<Bug>,
     disks: Disks,
     etcd: EtcdServices,
@@ -113,6 +115,7 @@ pub(super) enum Undo {
     Power(Vec<u32>),
     Reopen { side: Vec<u32>, one_way: bool },
     Calm,
+    FastDisk(u32),
     SetClocksRight,
 }
 
@@ -143,6 +146,7 @@ impl World {
             loss: f64::from(plan.loss_permille) / 1000.0,
             duplicate: f64::from(plan.duplicate_permille) / 1000.0,
             reorder: f64::from(plan.reorder_permille) / 1000.0,
+            bottleneck: plan.bottleneck,
         };
         net.set_default(calm.clone());
         let build = plan.build();
@@ -171,6 +175,7 @@ impl World {
             watch: Watch::default(),
             calm,
             sync,
+            slow_disks: Arc::default(),
             planted,
             disks,
             etcd: EtcdServices::default(),
@@ -228,12 +233,13 @@ impl World {
             machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
         }
         machine.starts += 1;
-        let sync = self.sync;
+        let (usual, slow_disks) = (self.sync, self.slow_disks.clone());
+        let sync = move || slow_disks.lock().get(&id).copied().unwrap_or(usual);
         // Half of the nodes work as if they had several threads.
         let parallel = seed & 4 != 0;
         let parts = Parts {
             store: machine.disk.clone(),
-            committer: Committer::start_task(machine.disk.clone(), move || sync).submitters_write(parallel),
+            committer: Committer::start_task(machine.disk.clone(), sync).submitters_write(parallel),
             network: Arc::new(self.net.host(address(id).ip())),
             wall: machine.clock.clone(),
             tls: machine.tls.clone(),
@@ -295,6 +301,20 @@ impl World {
         if let Some(machine) = self.machines.get_mut(&id) {
             self.disks.put(NodeId(id), disk.clone());
             machine.disk = disk;
+        }
+    }
+
+    /// Sets the duration of a machine's syncs. `None` makes its disk as fast as the others.
+    pub(super) fn set_sync(&self, id: u32, sync: Option<Duration>) {
+        self.slow_disks.lock().insert(id, sync.unwrap_or(self.sync));
+    }
+
+    /// Sets the links between all nodes. Clients stay near each of them.
+    pub(super) fn set_links(&self, link: &Link) {
+        for from in self.machines.keys() {
+            for to in self.machines.keys() {
+                self.net.set_link(address(*from).ip(), address(*to).ip(), Some(link.clone()));
+            }
         }
     }
 
@@ -423,6 +443,10 @@ impl World {
                 clocks.for_each(|clock| clock.offset_ms.store(self.ahead_ms, Ordering::Relaxed));
                 Ok(())
             }
+            Undo::FastDisk(node) => {
+                self.set_sync(node, None);
+                Ok(())
+            }
             Undo::Calm => {
                 self.net.set_default(self.calm.clone());
                 Ok(())
@@ -450,6 +474,7 @@ impl World {
     /// If a node does not start, or has failed by itself.
     pub async fn heal(&mut self) -> Result<(), String> {
         self.net.heal();
+        self.slow_disks.lock().clear();
         self.net.set_default(Link::CALM);
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
             if self.machines.get(&id).is_some_and(|machine| machine.node.is_none()) {

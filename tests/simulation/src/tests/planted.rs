@@ -52,7 +52,7 @@ planted! {
     a_majority_of_too_few_copies: hard_switches, Router::MajorityIsEnough, ["ended without enough"];
     // A session does not wait for a write if no member is listed that could still bring it.
     no_owed_member_is_listed: switches, Router::OwedForgotten, ["is lost", "was undone", "a session that had seen"];
-    no_tombstones_for_owed_members: switches, Router::TombstonesForgotten, ["a session that had seen", "was undone"];
+    no_tombstones_for_owed_members: late_write, Router::TombstonesForgotten, ["was undone"];
     a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
     a_token_that_is_not_checked: switches, Router::TokenOfAnyEpoch, ["a session that had seen"];
 
@@ -73,6 +73,10 @@ planted! {
     the_rights_of_the_first_request: teams, Router::Gate(Gate::RightsOfFirstRequest), ["outlives its right"];
     a_watch_that_outlives_its_right: teams, Router::Gate(Gate::WatchesOutliveRights), ["outlives its right"];
     a_call_of_a_watch_that_is_not_checked: routes, Router::Gate(Gate::WatchesOutliveRights), ["is not refused"];
+
+    a_history_beyond_the_quota: disk_quota, Router::HistoryNotCounted, ["no quota limits"];
+    heartbeats_behind_entries: slow_links, Strong::HeartbeatsBehindEntries, ["deposed leaders"];
+    more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];

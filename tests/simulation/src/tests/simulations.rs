@@ -60,7 +60,17 @@ simulations! {
     restores: |seed, bug| only(seed, Mode::Strong, [Feature::Rights, Feature::Restore], bug), [];
     upgrades, 2 of 8: |seed, bug| product(&ProductPlan::upgrade(seed), bug),
         [100 "acknowledged writes", 20 "timestamps", 4 "switches"];
+    distant, 1 of 10: |seed, bug| distant(ProductPlan::draw(seed), bug), [];
+    distant_switches, 2 of 12: |seed, bug| distant(ProductPlan::basic(seed), bug), [5 "switches"];
     // These follow a script, which waits for each of its events.
+    slow_links, 1 of 3: |seed, bug| Ok(Progress::of([("kB written", sim::run_slow_links(seed, bug)?)])),
+        [8000 "kB written"];
+    far_switch, 1 of 4: |seed, _| Ok(Progress::of([("ms stopped", sim::run_distant_switch(seed)?.as_millis() as usize)])), [];
+    strong_copy, 1 of 2: |seed, _| copy(seed, Mode::Strong), [2000 "kB/s"];
+    eventual_copy, 1 of 2: |seed, _| copy(seed, Mode::Eventual), [2000 "kB/s"];
+    sick_disk, 2 of 6: |seed, _| sim::run_sick_disk(seed).map(scripted), [];
+    disk_quota, 1 of 4: |seed, bug| sim::run_disk_quota(seed, bug).map(scripted), [];
+    hidden_rows, 1 of 3: |seed, _| sim::run_hidden_rows(seed).map(scripted), [];
     clean_stops, 1 of 10: |seed, _| Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)])),
         [1000 "acknowledged writes"];
     strong_old_disk, 3 of 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
@@ -71,9 +81,18 @@ simulations! {
     missed_end, 2 of 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
     lost_write, 1 of 6: |seed, bug| sim::run_lost_write(seed, bug).map(scripted), [];
     late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
+    late_write, 2 of 8: |seed, bug| sim::run_late_write(seed, bug).map(scripted), [];
     routes, 3 of 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
+}
+
+fn distant(plan: ProductPlan, bug: Option<Bug>) -> Checked {
+    product(&ProductPlan { base: plan.base.distant(), ..plan }, bug)
+}
+
+fn copy(seed: u64, mode: Mode) -> Checked {
+    Ok(Progress::of([("kB/s", sim::run_distant_copy(seed, mode)?)]))
 }
 
 fn scripted((): ()) -> Progress {

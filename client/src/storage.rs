@@ -1,0 +1,54 @@
+//! The disk space of namespaces, its quota, and default quotas. They need feature level 4.
+
+use duet_proto::{self as proto, DefaultQuota, NamespaceName, Request, Response, Storage};
+
+use crate::{Admin, Client, ClientError, EachNode, client::unexpected, request::NodeAnswer};
+
+impl Client {
+    /// Asks all nodes for the disk space of one namespace, or of all that have a quota.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node returns the topology in time.
+    pub async fn storage(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Storage>>, ClientError> {
+        let request = Request::Storage { namespace: namespace.map(NamespaceName::new).transpose()? };
+        self.of_each(
+            &request,
+            |response| if let Response::Storage(all) = response { Some(all.clone()) } else { None },
+        )
+        .await
+    }
+}
+
+impl Admin {
+    /// Limits the disk space of a namespace on each member, with its history and tombstones. `None` removes the limit.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_disk_quota(&self, name: impl AsRef<str>, bytes: Option<u64>) -> Result<(), ClientError> {
+        self.done(proto::Admin::SetDiskQuota { name: NamespaceName::new(name)?, bytes }).await
+    }
+
+    /// Sets the quotas with which new namespaces begin if their names match a pattern. Without any limit, it removes the
+    /// pattern. Returns all default quotas.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn set_default_quota(&self, default: DefaultQuota) -> Result<Vec<DefaultQuota>, ClientError> {
+        self.with_defaults(proto::Admin::SetDefaultQuota(Box::new(default))).await
+    }
+
+    /// Returns all default quotas, ordered by pattern.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn default_quotas(&self) -> Result<Vec<DefaultQuota>, ClientError> {
+        self.with_defaults(proto::Admin::ShowDefaultQuotas).await
+    }
+
+    async fn with_defaults(&self, request: proto::Admin) -> Result<Vec<DefaultQuota>, ClientError> {
+        match self.ask(request).await? {
+            NodeAnswer { response: Response::DefaultQuotas(all), .. } => Ok(all),
+            other => Err(unexpected(&other)),
+        }
+    }
+}

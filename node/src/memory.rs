@@ -1,0 +1,109 @@
+//! The budget of memory, `limits.memory_bytes`.
+//!
+//! Caches, memtables and queues each get a part of it, and keep to that themselves. The rest belongs to connections and to
+//! the requests under way. No count of those could be complete, so the node looks at the size of its process instead.
+
+use std::time::{Duration, Instant};
+
+use duet_proto::readable::size;
+use parking_lot::Mutex;
+use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
+
+/// The smallest budget, in bytes. It also applies if the amount of memory is unknown.
+pub(crate) const LEAST: usize = 256 << 20;
+/// The part of the budget from which requests are refused, in percent. Those under way still need memory.
+const SHORT_PERCENT: usize = 80;
+/// The size of the process is read again after this time.
+const VALID: Duration = Duration::from_millis(20);
+
+/// A budget, and its parts in bytes.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    bytes: usize,
+    /// The size of the process, and when it was read.
+    used: Mutex<Option<(usize, Instant)>>,
+}
+
+impl Budget {
+    pub(crate) fn new(bytes: usize) -> Budget {
+        Budget { bytes, used: Mutex::default() }
+    }
+
+    /// Returns the part for recently used records and blocks. A small budget needs more of itself for the rest.
+    pub(crate) fn cache(&self) -> usize {
+        self.bytes / if self.bytes < 1 << 30 { 8 } else { 4 }
+    }
+
+    /// Returns the size from which memtables are flushed. While flushes are behind, they take several times as much.
+    pub(crate) fn memtables(&self) -> usize {
+        (self.bytes / 32).min(64 << 20)
+    }
+
+    /// Returns the part for large requests that are arriving or running.
+    pub(crate) fn large_requests(&self) -> usize {
+        (self.bytes / 8).min(512 << 20)
+    }
+
+    /// Returns the part for each of these: the changes for watchers, the ends of the Raft logs, and the queue of an engine.
+    pub(crate) fn queue(&self) -> usize {
+        (self.bytes / 32).min(64 << 20)
+    }
+}
+
+impl duet_gate::Memory for Budget {
+    fn write_bytes(&self) -> usize {
+        self.queue() / 2
+    }
+
+    fn shortage(&self) -> Option<String> {
+        let mut last = self.used.lock();
+        let (used, at) =
+            last.filter(|(_, at)| at.elapsed() < VALID).unwrap_or_else(|| (allocated().unwrap_or(0), Instant::now()));
+        *last = Some((used, at));
+        (used >= self.bytes / 100 * SHORT_PERCENT).then(|| {
+            let [used, budget] = [used, self.bytes].map(|bytes| size(bytes as u64));
+            format!("the node uses {used} of its {budget} of memory (`limits.memory_bytes`), so it refuses requests of busy namespaces")
+        })
+    }
+}
+
+/// Returns the memory of this process that the kernel cannot drop, in bytes.
+fn allocated() -> Option<usize> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
+    Some(kib.parse::<usize>().ok()? << 10)
+}
+
+/// Returns the memory of the machine, or of the control group of this process.
+pub(crate) fn available() -> usize {
+    let memory = installed().unwrap_or(0);
+    if memory == 0 {
+        tracing::warn!(
+            "the amount of memory cannot be determined, so the node uses little; set `limits.memory_bytes`"
+        );
+    }
+    usize::try_from(memory).unwrap_or(usize::MAX).max(LEAST)
+}
+
+fn installed() -> Result<u64, sysinfo::Error> {
+    let mut system = System::new()?;
+    system.refresh_memory();
+    let me = get_current_pid()?;
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, ProcessRefreshKind::nothing());
+    let group = system.process(me).and_then(Process::cgroup_limits);
+    Ok(system.total_memory().min(group.map_or(u64::MAX, |limits| limits.total_memory)))
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_gate::Memory;
+
+    use super::*;
+
+    #[test]
+    fn the_size_of_the_process_decides_whether_memory_is_short() {
+        let _used = std::hint::black_box(vec![1u8; 10 << 20]);
+        assert!(Budget::new(10 << 20).shortage().unwrap().contains("of its 10 MiB of memory"));
+        assert_eq!(Budget::new(100 << 30).shortage(), None);
+    }
+}

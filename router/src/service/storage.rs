@@ -1,0 +1,208 @@
+//! The disk space of the namespaces on this node, its quota, and other reads that take long.
+//!
+//! The engines count only present values. Everything else is measured when a quota or an operator needs it, on another
+//! thread than those that serve requests.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duet_engine_strong::Handle as Strong;
+use duet_proto::{
+    DataRequest, Error, Hidden, Mode, NamespaceId, NamespaceName, Op, QuotaLimit, Storage, planted_bug,
+};
+use duet_store::{StoreError, disk_space, only_deletes};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{RwLock, Semaphore},
+    time::Instant,
+};
+
+use super::RouterState;
+use crate::catalog::{NamespaceRecord, View};
+
+/// Long reads of one namespace that run at the same time.
+const LONG_READS: usize = 2;
+/// A measurement is valid for this time, or for [`VALID_FACTOR`] times its own duration if that is longer.
+const VALID: Duration = Duration::from_millis(500);
+const VALID_FACTOR: u32 = 30;
+/// The space of a change beside its key and value, roughly, in bytes.
+const ROW_BYTES: u64 = 100;
+/// The shortest time between two compactions of a namespace at its quota, and the bytes for each second more.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(10);
+const RECLAIM_RATE: u64 = 10 << 20;
+
+/// The meters of the namespaces that have needed one.
+#[derive(Debug, Default)]
+pub(super) struct Meters(Mutex<BTreeMap<NamespaceId, Arc<Meter>>>);
+
+/// The measurements of one namespace.
+#[derive(Debug)]
+pub(super) struct Meter {
+    long_reads: Arc<Semaphore>,
+    /// Held by all writes under a quota of keys or bytes; see `reservations.rs`.
+    pub(super) writes: Arc<RwLock<()>>,
+    space: Cached<u64>,
+    /// The bytes that this node has admitted since it measured `space`.
+    admitted: AtomicU64,
+    reclaimed: Mutex<Option<Instant>>,
+    hidden: Cached<Hidden>,
+}
+
+/// The result of a measurement, and the end of its validity.
+#[derive(Debug, Default)]
+struct Cached<T> {
+    last: Mutex<Option<(T, Instant)>>,
+    measuring: tokio::sync::Mutex<()>,
+}
+
+impl Meters {
+    pub(super) fn of(&self, id: NamespaceId) -> Arc<Meter> {
+        let new = || {
+            let (writes, space, admitted, reclaimed, hidden) = Default::default();
+            Arc::new(Meter {
+                long_reads: Semaphore::new(LONG_READS).into(),
+                writes,
+                space,
+                admitted,
+                reclaimed,
+                hidden,
+            })
+        };
+        self.0.lock().entry(id).or_insert_with(new).clone()
+    }
+
+    pub(super) fn forget(&self, id: NamespaceId) {
+        self.0.lock().remove(&id);
+    }
+}
+
+impl<T: Copy> Cached<T> {
+    /// Returns the last result if it `suffices`, and is valid or about to be renewed. Otherwise measures again.
+    async fn get(
+        &self,
+        suffices: impl Fn(T) -> bool,
+        measure: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let last = || self.last.lock().filter(|(value, _)| suffices(*value));
+        let is_valid = |(_, until): &(T, Instant)| Instant::now() < *until;
+        if let Some((value, _)) = last().filter(|last| is_valid(last) || self.measuring.try_lock().is_err()) {
+            return Ok(value);
+        }
+        let (_measuring, began) = (self.measuring.lock().await, Instant::now());
+        if let Some((value, _)) = last().filter(is_valid) {
+            return Ok(value);
+        }
+        let value = measure.await?;
+        *self.last.lock() = Some((value, Instant::now() + VALID.max(began.elapsed() * VALID_FACTOR)));
+        Ok(value)
+    }
+}
+
+impl RouterState {
+    /// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
+    pub(super) async fn long_read<T: Send + 'static>(
+        &self,
+        id: NamespaceId,
+        read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = self.meters.of(id).long_reads.clone().acquire_owned().await;
+        // The turn lasts as long as the read, also if its client leaves.
+        self.off_thread(move |strong| read(strong).inspect(|_| drop(turn))).await
+    }
+
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (strong, node) = (self.strong.clone(), self.config.me);
+        if !strong.store().reads_block() {
+            return read(&strong).map_err(|error| error.at(node));
+        }
+        let done = tokio::task::spawn_blocking(move || read(&strong)).await;
+        done.map_err(|error| Error::Internal { node, why: error.to_string() })?.map_err(|error| error.at(node))
+    }
+
+    /// Refuses a write if the namespace has reached its quota of disk space.
+    pub(super) async fn check_disk_quota(
+        &self,
+        record: &NamespaceRecord,
+        limit: u64,
+        request: &DataRequest,
+    ) -> Result<(), Error> {
+        let (op, live) = (&request.op, self.amount(record.id));
+        let mut used = self.disk_space(record.id, limit).await?;
+        planted_bug!(self, HistoryNotCounted, used = live.bytes.unwrap_or_default());
+        let most = match record.mode {
+            _ if !only_deletes(op) => limit,
+            // While a member is away, even the delete of a missing key leaves a tombstone.
+            Mode::Eventual if !matches!(op, Op::Lease { .. }) => {
+                limit.saturating_add(live.bytes.unwrap_or(used) + live.keys * ROW_BYTES).saturating_mul(4)
+            }
+            _ => u64::MAX,
+        };
+        if used >= most {
+            return Err(Error::QuotaExceeded {
+                namespace: request.namespace.clone(),
+                quota: QuotaLimit::Disk(limit),
+            });
+        }
+        self.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
+    /// limit.
+    async fn disk_space(&self, id: NamespaceId, limit: u64) -> Result<u64, Error> {
+        let meter = self.meters.of(id);
+        let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
+        let measure = async {
+            let admitted = meter.admitted.load(Relaxed);
+            let space = self.off_thread(move |strong| disk_space::measure(&**strong.store(), id)).await?;
+            meter.admitted.fetch_sub(admitted, Relaxed);
+            // Replaced rows must not keep a namespace at its quota.
+            let (mut reclaimed, pause) =
+                (meter.reclaimed.lock(), RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE));
+            if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
+                *reclaimed = Some(Instant::now());
+                self.strong.store().reclaim_ranges(&disk_space::ranges(id));
+            }
+            Ok(space.bytes)
+        };
+        meter.space.get(suffices, measure).await
+    }
+
+    /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
+    pub(super) async fn hidden(&self, record: &NamespaceRecord) -> Result<Hidden, Error> {
+        if record.mode == Mode::Strong {
+            return Ok(Hidden::default());
+        }
+        let id = record.id;
+        self.meters.of(id).hidden.get(|_| true, self.off_thread(move |strong| strong.hidden(id))).await
+    }
+
+    /// Returns the space of one namespace, or of all with a quota of space.
+    pub(super) async fn storage(&self, view: &View, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
+        let mut all = Vec::new();
+        for (name, entry) in &view.namespaces {
+            let (record, quota) = (&entry.record, view.disk_quota(entry.record.id));
+            if only.map_or(quota.is_none() && !view.terms.contains_key(&record.id), |only| only != name) {
+                continue;
+            }
+            let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
+            if self.serves(record) {
+                storage.hidden = self.hidden(record).await?;
+                if only.is_some() || quota.is_some() {
+                    storage.disk = Some(self.disk_space(record.id, quota.unwrap_or(u64::MAX)).await?);
+                }
+            }
+            all.push(storage);
+        }
+        Ok(all)
+    }
+}
