@@ -103,7 +103,7 @@ pub(crate) enum Ns {
     Compact {
         /// Name of the namespace
         name: NamespaceName,
-        /// The revision, as of which it can still be read
+        /// The revision, as of which it can still be read; a future one stands for the present one
         revision: u64,
     },
     /// Set how many members sync a write to an eventual namespace before it is acknowledged
