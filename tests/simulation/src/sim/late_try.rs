@@ -135,7 +135,7 @@ pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 /// Lets a member that is cut off take a write. The others then delete its key, and switch to strong without that member.
 ///
 /// # Errors
-/// If the key returns with the member.
+/// If the key returns with the member, or another write of the member is lost.
 pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let mut world = World::start(&Plan::scripted(seed), planted).await?;

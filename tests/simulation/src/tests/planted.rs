@@ -52,7 +52,7 @@ planted! {
     a_majority_of_too_few_copies: hard_switches, Router::MajorityIsEnough, ["ended without enough"];
     // A session does not wait for a write if no member is listed that could still bring it.
     no_owed_member_is_listed: switches, Router::OwedForgotten, ["is lost", "was undone", "a session that had seen"];
-    no_tombstones_for_owed_members: late_write, Router::TombstonesForgotten, ["was undone"];
+    no_tombstones_for_owed_members: late_write, Router::TombstonesForgotten, ["a late write is lost", "was undone"];
     a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
     a_token_that_is_not_checked: switches, Router::TokenOfAnyEpoch, ["a session that had seen"];
 
