@@ -233,7 +233,7 @@ impl Node {
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
         let of_teams = router.clone();
-        metrics.collect(Teams(move || (of_teams.gate().counts(), of_teams.usage(None))));
+        metrics.collect(Teams(move || (of_teams.gate().counts(), of_teams.usage(None), of_teams.last_storage())));
         let engines = (strong.clone(), eventual.clone());
         metrics.collect(Busy(move || Drivers {
             strong: engines.0.busy_us(),

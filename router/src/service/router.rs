@@ -236,6 +236,12 @@ impl Router {
         self.inner.storage(&self.view(), only).await
     }
 
+    /// Returns the last known disk space of the namespaces with a quota for it, without waiting for the disk.
+    #[must_use]
+    pub fn last_storage(&self) -> Vec<Storage> {
+        self.inner.last_storage()
+    }
+
     /// Returns the gate, which decides the requests of clients by this router's view.
     #[must_use]
     pub fn gate(&self) -> &Arc<Gate> {

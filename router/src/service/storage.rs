@@ -177,6 +177,19 @@ impl RouterState {
         meter.space.get(suffices, measure).await
     }
 
+    /// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
+    pub(super) fn last_storage(self: &Arc<Self>) -> Vec<Storage> {
+        let view = self.view();
+        let last = view.namespaces.iter().filter_map(|(name, entry)| {
+            let (id, state) = (entry.record.id, self.clone());
+            let limit = view.disk_quota(id).filter(|_| self.serves(&entry.record))?;
+            tokio::spawn(async move { state.disk_space(id, limit).await });
+            let disk = self.meters.of(id).space.last.lock().map(|(used, _)| used);
+            Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
+        });
+        last.collect()
+    }
+
     /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
     pub(super) async fn hidden(&self, record: &NamespaceRecord) -> Result<Hidden, Error> {
         if record.mode == Mode::Strong {

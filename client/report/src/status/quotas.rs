@@ -76,8 +76,9 @@ impl Report {
                     continue;
                 };
                 let (used, limit) = (text(used), text(limit));
+                let history = if what == "disk" { " and compact any history" } else { "" };
                 self.notes.push(format!(
-                    "{name} uses {used} of its quota of {what}, {limit}; delete some data, or raise it: duet ns quota {name} --{what} …"
+                    "{name} uses {used} of its quota of {what}, {limit}; delete some data{history}, or raise it: duet ns quota {name} --{what} …"
                 ));
             }
         }

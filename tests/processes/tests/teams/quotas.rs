@@ -124,7 +124,14 @@ fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> R
         Ok(site.call(3, "kv/put", &json!({ "key": base64("k") }))?["message"]
             == "etcdserver: mvcc: database space exceeded")
     })?;
-    site.succeed("ops", &format!("ns compact team-a.shop {}", site.revision(1)?))?;
+    let ratio = r#"duet_quota_used_ratio{namespace="team-a.shop",quota="disk"}"#;
+    until("the metrics show it", || Ok((1..=3).all(|node| site.cluster.metric(node, ratio) >= Some(1.0))))?;
+    let present = site.revision(1)?;
+    site.succeed("ops", "ns compact team-a.shop 1000000")?;
+    ensure!(
+        site.succeed("ops", "audit -o json")?.contains(&format!("up to revision {present}\"")),
+        "later history must stay"
+    );
     until("the compaction makes room", || Ok(site.run("app-a", &put)?.0 == 0))?;
 
     let (folder, defaults) = (site.cluster.path("backup"), site.json("ops", "ns default-quota")?);
