@@ -180,7 +180,7 @@ pub(crate) fn plant_clock(clock: &duet_store::NodeClock, bug: Option<Planted>) {
     }
 }
 
-fn strong(config: &Resolved, boot: Boot, seed: u64) -> Strong {
+pub(crate) fn strong(config: &Resolved, boot: Boot, seed: u64) -> Strong {
     let usual = Strong::new(config.node, boot);
     Strong {
         doubt_after: usual.doubt_after.max(3 * config.timing.tick * config.timing.heartbeat_ticks),

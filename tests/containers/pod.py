@@ -1,6 +1,7 @@
 """Runs a container of a pod as a kubelet would: with the image's files, and the manifest's command, variables, volumes and user."""
 
 import base64
+import math
 import os
 import re
 import signal
@@ -44,7 +45,14 @@ class Pod:
     def variables(self):
         found = dict(pair.split("=", 1) for pair in self.site.config["Env"])
         for one in self.container["env"]:
-            value = one["value"] if "value" in one else self.fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+            match one.get("valueFrom"):
+                case {"resourceFieldRef": {"resource": "requests.cpu"}}:
+                    cores = str(self.container["resources"]["requests"]["cpu"])
+                    value = str(math.ceil(float(cores.replace("m", "e-3"))))
+                case {"fieldRef": {"fieldPath": path}}:
+                    value = self.fields[path]
+                case _:
+                    value = one["value"]
             found[one["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
         return found
 

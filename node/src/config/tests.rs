@@ -337,3 +337,10 @@ fn every_default_is_within_its_bounds() {
     assert_eq!(config.limits.in_flight, limits::IN_FLIGHT);
     command("0".into()).debug_assert();
 }
+
+#[test]
+fn with_long_ticks_a_leader_does_not_doubt_its_quorum_between_heartbeats() {
+    let flags = ["--timing-tick-ms", "500", "--timing-heartbeat-ticks", "3", "--timing-no-quorum-ms", "15000"];
+    let strong = crate::settings::strong(&resolve(FILE, &flags).unwrap(), duet_proto::Boot(1), 0);
+    assert_eq!(strong.doubt_after, Duration::from_millis(4500));
+}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duet_client::{ClientError, Error, NewNamespace, Quota, QuotaLimit, Retention};
 use duet_proto::{Mode, NodeId, Role};
+use duet_transport::sim::Link;
 use tokio::time::sleep;
 
 use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
@@ -15,6 +16,8 @@ use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
 pub fn run_sick_disk(seed: u64) -> Result<(), Finding> {
     simulate(seed, async {
         let mut world = World::start(&Plan::scripted(seed), None).await?;
+        // Packets that overtake each other count as lost, which the status would report.
+        world.set_links(&Link { delay: Link::CALM.delay.start..Link::CALM.delay.start, ..Link::CALM });
         let (mode, sick) = ([Mode::Eventual, Mode::Strong][seed as usize % 2], 1 + (seed % 3) as u32);
         let (client, namespace) = world.create("orders", NewNamespace { mode, ..NewNamespace::strong() }).await?;
         until(async || namespace.on(NodeId(sick)).put("first", "1").await.map_err(text)).await?;

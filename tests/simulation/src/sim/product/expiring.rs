@@ -12,7 +12,7 @@ use tokio::{
 use super::{Feature, ProductPlan, Task, model::Outcome};
 
 /// A lifetime that outlasts the run.
-const LONG: Duration = Duration::from_secs(100 * 3600);
+pub(super) const LONG: Duration = Duration::from_secs(100 * 3600);
 /// A lifetime that outlasts most faults of a run.
 const FIRST: Duration = Duration::from_secs(25);
 /// The part by which the time of the cluster may be faster or slower while it is corrected.

@@ -152,7 +152,9 @@ async fn contents(client: &Client) -> Result<(Contents, Vec<u64>), ClientError> 
             for (at, entry) in (0..).zip(entries) {
                 let expiry = attributes.iter().find(|(of, _)| *of == at).and_then(|(_, known)| known.expiry);
                 // A backup leaves out values with a lease, and short lifetimes may end during the comparison.
-                let is_long = |end_ms: u64| end_ms > entry.stamp.hlc.millis() + 3_600_000;
+                // A short one that began while the clocks were ahead ends hours after its restored stamp.
+                let is_long =
+                    |end_ms: u64| end_ms > entry.stamp.hlc.millis() + super::expiring::LONG.as_millis() as u64 / 2;
                 if expiry.is_none_or(|expiry| expiry.deadline().is_some_and(is_long)) {
                     values.push((entry.key.clone(), entry.value.clone(), expiry.is_some()));
                 }
