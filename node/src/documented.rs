@@ -112,11 +112,14 @@ fn text() -> String {
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });
         let (namespace, terms) =
             ("orders".parse().unwrap(), duet_proto::NamespacePolicy { quota, ..Default::default() });
-        (
-            Default::default(),
-            vec![duet_proto::Usage { namespace, terms, amount, watches: 1, unrecorded: false }],
-            Vec::new(),
-        )
+        let usage = duet_proto::Usage { namespace, terms, amount, watches: 1, unrecorded: false };
+        let storage = duet_proto::Storage {
+            namespace: usage.namespace.clone(),
+            quota: Some(9),
+            disk: Some(1),
+            hidden: Default::default(),
+        };
+        (Default::default(), vec![usage], vec![storage])
     }));
     for op in [Op::Get { key: Bytes::from_static(b"k") }, Op::Write { mutation: Mutation::delete("k") }] {
         let asked = metrics.requests.asked(&asks("orders", op), |_| true);
