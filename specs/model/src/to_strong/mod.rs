@@ -77,31 +77,13 @@ pub fn one_copy(writes: u8, rules: Rules) -> ToStrong<3> {
 /// Returns the model with three members and two copies. A disk may be lost.
 #[must_use]
 pub fn two_copies(writes: u8, rules: Rules) -> ToStrong<3> {
-    ToStrong {
-        copies: 2,
-        writes,
-        excludable: Set::EMPTY,
-        absences: 1,
-        wipes: 1,
-        attempts: true,
-        short_attempts: false,
-        rules,
-    }
+    ToStrong { copies: 2, excludable: Set::EMPTY, wipes: 1, ..one_copy(writes, rules) }
 }
 
 /// Returns the model with three members and three copies.
 #[must_use]
 pub fn three_copies(writes: u8, rules: Rules) -> ToStrong<3> {
-    ToStrong {
-        copies: 3,
-        writes,
-        excludable: Set::EMPTY,
-        absences: 1,
-        wipes: 0,
-        attempts: true,
-        short_attempts: false,
-        rules,
-    }
+    ToStrong { copies: 3, excludable: Set::EMPTY, ..one_copy(writes, rules) }
 }
 
 /// Returns the model with five members and two copies. E may be excluded. This is the smallest
