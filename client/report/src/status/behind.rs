@@ -32,11 +32,16 @@ struct Lag {
 
 impl Behind {
     pub(super) fn find(topology: &Topology, answers: &BTreeMap<NodeId, Result<NodeStatus, String>>) -> Behind {
+        let mut by_id = BTreeMap::new();
+        for (node, answer) in answers {
+            for replica in answer.iter().flat_map(|status| &status.namespaces) {
+                by_id.entry((*node, replica.id)).or_insert(replica);
+            }
+        }
         let mut behind = BTreeMap::new();
         for info in &topology.namespaces {
             let replica = |node: &NodeId| {
-                let found =
-                    answers.get(node)?.as_ref().ok()?.namespaces.iter().find(|replica| replica.id == info.id)?;
+                let found = *by_id.get(&(*node, info.id))?;
                 (found.epoch == info.epoch && found.role != GroupRole::Failed).then_some((*node, found))
             };
             let replicas: Vec<_> = info.members.iter().filter_map(replica).collect();
