@@ -253,7 +253,7 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::put`]. A part of the keys may be deleted already.
     pub async fn delete_range(&self, range: KeyRange) -> Result<u64, ClientError> {
-        self.delete_in_parts(|| self.batch().delete_range(range.clone())).await
+        self.delete_in_parts(|| self.batch().push(Action::Delete { range: range.clone(), limit: u32::MAX })).await
     }
 
     /// Repeats a batch with one delete until nothing is left. Returns the number of deleted keys.

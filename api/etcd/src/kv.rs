@@ -280,7 +280,7 @@ impl EtcdNamespace {
                 _ => Status::unknown(format!("{deleted} keys were deleted, and then: {}", status.message())),
             };
             let (mut part, mut actions) = (rest.clone(), Vec::with_capacity(2));
-            let mut limit = limits::DELETED_KEYS as u32;
+            let mut limit = u32::MAX;
             if request.prev_kv {
                 part = self.fitting(&rest).await.map_err(failed)?;
                 actions.push(Action::Read { range: part.clone(), limit: 0, keys_only: false });

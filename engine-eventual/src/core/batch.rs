@@ -56,19 +56,21 @@ pub(super) fn room(limit: u32) -> (usize, usize) {
 /// Returns the same for a delete.
 fn deleted(limit: u32) -> (usize, usize) {
     let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
-    (most, if limit == 0 { limits::BATCH_BYTES } else { limits::RANGE_BYTES })
+    (most, if limit as usize > limits::DELETED_KEYS { limits::RANGE_BYTES } else { usize::MAX })
 }
 
-/// Refuses a part of a range if the action asks for all of it, or if its batch has found too much.
-pub(super) fn complete(limit: u32, work: &mut BatchWork) -> impl FnOnce(Live) -> Result<Live, Error> {
-    move |(found, more)| {
-        work.add(&found)?;
-        if limit == 0 && more {
-            let (what, size) = (Resource::TransactionOps, found.len() as u64);
-            return Err(Error::TooLarge { what, size: size + 1, limit: size });
-        }
-        Ok((found, more))
+/// Refuses a part of a range if the action asks for all of it.
+fn whole(limit: u32, (found, more): Live) -> Result<Live, Error> {
+    if limit == 0 && more {
+        let (what, size) = (Resource::TransactionOps, found.len() as u64);
+        return Err(Error::TooLarge { what, size: size + 1, limit: size });
     }
+    Ok((found, more))
+}
+
+/// Does the same for a read, and also refuses it if its batch has read too much.
+pub(super) fn complete(limit: u32, work: &mut BatchWork) -> impl FnOnce(Live) -> Result<Live, Error> {
+    move |live| work.add(&live.0).and_then(|()| whole(limit, live))
 }
 
 /// Runs a batch. An inner error means that nothing was done, unless it is `OutcomeUnknown`.
@@ -94,7 +96,7 @@ pub(super) fn run(
                     ActionResult::Put
                 })
             }
-            Action::Delete { range, limit } => delete(writer, &range, limit, window, &mut stamp, work)?,
+            Action::Delete { range, limit } => delete(writer, &range, limit, window, &mut stamp)?,
             Action::Typed(TypedAction::Clear { key }) => {
                 writer.delete_typed(&KeyRange::key(key), Some(1), window)?.map(|(written, deleted)| {
                     stamp = written.unwrap_or(stamp);
@@ -126,10 +128,9 @@ fn delete(
     limit: u32,
     window: StampWindow,
     stamp: &mut Stamp,
-    work: &mut BatchWork,
 ) -> Result<Result<ActionResult, Error>, StoreError> {
     let (most, _) = deleted(limit);
-    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(complete(limit, work)) {
+    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(|live| whole(limit, live)) {
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };

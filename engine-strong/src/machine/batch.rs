@@ -348,12 +348,8 @@ impl<'a> BatchRun<'a> {
         if self.level < Level::DISK_QUOTAS {
             return Ok(self.find(range, most, fits)?);
         }
-        let (room, mut loaded) = (if is_part { limits::RANGE_BYTES } else { limits::BATCH_BYTES }, 0);
-        let (found, more) = self.find(range, most, |key, value| {
-            let has_room = loaded <= room;
-            loaded += value.len();
-            has_room && fits(key, value)
-        })?;
+        let mut has_room = up_to(if is_part { limits::RANGE_BYTES } else { limits::BATCH_BYTES });
+        let (found, more) = self.find(range, most, |key, value| has_room(key, value) && fits(key, value))?;
         self.work.add(&found)?;
         Ok((found, more))
     }
@@ -419,7 +415,8 @@ impl<'a> BatchRun<'a> {
 
     fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<(), Abort> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
-        let (found, more) = self.entries(range, (most, limit > 0), |_, _| true)?;
+        let in_parts = limit as usize > limits::DELETED_KEYS && self.level >= Level::DISK_QUOTAS;
+        let (found, more) = self.find(range, most, up_to(if in_parts { limits::RANGE_BYTES } else { usize::MAX }))?;
         let typed = self.delete_typed(range, most - found.len())?;
         let more = more || typed.rest.is_some();
         if limit == 0 && more {
@@ -434,6 +431,16 @@ impl<'a> BatchRun<'a> {
         }
         self.results.push(ActionResult::Deleted { keys, more });
         Ok(())
+    }
+}
+
+/// Returns a test that accepts entries until their values have more than this size.
+fn up_to(bytes: usize) -> impl FnMut(&Bytes, &Bytes) -> bool {
+    let mut loaded = 0;
+    move |_, value| {
+        let has_room = loaded <= bytes;
+        loaded += value.len();
+        has_room
     }
 }
 

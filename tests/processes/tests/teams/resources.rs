@@ -2,7 +2,7 @@
 
 use std::{net::TcpStream, os::unix::fs::PermissionsExt};
 
-use duet_client::{Error, KeyRange};
+use duet_client::{ActionResult, Error, KeyRange};
 use duet_etcd::wire::etcdserverpb::watch_client::WatchClient;
 use duet_processes::binary;
 use futures::{future::join_all, stream};
@@ -76,6 +76,23 @@ fn the_work_of_a_batch_is_bounded() -> Result<()> {
             reads(100).run().await?;
             let refused = reads(101).run().await.err().context("it has passed")?;
             ensure!(matches!(refused.cluster(), Some(Error::TooLarge { .. })), "{refused}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_batch_deletes_a_range_of_large_values_at_once() -> Result<()> {
+    let mut site = one_node("", None)?;
+    Runtime::new()?.block_on(async {
+        let namespace = site.client("app-a").await?.namespace("team-a.shop")?;
+        for mode in ["strong", "eventual"] {
+            site.succeed("ops", &format!("ns switch team-a.shop --to {mode} --yes"))?;
+            for key in 0..36 {
+                namespace.put(key.to_string(), vec![0; 1 << 20]).await?;
+            }
+            let results = namespace.batch().delete_range(KeyRange::all()).run().await?.results;
+            ensure!(results == [ActionResult::Deleted { keys: 36, more: false }], "{mode}: {results:?}");
         }
         Ok(())
     })
