@@ -245,16 +245,6 @@ impl Admin {
     /// [`ClientError`]; `InvalidRequest` if the namespace keeps no history.
     pub async fn compact(&self, name: impl AsRef<str>, revision: u64) -> Result<(), ClientError> {
         let name = NamespaceName::new(name.as_ref())?;
-        // The catalog keeps the revision, so a future one would also delete what is written later.
-        let namespace = crate::Client { shared: self.shared.clone() }.namespace(name.as_str())?;
-        let revision = match namespace.timeout(self.timeout).revision().await {
-            Ok(present) => revision.min(present),
-            Err(ClientError::Cluster(proto::Error::Unsupported { .. })) => 0,
-            // A user who may not read may still be allowed to compact.
-            Err(ClientError::Cluster(proto::Error::Denied(_) | proto::Error::QuotaExceeded { .. })) => revision,
-            Err(error) => return Err(error),
-        };
-
         self.kept(proto::Admin::Compact { name, revision }).await.map(drop)
     }
 

@@ -152,10 +152,16 @@ impl<'a> Service<'a> {
         match operation {
             Operation::Admin(admin, id) => {
                 client.permit(admin, deadline.at).await?;
-                if let Admin::SwitchMode { name, to: Mode::Eventual, .. } = admin {
-                    self.check_quorum(name, deadline).await?;
+                let mut admin = admin.clone();
+                match &mut admin {
+                    Admin::SwitchMode { name, to: Mode::Eventual, .. } => self.check_quorum(name, deadline).await?,
+                    // The catalog keeps the revision, so a future one would also delete what is written later.
+                    Admin::Compact { name, revision } => {
+                        *revision = self.revision(name, deadline).await?.min(*revision)
+                    }
+                    _ => {}
                 }
-                let done = router.admin_identified(client.requester(), admin.clone(), *id, deadline.at);
+                let done = router.admin_identified(client.requester(), admin, *id, deadline.at);
                 return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(operation, deadline))?;
             }
             Operation::Query(Query::Whoami) => {
@@ -167,6 +173,15 @@ impl<'a> Service<'a> {
             _ => {}
         }
         self.run(operation, route, deadline).await
+    }
+
+    /// Returns the revision of a namespace, or 0 if it is eventual.
+    async fn revision(self, name: &NamespaceName, deadline: Deadline) -> Result<u64, Error> {
+        let read = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
+        match self.run(&Operation::Data(read, Constraint::None), Route::Member(None), deadline).await? {
+            Response::Data(Answer { outcome: Outcome::Batch(result), .. }) => Ok(result.revision),
+            _ => Err(self.internal("a batch has another answer")),
+        }
     }
 
     /// Refuses to begin a switch to eventual without a quorum. Such a switch cannot be taken back, and would surprise the
