@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Client, ClientError, DefaultQuota};
+use duet_client::{Client, ClientError, DefaultQuota, EachNode};
 use duet_proto::{
     ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention,
     Role, WayInBug,
@@ -94,9 +94,9 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
     let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
-    let usage: Vec<_> = client.usage(None).await?.into_values().flatten().flatten().collect();
+    let usage = setting(verb, &NamespaceName::system(), "quotas", from_any_node(client.usage(None))).await?;
     let admin = client.admin().timeout(patience(client, verb));
-    let storage: Vec<_> = client.storage(None).await?.into_values().flatten().flatten().collect();
+    let storage = setting(verb, &NamespaceName::system(), "disk quotas", from_any_node(client.storage(None))).await?;
     list.default_quotas = setting(verb, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
     for info in &all {
         let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
@@ -112,6 +112,17 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
     printer.answer(&list, || list.render())
+}
+
+/// Joins the answers of the nodes. Each knows the quotas of all namespaces, so this fails only if none has answered.
+async fn from_any_node<T>(
+    answers: impl Future<Output = Result<EachNode<Vec<T>>, ClientError>>,
+) -> Result<Vec<T>, ClientError> {
+    let answers = answers.await?;
+    match answers.values().next() {
+        Some(Err(error)) if answers.values().all(Result::is_err) => Err(error.clone()),
+        _ => Ok(answers.into_values().flatten().flatten().collect()),
+    }
 }
 
 /// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
