@@ -104,7 +104,6 @@ impl WriteWindow {
     pub(crate) fn end(&self, InFlight { bytes, began }: InFlight, is_delivered: bool) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.in_flight -= bytes;
-
         if is_delivered {
             state.age(now);
             state.delivered += bytes as f64 * SLOW.div_duration_f64(now - began).min(1.0);

@@ -69,6 +69,8 @@ pub(crate) struct Cluster {
     disks: BTreeMap<u32, Arc<MemoryStore>>,
     /// The number of disks so far.
     bought: u64,
+    /// Returns the store of a strong engine.
+    pub(crate) wrap_store: fn(Arc<MemoryStore>) -> Arc<dyn Store>,
     /// The bug in the nodes that start from now on.
     #[cfg(feature = "planted")]
     pub(crate) planted: Option<duet_router::Planted>,
@@ -94,6 +96,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
             bought: 0,
+            wrap_store: |store| store,
             #[cfg(feature = "planted")]
             planted: None,
         };
@@ -123,7 +126,7 @@ impl Cluster {
         self.board.lock().unwrap().lanes.insert(me, [raft_to, bulk_to, sync_to, words_to]);
         let (engine, driver) = StrongEngine::start(
             EngineConfig::new(me, boot),
-            store.clone(),
+            (self.wrap_store)(store.clone()),
             committer.clone(),
             clock.clone(),
             DiskGuard::new(store.clone(), 0),

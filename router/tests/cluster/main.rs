@@ -8,6 +8,7 @@ mod blank;
 mod duties;
 mod eventual;
 mod harness;
+mod long_reads;
 mod lost;
 mod switch;
 
