@@ -1,0 +1,98 @@
+// Keys and values in URLs, JSON and headers.
+
+/** @typedef {string | Uint8Array} Data A key or a value. A string stands for its UTF-8. */
+/** @typedef {string | { base64: string }} Text */
+/** @typedef {Record<string, Data | number | bigint | boolean | null | undefined>} Query */
+/**
+ * @typedef {object} Row
+ * @property {Text | Data} [key]
+ * @property {"counter" | "set" | "map"} [type]
+ * @property {Text} [member]
+ * @property {Text} [field]
+ * @property {Text | Data} [value]
+ * @property {Text} [previous]
+ * @property {string} [version]
+ * @property {string} [revision]
+ * @property {string} [lease]
+ * @property {number} [writes]
+ * @property {number} [written_ms]
+ * @property {number} [expires_ms]
+ */
+
+/** A plain key, a counter, a member of a set, or a field of a map. */
+export class Entry {
+  /** @param {Row} row */
+  constructor(row) {
+    const name = row.member ?? row.field;
+    /** The key: a string, unless it is not UTF-8. */
+    this.key = data(row.key ?? "");
+    /** A plain key has no type. */
+    this.type = row.type;
+    /** The member, or the name of the field. */
+    this.name = name === undefined ? undefined : data(name);
+    this.value = bytes(data(row.value ?? ""));
+    /** In a watch with `previous`, the value before the change. */
+    this.previous = row.previous === undefined ? undefined : bytes(data(row.previous));
+    /** The text for `ifVersion`. */
+    this.version = row.version ?? "";
+    this.revision = row.revision === undefined ? undefined : BigInt(row.revision);
+    this.lease = row.lease;
+    /** With a history, the number of writes since the key was created. */
+    this.writes = row.writes;
+    /** The time of the write and the end of the value, in milliseconds since 1970. */
+    this.writtenMs = row.written_ms;
+    this.expiresMs = row.expires_ms;
+  }
+
+  /** The value as UTF-8. */
+  get text() {
+    return text(this.value);
+  }
+}
+
+/**
+ * Reads an answer whose body is the value.
+ * @param {Data} key
+ * @param {{ headers: Headers, body: Uint8Array }} answer
+ */
+export function entryOf(key, { headers, body }) {
+  const [etag, revision, lease] = ["etag", "duet-revision", "duet-lease"].map((name) => headers.get(name) ?? undefined);
+  const [writes, written_ms, expires_ms] = ["writes", "written-ms", "expires-ms"].map((name) => Number(headers.get(`duet-${name}`)) || undefined);
+  return new Entry({ key, value: body, version: etag?.split('"')[1], revision, lease, writes, written_ms, expires_ms });
+}
+
+/** @type {(value: Data) => Uint8Array} */
+export const bytes = (value) => {
+  if (typeof value === "string") return new TextEncoder().encode(value);
+  if (value instanceof Uint8Array) return value;
+  throw new TypeError("a key or a value must be a string or a Uint8Array");
+};
+
+/** @type {(value: Uint8Array) => string} */
+export const text = (value) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(value);
+
+/** @type {(value: Text | Data) => Data} */
+export const data = (value) => (typeof value === "object" && "base64" in value ? Uint8Array.from(atob(value.base64), (c) => c.charCodeAt(0)) : value);
+
+/** @type {(time: number | string | undefined) => string | undefined} */
+export const span = (time) => (typeof time === "number" ? `${Math.ceil(time)}ms` : time);
+
+/** @param {Query} query */
+export function encodeQuery(query) {
+  /** @param {number} byte */
+  const escape = (byte) => (/[\w./~-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`);
+  const pairs = Object.entries(query).flatMap(([name, value]) =>
+    value === undefined || value === null ? [] : `${name}=${Array.from(bytes(typeof value === "object" ? value : String(value)), escape).join("")}`,
+  );
+  return pairs.join("&");
+}
+
+/** @param {unknown} document */
+export function encodeJson(document) {
+  return JSON.stringify(document, function (name, value) {
+    // `value` is already the result of `toJSON`, which a Buffer has.
+    const original = this[name];
+    if (original instanceof Uint8Array) return { base64: btoa(Array.from(original, (byte) => String.fromCharCode(byte)).join("")) };
+    return typeof value === "bigint" ? String(value) : name === "ttl" ? span(value) : value;
+  });
+}

@@ -1,0 +1,16 @@
+// A client for the HTTP API of Duet. The manual is docs/languages.md. All times are in milliseconds.
+
+export { Client } from "./client.js";
+export { Entry } from "./encoding.js";
+export { DuetError } from "./error.js";
+export { Lease, Lock } from "./lease.js";
+export { Namespace } from "./namespace.js";
+export { Watch } from "./watch.js";
+
+/** @typedef {import("./batch.js").BatchResult} BatchResult */
+/** @typedef {import("./batch.js").Condition} Condition */
+/** @typedef {import("./batch.js").Step} Step */
+/** @typedef {import("./client.js").Mode} Mode */
+/** @typedef {import("./encoding.js").Data} Data */
+/** @typedef {import("./transport.js").Options} Options */
+/** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -1,0 +1,342 @@
+import { batchResult } from "./batch.js";
+import { Entry, bytes, data, encodeJson, entryOf, span, text } from "./encoding.js";
+import { ignoring } from "./error.js";
+import { Lease, Lock } from "./lease.js";
+import { Watch } from "./watch.js";
+
+/** @import { Condition, Step } from "./batch.js" */
+/** @import { Data, Query, Row } from "./encoding.js" */
+/** @import { LockOptions } from "./lease.js" */
+/** @import { Session } from "./session.js" */
+/** @import { Request, Transport } from "./transport.js" */
+
+/** @typedef {{ revision?: bigint, local?: boolean }} Read */
+/** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
+/** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
+
+/** The data of a namespace. It reads its own writes, through every node and in both modes. */
+export class Namespace {
+  #transport;
+  #path;
+  #session;
+
+  /**
+   * @param {Transport} transport
+   * @param {string} path
+   * @param {Session} session
+   */
+  constructor(transport, path, session) {
+    this.#transport = transport;
+    this.#path = path;
+    this.#session = session;
+  }
+
+  /** The session as text, for a cookie or another process. */
+  get session() {
+    return this.#session.tokens.join();
+  }
+
+  /**
+   * Returns a handle that continues the session of a text. This handle keeps its own.
+   * @param {string} session
+   */
+  resume(session) {
+    return new Namespace(this.#transport, this.#path, this.#session.separate(session));
+  }
+
+  /**
+   * Reads a key. If it still has the version of `known`, its value is not transferred again.
+   * @param {Data} key
+   * @param {Read & { known?: Entry | null }} options
+   * @returns {Promise<Entry | null>}
+   */
+  async get(key, { known, ...options } = {}) {
+    const headers = { "if-none-match": known ? `"${known.version}"` : undefined };
+    const answer = await this.#send("GET", "keys/", { key, ...options }, { headers }).catch(ignoring("not_found"));
+    return answer && (known && answer.status === 304 ? known : entryOf(key, answer));
+  }
+
+  /**
+   * Writes a value, and returns its version. If a condition fails, it throws `compare_failed`.
+   * @param {Data} key
+   * @param {Data} value
+   * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
+   */
+  async put(key, value, { ttl, lease, ifVersion, ifAbsent } = {}) {
+    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" };
+    return entryOf(key, await this.#send("PUT", "keys/", { key, ttl: span(ttl), lease: lease?.id }, { headers, body: bytes(value) })).version;
+  }
+
+  /**
+   * Deletes a key of any type.
+   * @param {Data} key
+   * @param {{ ifVersion?: string }} options
+   */
+  async delete(key, { ifVersion } = {}) {
+    await this.#send("DELETE", "keys/", { key }, { headers: { "if-match": ifVersion !== undefined && `"${ifVersion}"` } });
+  }
+
+  /**
+   * Sets the lifetime of a key of any type, and returns whether the key exists.
+   * @param {Data} key
+   * @param {number | "never"} ttl
+   */
+  async expire(key, ttl) {
+    return (await this.#send("PATCH", "keys/", { key, ttl: span(ttl) }, { repeat: "never" }).catch(ignoring("not_found"))) !== null;
+  }
+
+  /**
+   * Lists plain keys in order.
+   * @param {Range & Read & Paging} options
+   */
+  scan(options = {}) {
+    return this.#pages("keys", options);
+  }
+
+  /**
+   * Lists counters, members and fields in order.
+   * @param {Range & Read & Paging & { key?: Data }} options
+   */
+  elements(options = {}) {
+    return this.#pages("elements", options);
+  }
+
+  /**
+   * Lists the values of a key, the newest first. The generator returns whether earlier ones were compacted.
+   * @param {Data} key
+   */
+  history(key) {
+    return this.#pages("history/", { key });
+  }
+
+  /** Returns the present revision of a strong namespace. */
+  async revision() {
+    return BigInt((await this.#json("GET", "revision", {})).revision);
+  }
+
+  /**
+   * Adds to a counter, or to a field of a map. Returns the sum.
+   * @param {Data} key
+   * @param {number | bigint} amount
+   * @param {{ field?: Data, ttl?: number }} options
+   */
+  async add(key, amount = 1, { field, ttl } = {}) {
+    const path = field === undefined ? "counters/" : "maps/";
+    return BigInt(text((await this.#send("POST", path, { key, field, ttl: span(ttl) }, { body: String(amount) })).body));
+  }
+
+  /**
+   * Counts an event of a time window, as a rate limiter does. The first event begins the window.
+   * @param {Data} key
+   * @param {number} window
+   * @param {number | bigint} amount
+   */
+  async addInWindow(key, window, amount = 1) {
+    const sum = entryOf(key, await this.#send("POST", "counters/", { key, window: span(window) }, { body: String(amount) }));
+    return { count: BigInt(sum.text), endsMs: Number(sum.expiresMs) };
+  }
+
+  /**
+   * Reads a counter. An absent one is `null`.
+   * @param {Data} key
+   * @param {Read} options
+   */
+  async counter(key, options = {}) {
+    const found = await this.#element("counters/", key, options);
+    return found && BigInt(found.text);
+  }
+
+  /**
+   * @param {Data} key
+   * @param {number | bigint} number
+   * @param {{ ttl?: number }} options
+   */
+  async setCounter(key, number, { ttl } = {}) {
+    await this.#send("PUT", "counters/", { key, ttl: span(ttl) }, { body: String(number) });
+  }
+
+  /**
+   * Adds a member to a set, and returns whether it is new.
+   * @param {Data} key
+   * @param {Data} member
+   * @param {{ ttl?: number }} options
+   * @returns {Promise<boolean>}
+   */
+  async addMember(key, member, { ttl } = {}) {
+    return (await this.#json("POST", "sets/", { key, member, ttl: span(ttl) })).new;
+  }
+
+  /**
+   * Removes a member, and returns whether the set had it.
+   * @param {Data} key
+   * @param {Data} member
+   * @returns {Promise<boolean>}
+   */
+  async removeMember(key, member) {
+    return (await this.#json("DELETE", "sets/", { key, member })).removed;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Data} member
+   * @param {Read} options
+   */
+  async hasMember(key, member, options = {}) {
+    return (await this.#element("sets/", key, { member: bytes(member), ...options })) !== null;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Read} options
+   * @returns {AsyncGenerator<Data>}
+   */
+  async *members(key, options = {}) {
+    for await (const { name = "" } of this.#pages("sets/", { key, ...options })) yield name;
+  }
+
+  /**
+   * @param {Data} key
+   * @returns {Promise<number>}
+   */
+  async countMembers(key) {
+    return (await this.#json("GET", "sets/", { key, size: true })).size;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Data} field
+   * @param {Data} value
+   * @param {{ ttl?: number }} options
+   */
+  async setField(key, field, value, { ttl } = {}) {
+    await this.#send("PUT", "maps/", { key, field, ttl: span(ttl) }, { body: bytes(value) });
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Data} field
+   * @param {Read} options
+   */
+  field(key, field, options = {}) {
+    return this.#element("maps/", key, { field: bytes(field), ...options });
+  }
+
+  /**
+   * Removes a field, and returns whether the map had it.
+   * @param {Data} key
+   * @param {Data} field
+   * @returns {Promise<boolean>}
+   */
+  async removeField(key, field) {
+    return (await this.#json("DELETE", "maps/", { key, field })).removed;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Read} options
+   */
+  fields(key, options = {}) {
+    return this.#pages("maps/", { key, ...options });
+  }
+
+  /**
+   * @param {Data} key
+   * @returns {Promise<number>}
+   */
+  async countFields(key) {
+    return (await this.#json("GET", "maps/", { key, size: true })).size;
+  }
+
+  /**
+   * Runs steps in one request. In a strong namespace, they are atomic.
+   * @param {Step[]} steps
+   */
+  batch(steps) {
+    return this.transaction([], steps);
+  }
+
+  /**
+   * Runs one of two lists of steps, atomically. It needs a strong namespace.
+   * @param {Condition[]} conditions
+   * @param {Step[]} then
+   * @param {Step[]} otherwise
+   */
+  async transaction(conditions, then, otherwise = []) {
+    return batchResult(await this.#json("POST", "batch", {}, encodeJson({ if: conditions, then, else: otherwise })));
+  }
+
+  /**
+   * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
+   * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options
+   */
+  watch({ after, ...query } = {}) {
+    return new Watch(this.#transport, { method: "GET", path: `${this.#path}/watch`, query, session: this.#session }, after).start();
+  }
+
+  /**
+   * Creates a lease that is renewed until it is revoked. It needs a strong namespace.
+   * @param {number} ttl
+   */
+  lease(ttl) {
+    return Lease.grant(this.#transport, this.#path, ttl);
+  }
+
+  /**
+   * Waits for a lock. After `wait`, it throws `locked`. It needs a strong namespace.
+   * @param {Data} name
+   * @param {LockOptions} options
+   */
+  lock(name, options = {}) {
+    return Lock.acquire(this.#transport, this.#path, name, options);
+  }
+
+  /** @param {Data} name */
+  async lockHolder(name) {
+    const holder = await this.#json("GET", "locks/", { key: name }).catch(ignoring("not_found"));
+    return holder ? { token: BigInt(holder.token), value: data(holder.value) } : null;
+  }
+
+  /**
+   * @param {string} method
+   * @param {string} path
+   * @param {Query} query
+   * @param {Partial<Request>} more
+   */
+  #send(method, path, query, more = {}) {
+    const repeat = method === "GET" ? "always" : "numbered";
+    return this.#transport.send({ method, path: `${this.#path}/${path}`, query, session: this.#session, repeat, ...more });
+  }
+
+  /**
+   * @param {string} method
+   * @param {string} path
+   * @param {Query} query
+   * @param {string} [body]
+   */
+  async #json(method, path, query, body) {
+    return JSON.parse(text((await this.#send(method, path, query, { body })).body));
+  }
+
+  /**
+   * @param {string} path
+   * @param {Data} key
+   * @param {Query} query
+   */
+  #element(path, key, query) {
+    return this.#send("GET", path, { key, ...query }).then((answer) => entryOf(key, answer), ignoring("not_found"));
+  }
+
+  /**
+   * @param {string} path
+   * @param {Query & Paging} options
+   * @returns {AsyncGenerator<Entry, boolean>}
+   */
+  async *#pages(path, { keysOnly, page, ...query }) {
+    for (let cursor = null; ; ) {
+      /** @type {{ entries: Row[], next: string | null, compacted?: boolean }} */
+      const found = await this.#json("GET", path, { ...query, keys_only: keysOnly, limit: page, cursor });
+      yield* found.entries.map((row) => new Entry(row));
+      if ((cursor = found.next) === null) return found.compacted ?? false;
+    }
+  }
+}

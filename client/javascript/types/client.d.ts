@@ -1,0 +1,117 @@
+import { Namespace } from "./namespace.js";
+import type { Query } from "./encoding.js";
+import type { Options } from "./transport.js";
+export type Mode = "strong" | "eventual";
+export type NamespaceInfo = {
+    name: string;
+    mode: Mode;
+    epoch: number;
+    phase: string;
+    members: number[];
+    copies: number;
+    leader: number | null;
+};
+export type NodeInfo = {
+    id: number;
+    address: string;
+    reachable: boolean;
+};
+export type Status = {
+    cluster: string;
+    healthy: boolean;
+    problems: string[];
+    notes: string[];
+    nodes: NodeInfo[];
+};
+export type Member = {
+    node: number;
+    reachable: boolean;
+    state: string;
+    keys: number | null;
+    writes: number | null;
+};
+export type Plan = {
+    from: Mode;
+    to: Mode;
+    members: Member[];
+    blocks: string[];
+    notes: string[];
+    stopped_ms: number | null;
+};
+/** @import { Query } from "./encoding.js" */
+/** @import { Options } from "./transport.js" */
+/** @typedef {"strong" | "eventual"} Mode */
+/** @typedef {{ name: string, mode: Mode, epoch: number, phase: string, members: number[], copies: number, leader: number | null }} NamespaceInfo */
+/** @typedef {{ id: number, address: string, reachable: boolean }} NodeInfo */
+/** @typedef {{ cluster: string, healthy: boolean, problems: string[], notes: string[], nodes: NodeInfo[] }} Status */
+/** @typedef {{ node: number, reachable: boolean, state: string, keys: number | null, writes: number | null }} Member */
+/** @typedef {{ from: Mode, to: Mode, members: Member[], blocks: string[], notes: string[], stopped_ms: number | null }} Plan */
+/** A client of a cluster. Use one for the whole program. */
+export declare class Client {
+    #private;
+    /**
+     * @param {string | string[]} addresses The URLs of some nodes. A string can have several, with commas between them.
+     * @param {Options} options
+     */
+    constructor(addresses: string | string[], options?: Options);
+    /**
+     * Returns a namespace, without a request.
+     * @param {string} name
+     */
+    namespace(name: string): Namespace;
+    /** @returns {Promise<Status>} */
+    status(): Promise<Status>;
+    /** @returns {Promise<NamespaceInfo[]>} */
+    namespaces(): Promise<NamespaceInfo[]>;
+    /**
+     * @param {string} name
+     * @param {{ mode?: Mode, replicas?: number, members?: number[], copies?: number }} options
+     * @returns {Promise<NamespaceInfo>}
+     */
+    createNamespace(name: string, options?: {
+        mode?: Mode;
+        replicas?: number;
+        members?: number[];
+        copies?: number;
+    }): Promise<NamespaceInfo>;
+    /**
+     * Deletes a namespace with all its data.
+     * @param {string} name
+     */
+    deleteNamespace(name: string): Promise<void>;
+    /**
+     * Predicts a switch, and changes nothing.
+     * @param {string} name
+     * @param {Mode} to
+     * @param {{ without?: number[] }} options
+     * @returns {Promise<Plan>}
+     */
+    planSwitch(name: string, to: Mode, { without }?: {
+        without?: number[];
+    }): Promise<Plan>;
+    /**
+     * Switches the mode. Unless `wait` is false, it waits until the switch has ended or was aborted.
+     * @param {string} name
+     * @param {Mode} to
+     * @param {{ without?: number[], wait?: boolean }} options
+     * @returns {Promise<NamespaceInfo>}
+     */
+    switch(name: string, to: Mode, { without, wait }?: {
+        without?: number[];
+        wait?: boolean;
+    }): Promise<NamespaceInfo>;
+    /**
+     * @param {string} name
+     * @returns {Promise<NamespaceInfo>}
+     */
+    abortSwitch(name: string): Promise<NamespaceInfo>;
+    /**
+     * Calls any route with JSON, such as those for rights and quotas.
+     * @param {string} method
+     * @param {string} path
+     * @param {unknown} [body]
+     * @param {Query} [query]
+     * @returns {Promise<any>}
+     */
+    request(method: string, path: string, body?: unknown, query?: Query): Promise<any>;
+}

@@ -1,0 +1,83 @@
+export type Data = string | Uint8Array;
+export type Text = string | {
+    base64: string;
+};
+export type Query = Record<string, Data | number | bigint | boolean | null | undefined>;
+export type Row = {
+    key?: Text | Data;
+    type?: "counter" | "set" | "map";
+    member?: Text;
+    field?: Text;
+    value?: Text | Data;
+    previous?: Text;
+    version?: string;
+    revision?: string;
+    lease?: string;
+    writes?: number;
+    written_ms?: number;
+    expires_ms?: number;
+};
+/** @typedef {string | Uint8Array} Data A key or a value. A string stands for its UTF-8. */
+/** @typedef {string | { base64: string }} Text */
+/** @typedef {Record<string, Data | number | bigint | boolean | null | undefined>} Query */
+/**
+ * @typedef {object} Row
+ * @property {Text | Data} [key]
+ * @property {"counter" | "set" | "map"} [type]
+ * @property {Text} [member]
+ * @property {Text} [field]
+ * @property {Text | Data} [value]
+ * @property {Text} [previous]
+ * @property {string} [version]
+ * @property {string} [revision]
+ * @property {string} [lease]
+ * @property {number} [writes]
+ * @property {number} [written_ms]
+ * @property {number} [expires_ms]
+ */
+/** A plain key, a counter, a member of a set, or a field of a map. */
+export declare class Entry {
+    /** The key: a string, unless it is not UTF-8. */
+    key: Data;
+    /** A plain key has no type. */
+    type: "counter" | "map" | "set" | undefined;
+    /** The member, or the name of the field. */
+    name: Data | undefined;
+    value: Uint8Array<ArrayBufferLike>;
+    /** In a watch with `previous`, the value before the change. */
+    previous: Uint8Array<ArrayBufferLike> | undefined;
+    /** The text for `ifVersion`. */
+    version: string;
+    revision: bigint | undefined;
+    lease: string | undefined;
+    /** With a history, the number of writes since the key was created. */
+    writes: number | undefined;
+    /** The time of the write and the end of the value, in milliseconds since 1970. */
+    writtenMs: number | undefined;
+    expiresMs: number | undefined;
+    /** @param {Row} row */
+    constructor(row: Row);
+    /** The value as UTF-8. */
+    get text(): string;
+}
+/**
+ * Reads an answer whose body is the value.
+ * @param {Data} key
+ * @param {{ headers: Headers, body: Uint8Array }} answer
+ */
+export declare function entryOf(key: Data, { headers, body }: {
+    headers: Headers;
+    body: Uint8Array;
+}): Entry;
+/** @type {(value: Data) => Uint8Array} */
+export declare const bytes: (value: Data) => Uint8Array;
+/** @type {(value: Uint8Array) => string} */
+export declare const text: (value: Uint8Array) => string;
+/** @type {(value: Text | Data) => Data} */
+export declare const data: (value: Text | Data) => Data;
+/** @type {(time: number | string | undefined) => string | undefined} */
+export declare const span: (time: number | string | undefined) => string | undefined;
+/** @param {Query} query */
+export declare function encodeQuery(query: Query): string;
+/** @param {unknown} document */
+export declare function encodeJson(document: unknown): string;

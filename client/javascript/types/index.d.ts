@@ -1,0 +1,20 @@
+export { Client } from "./client.js";
+export { Entry } from "./encoding.js";
+export { DuetError } from "./error.js";
+export { Lease, Lock } from "./lease.js";
+export { Namespace } from "./namespace.js";
+export { Watch } from "./watch.js";
+export type BatchResult = import("./batch.js").BatchResult;
+export type Condition = import("./batch.js").Condition;
+export type Step = import("./batch.js").Step;
+export type Mode = import("./client.js").Mode;
+export type Data = import("./encoding.js").Data;
+export type Options = import("./transport.js").Options;
+export type WatchEvent = import("./watch.js").WatchEvent;
+/** @typedef {import("./batch.js").BatchResult} BatchResult */
+/** @typedef {import("./batch.js").Condition} Condition */
+/** @typedef {import("./batch.js").Step} Step */
+/** @typedef {import("./client.js").Mode} Mode */
+/** @typedef {import("./encoding.js").Data} Data */
+/** @typedef {import("./transport.js").Options} Options */
+/** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -1,0 +1,238 @@
+import { Entry } from "./encoding.js";
+import { Lease, Lock } from "./lease.js";
+import { Watch } from "./watch.js";
+import type { Condition, Step } from "./batch.js";
+import type { Data } from "./encoding.js";
+import type { LockOptions } from "./lease.js";
+import type { Session } from "./session.js";
+import type { Transport } from "./transport.js";
+export type Read = {
+    revision?: bigint;
+    local?: boolean;
+};
+export type Range = {
+    prefix?: Data;
+    from?: Data;
+    to?: Data;
+};
+export type Paging = {
+    keysOnly?: boolean;
+    page?: number;
+};
+/** @import { Condition, Step } from "./batch.js" */
+/** @import { Data, Query, Row } from "./encoding.js" */
+/** @import { LockOptions } from "./lease.js" */
+/** @import { Session } from "./session.js" */
+/** @import { Request, Transport } from "./transport.js" */
+/** @typedef {{ revision?: bigint, local?: boolean }} Read */
+/** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
+/** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
+/** The data of a namespace. It reads its own writes, through every node and in both modes. */
+export declare class Namespace {
+    #private;
+    /**
+     * @param {Transport} transport
+     * @param {string} path
+     * @param {Session} session
+     */
+    constructor(transport: Transport, path: string, session: Session);
+    /** The session as text, for a cookie or another process. */
+    get session(): string;
+    /**
+     * Returns a handle that continues the session of a text. This handle keeps its own.
+     * @param {string} session
+     */
+    resume(session: string): Namespace;
+    /**
+     * Reads a key. If it still has the version of `known`, its value is not transferred again.
+     * @param {Data} key
+     * @param {Read & { known?: Entry | null }} options
+     * @returns {Promise<Entry | null>}
+     */
+    get(key: Data, { known, ...options }?: Read & {
+        known?: Entry | null;
+    }): Promise<Entry | null>;
+    /**
+     * Writes a value, and returns its version. If a condition fails, it throws `compare_failed`.
+     * @param {Data} key
+     * @param {Data} value
+     * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
+     */
+    put(key: Data, value: Data, { ttl, lease, ifVersion, ifAbsent }?: {
+        ttl?: number | "keep";
+        lease?: Lease;
+        ifVersion?: string;
+        ifAbsent?: boolean;
+    }): Promise<string>;
+    /**
+     * Deletes a key of any type.
+     * @param {Data} key
+     * @param {{ ifVersion?: string }} options
+     */
+    delete(key: Data, { ifVersion }?: {
+        ifVersion?: string;
+    }): Promise<void>;
+    /**
+     * Sets the lifetime of a key of any type, and returns whether the key exists.
+     * @param {Data} key
+     * @param {number | "never"} ttl
+     */
+    expire(key: Data, ttl: number | "never"): Promise<boolean>;
+    /**
+     * Lists plain keys in order.
+     * @param {Range & Read & Paging} options
+     */
+    scan(options?: Range & Read & Paging): AsyncGenerator<Entry, boolean, any>;
+    /**
+     * Lists counters, members and fields in order.
+     * @param {Range & Read & Paging & { key?: Data }} options
+     */
+    elements(options?: Range & Read & Paging & {
+        key?: Data;
+    }): AsyncGenerator<Entry, boolean, any>;
+    /**
+     * Lists the values of a key, the newest first. The generator returns whether earlier ones were compacted.
+     * @param {Data} key
+     */
+    history(key: Data): AsyncGenerator<Entry, boolean, any>;
+    /** Returns the present revision of a strong namespace. */
+    revision(): Promise<bigint>;
+    /**
+     * Adds to a counter, or to a field of a map. Returns the sum.
+     * @param {Data} key
+     * @param {number | bigint} amount
+     * @param {{ field?: Data, ttl?: number }} options
+     */
+    add(key: Data, amount?: number | bigint, { field, ttl }?: {
+        field?: Data;
+        ttl?: number;
+    }): Promise<bigint>;
+    /**
+     * Counts an event of a time window, as a rate limiter does. The first event begins the window.
+     * @param {Data} key
+     * @param {number} window
+     * @param {number | bigint} amount
+     */
+    addInWindow(key: Data, window: number, amount?: number | bigint): Promise<{
+        count: bigint;
+        endsMs: number;
+    }>;
+    /**
+     * Reads a counter. An absent one is `null`.
+     * @param {Data} key
+     * @param {Read} options
+     */
+    counter(key: Data, options?: Read): Promise<bigint | null>;
+    /**
+     * @param {Data} key
+     * @param {number | bigint} number
+     * @param {{ ttl?: number }} options
+     */
+    setCounter(key: Data, number: number | bigint, { ttl }?: {
+        ttl?: number;
+    }): Promise<void>;
+    /**
+     * Adds a member to a set, and returns whether it is new.
+     * @param {Data} key
+     * @param {Data} member
+     * @param {{ ttl?: number }} options
+     * @returns {Promise<boolean>}
+     */
+    addMember(key: Data, member: Data, { ttl }?: {
+        ttl?: number;
+    }): Promise<boolean>;
+    /**
+     * Removes a member, and returns whether the set had it.
+     * @param {Data} key
+     * @param {Data} member
+     * @returns {Promise<boolean>}
+     */
+    removeMember(key: Data, member: Data): Promise<boolean>;
+    /**
+     * @param {Data} key
+     * @param {Data} member
+     * @param {Read} options
+     */
+    hasMember(key: Data, member: Data, options?: Read): Promise<boolean>;
+    /**
+     * @param {Data} key
+     * @param {Read} options
+     * @returns {AsyncGenerator<Data>}
+     */
+    members(key: Data, options?: Read): AsyncGenerator<Data>;
+    /**
+     * @param {Data} key
+     * @returns {Promise<number>}
+     */
+    countMembers(key: Data): Promise<number>;
+    /**
+     * @param {Data} key
+     * @param {Data} field
+     * @param {Data} value
+     * @param {{ ttl?: number }} options
+     */
+    setField(key: Data, field: Data, value: Data, { ttl }?: {
+        ttl?: number;
+    }): Promise<void>;
+    /**
+     * @param {Data} key
+     * @param {Data} field
+     * @param {Read} options
+     */
+    field(key: Data, field: Data, options?: Read): Promise<Entry | null>;
+    /**
+     * Removes a field, and returns whether the map had it.
+     * @param {Data} key
+     * @param {Data} field
+     * @returns {Promise<boolean>}
+     */
+    removeField(key: Data, field: Data): Promise<boolean>;
+    /**
+     * @param {Data} key
+     * @param {Read} options
+     */
+    fields(key: Data, options?: Read): AsyncGenerator<Entry, boolean, any>;
+    /**
+     * @param {Data} key
+     * @returns {Promise<number>}
+     */
+    countFields(key: Data): Promise<number>;
+    /**
+     * Runs steps in one request. In a strong namespace, they are atomic.
+     * @param {Step[]} steps
+     */
+    batch(steps: Step[]): Promise<import("./batch.js").BatchResult>;
+    /**
+     * Runs one of two lists of steps, atomically. It needs a strong namespace.
+     * @param {Condition[]} conditions
+     * @param {Step[]} then
+     * @param {Step[]} otherwise
+     */
+    transaction(conditions: Condition[], then: Step[], otherwise?: Step[]): Promise<import("./batch.js").BatchResult>;
+    /**
+     * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
+     * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options
+     */
+    watch({ after, ...query }?: Range & {
+        key?: Data;
+        present?: boolean;
+        previous?: boolean;
+        after?: string;
+    }): Promise<Watch>;
+    /**
+     * Creates a lease that is renewed until it is revoked. It needs a strong namespace.
+     * @param {number} ttl
+     */
+    lease(ttl: number): Promise<Lease>;
+    /**
+     * Waits for a lock. After `wait`, it throws `locked`. It needs a strong namespace.
+     * @param {Data} name
+     * @param {LockOptions} options
+     */
+    lock(name: Data, options?: LockOptions): Promise<Lock>;
+    /** @param {Data} name */
+    lockHolder(name: Data): Promise<{
+        token: bigint;
+        value: Data;
+    } | null>;
+}

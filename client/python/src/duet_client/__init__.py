@@ -1,0 +1,32 @@
+"""A client for the HTTP API of Duet. The manual is docs/languages.md. All times are in seconds.
+
+`Client` blocks, and can be shared by threads. `duet_client.aio.Client` has the same methods for asyncio.
+"""
+
+from . import aio, step, when
+from ._blocking import Client, Lease, Lock, Namespace, Watch
+from ._errors import CompareFailed, DuetError, OutcomeUnknown
+from ._values import BatchResult, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
+
+__all__ = [
+    "BatchResult",
+    "Client",
+    "CompareFailed",
+    "Data",
+    "DuetError",
+    "Entry",
+    "Event",
+    "Holder",
+    "Lease",
+    "Lock",
+    "Mode",
+    "Namespace",
+    "NamespaceInfo",
+    "OutcomeUnknown",
+    "StepResult",
+    "Watch",
+    "Window",
+    "aio",
+    "step",
+    "when",
+]

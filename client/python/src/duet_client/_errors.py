@@ -1,0 +1,43 @@
+"""The errors of requests."""
+
+import json
+from typing import Literal
+
+Kind = Literal["retry", "caller", "fatal", "unknown"]
+
+
+class DuetError(Exception):
+    """A request that has failed. `code` is a name for programs, such as `no_quorum`."""
+
+    def __init__(self, code: str, kind: Kind, message: str) -> None:
+        super().__init__(code, kind, message)
+        self.code = code
+        self.kind = kind
+
+    def __str__(self) -> str:
+        return str(self.args[2])
+
+    @property
+    def is_passing(self) -> bool:
+        """Whether the cause can end by itself."""
+        return self.kind in ("retry", "unknown")
+
+
+class CompareFailed(DuetError):
+    """The key does not have the expected version. Nothing was written."""
+
+
+class OutcomeUnknown(DuetError):
+    """The write may have run. After every other error, it has not."""
+
+
+def problem(status: int, body: bytes) -> DuetError:
+    """Reads the body of an error. One without a code comes from a proxy, or from a limit of the server."""
+    try:
+        details = json.loads(body)
+        error = CompareFailed if details["code"] == "compare_failed" else DuetError
+        return error(details["code"], details["class"], details["detail"])
+    except (ValueError, LookupError, TypeError):
+        return DuetError(
+            "http_error", "unknown" if status >= 500 else "caller", f"the server has answered with the status {status}"
+        )

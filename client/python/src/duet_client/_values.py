@@ -1,0 +1,127 @@
+"""The results of requests, and the forms that keys and values have in JSON."""
+
+import base64
+import json
+import math
+from dataclasses import dataclass
+from typing import Any, Literal, TypedDict
+
+import httpx
+
+Data = str | bytes
+"""A key or a value. A string stands for its UTF-8."""
+Mode = Literal["strong", "eventual"]
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A plain key, a counter, a member of a set, or a field of a map."""
+
+    key: bytes
+    value: bytes
+    version: str
+    """The text for `if_version`."""
+    type: Literal["counter", "set", "map"] | None = None
+    name: bytes = b""
+    """The member, or the name of the field."""
+    previous: bytes | None = None
+    """In a watch with `previous`, the value before the change."""
+    revision: int | None = None
+    expires: float | None = None
+    """The end of the value, in seconds since 1970."""
+
+    @property
+    def text(self) -> str:
+        return self.value.decode()
+
+
+@dataclass(frozen=True)
+class Event:
+    """An event of a watch. `complete` and `restarted` have no entry."""
+
+    kind: Literal["put", "delete", "present", "cleared", "complete", "restarted"]
+    entry: Entry | None
+
+
+@dataclass(frozen=True)
+class Window:
+    """The sum of the additions in a time window, and its end in seconds since 1970."""
+
+    count: int
+    ends: float
+
+
+@dataclass(frozen=True)
+class Holder:
+    """The holder of a lock."""
+
+    token: int
+    value: bytes
+
+
+@dataclass(frozen=True)
+class StepResult:
+    """The value that a step has read or summed up, or the number of keys that it has deleted."""
+
+    entry: Entry | None
+    deleted: int
+    more: bool
+    """Whether the delete must be repeated, because the range is large."""
+
+
+@dataclass(frozen=True)
+class BatchResult:
+    held: bool
+    """Whether all conditions held."""
+    version: str
+    results: list[StepResult]
+
+
+class NamespaceInfo(TypedDict):
+    name: str
+    mode: Mode
+    epoch: int
+    phase: str
+    members: list[int]
+    copies: int
+    leader: int | None
+
+
+def to_bytes(data: Data) -> bytes:
+    return data.encode() if isinstance(data, str) else memoryview(data).tobytes()
+
+
+def from_text(text: str | dict[str, str]) -> bytes:
+    return text.encode() if isinstance(text, str) else base64.b64decode(text["base64"])
+
+
+def to_json(document: object) -> bytes:
+    return json.dumps(document, ensure_ascii=False, default=lambda data: {"base64": base64.b64encode(data).decode()}).encode()
+
+
+def span(time: float | str | None) -> str | None:
+    return time if time is None or isinstance(time, str) else f"{math.ceil(time * 1000)}ms"
+
+
+def from_row(row: dict[str, Any]) -> Entry:
+    return Entry(
+        key=from_text(row.get("key", "")),
+        value=from_text(row.get("value", "")),
+        version=row.get("version", ""),
+        type=row.get("type"),
+        name=from_text(row.get("member", row.get("field", ""))),
+        previous=from_text(row["previous"]) if "previous" in row else None,
+        revision=int(row["revision"]) if "revision" in row else None,
+        expires=row["expires_ms"] / 1000 if "expires_ms" in row else None,
+    )
+
+
+def from_body(key: Data, response: httpx.Response) -> Entry:
+    headers = response.headers
+    return Entry(
+        key=to_bytes(key),
+        value=response.content,
+        version=headers["etag"].split('"')[1],
+        revision=int(headers.get("duet-revision", 0)) or None,
+        expires=int(headers.get("duet-expires-ms", 0)) / 1000 or None,
+    )
