@@ -44,7 +44,7 @@ LAY := BOLT=$(BOLT) tools/profile/layout
 .PHONY: help deps test-deps build release linked profile profile-check layout demo playground clean-playground
 .PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test drill sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
-.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
+.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -114,10 +114,12 @@ check: test-deps ## checks formatting, lints, documentation, licences, advisorie
 	@sh tools/advisories
 	cd packaging/prometheus && promtool check rules duet.rules.yml && promtool test rules duet.rules.test.yml
 	nix-instantiate --parse flake.nix packaging/module.nix >/dev/null
+	tools/languages check
 
 fix: ## formats, and applies the lints that clippy can apply itself
 	cargo fmt --all
 	cargo clippy $(EVERYTHING) --all-targets --fix --allow-dirty --allow-staged
+	tools/languages fix
 
 test-fast: deps ## tests the crates that need no RocksDB, or some of them: CRATES="client cli"
 	cargo test $(addprefix -p duet-,$(CRATES)) --no-default-features --lib --bins --tests
@@ -243,6 +245,9 @@ bench-etcd: bench-build ## compares Duet with etcd under the same load: ROUNDS=5
 
 bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same client: ETCD=program ONLY=load
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark etcd-api $(ASKED)
+
+bench-http: bench-build ## compares the HTTP API with etcd's JSON gateway
+	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark http $(ASKED)
 
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
 	$(BESIDE) $(CARGO_TARGET_DIR)/release/duet-benchmark redis $(ASKED)

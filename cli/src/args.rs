@@ -14,7 +14,10 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use duet_client::WatchCursor;
-use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Retention, Role, Stamp, limits, readable::parse_span};
+use duet_proto::{
+    ClusterName, Mode, NamespaceName, NodeId, Retention, Role, Stamp, limits,
+    readable::{parse_lifetime, parse_span},
+};
 use rustls_pki_types::ServerName;
 
 pub(crate) use self::{
@@ -130,7 +133,7 @@ pub(crate) enum Command {
     /// Change or read a map: set, add, remove, get
     #[command(subcommand)]
     Map(Map),
-    /// Set the lifetime of a counter, a set or a map
+    /// Set the lifetime of a key of any type
     Expire(Expire),
     /// Write a value only if the key is in the expected state (strong namespaces)
     Cas(Cas),
@@ -316,7 +319,7 @@ pub(crate) struct Put {
     #[arg(allow_negative_numbers = true)]
     pub(crate) value: OsString,
     /// Delete the value after this time, such as 90s, 12h or 30d
-    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    #[arg(long, value_parser = parse_lifetime, value_name = "TIME")]
     pub(crate) ttl: Option<Duration>,
     /// Set a counter to the value, which must be a whole number
     #[arg(long)]
@@ -667,15 +670,6 @@ pub(crate) struct Demo {
     pub(crate) dir: Option<PathBuf>,
 }
 
-/// The lifetime of a value, which may be longer than other times.
-fn lifetime(text: &str) -> Result<Duration, String> {
-    let Some(days) = text.strip_suffix('d') else { return parse_span(text) };
-    match days.parse::<u32>() {
-        Ok(days @ 1..=36_500) => Ok(Duration::from_secs(u64::from(days) * 86_400)),
-        _ => Err("expected a number of days from 1 to 36500, as in 30d".into()),
-    }
-}
-
 /// How long a namespace keeps earlier values: a time, or a number of revisions. `None` is `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct History(pub(crate) Option<Retention>);
@@ -685,7 +679,7 @@ fn history(text: &str) -> Result<History, String> {
         _ if text == "off" => None,
         Ok(0) => return Err("use `off` for none".into()),
         Ok(revisions) => Some(Retention::Revisions(revisions)),
-        Err(_) => Some(Retention::Millis(lifetime(text)?.as_millis() as u64)),
+        Err(_) => Some(Retention::Millis(parse_lifetime(text)?.as_millis() as u64)),
     };
     Ok(History(keep))
 }
@@ -743,9 +737,9 @@ mod tests {
 
     #[test]
     fn a_lifetime_may_have_days() {
-        assert_eq!(lifetime("30d"), Ok(Duration::from_secs(30 * 86_400)));
-        assert_eq!(lifetime("90s"), Ok(Duration::from_secs(90)));
-        assert!(lifetime("0d").is_err() && lifetime("d").is_err() && lifetime("99999d").is_err());
+        assert_eq!(parse_lifetime("30d"), Ok(Duration::from_secs(30 * 86_400)));
+        assert_eq!(parse_lifetime("90s"), Ok(Duration::from_secs(90)));
+        assert!(parse_lifetime("0d").is_err() && parse_lifetime("d").is_err() && parse_lifetime("99999d").is_err());
     }
 
     #[test]

@@ -379,6 +379,10 @@ impl Shared {
         if let Some(namespace) = namespaces.get(name) {
             return namespace.clone();
         }
+        // The clients of a service can invent any number of names.
+        if namespaces.len().is_multiple_of(1024) {
+            namespaces.retain(|_, namespace| !namespace.is_unused());
+        }
         let namespace = Arc::new(SharedNamespace::new(name.clone()));
         if let Some(topology) = self.topology() {
             let entries = topology.namespaces.iter().filter(|info| info.name == *name);

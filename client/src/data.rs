@@ -7,6 +7,7 @@ use duet_proto::{
     Action, ActionResult, BatchResult, Consistency, Cursor, Error, Hlc, ItemScan, KeyRange, Meta, Mode, NamespaceId,
     Op, Outcome, Place, Response, ScanLimit, TypedAction, WatchStart,
 };
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -23,12 +24,12 @@ use crate::{
 pub(crate) struct Precondition {
     /// The only namespace that may answer, if another one could have its name by now.
     pub(crate) id: Option<NamespaceId>,
-    /// Whether the operation must not reach an eventual epoch.
-    pub(crate) strong: bool,
+    /// The only mode in which the operation may run.
+    pub(crate) mode: Option<Mode>,
 }
 
 impl Precondition {
-    pub(crate) const NONE: Precondition = Precondition { id: None, strong: false };
+    pub(crate) const NONE: Precondition = Precondition { id: None, mode: None };
 
     pub(crate) fn id(id: Option<NamespaceId>) -> Precondition {
         Precondition { id, ..Precondition::NONE }
@@ -74,14 +75,7 @@ impl Shared {
         let large = large_write(&op);
         let _room = match large {
             None => None,
-            Some(size) => match Box::pin(self.large_writes.enter(size, deadline)).await {
-                Some(room) => Some(room),
-                None => {
-                    let limit = self.options.write_bytes;
-                    let why = format!("this client already writes {limit} bytes (the limit `write_bytes`)");
-                    return Err(ClientError::TimedOut { after: timeout, why });
-                }
-            },
+            Some(size) => Some(Box::pin(self.room_for(size, deadline, timeout)).await?),
         };
         if namespace.with(|state| state.mode.is_none()) {
             // Boxed, like every rare step here: the future of each request stays small.
@@ -157,6 +151,20 @@ impl Shared {
         }
     }
 
+    /// Waits until there is room for a large write.
+    pub(crate) async fn room_for(
+        &self,
+        size: usize,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Result<SemaphorePermit<'_>, ClientError> {
+        self.large_writes.enter(size, deadline).await.ok_or_else(|| {
+            let why =
+                format!("this client already writes {} bytes (the limit `write_bytes`)", self.options.write_bytes);
+            ClientError::TimedOut { after: timeout, why }
+        })
+    }
+
     /// Returns the id of a namespace, if the cluster's topology has it. `outdated` is one that a node has refused.
     ///
     /// # Errors
@@ -226,7 +234,7 @@ impl Shared {
 
     /// Learns the current log position of a namespace. A write was refused, and certainly did not
     /// run, because this client knew only an old position.
-    async fn learn_position(&self, run: &RequestRun<'_>, floor: u64) {
+    pub(crate) async fn learn_position(&self, run: &RequestRun<'_>, floor: u64) {
         let (Some(namespace), Some(request)) = (run.policy.namespace, run.data_request()) else { return };
         // The client may have rights to its own keys only. An empty batch needs none, but older nodes lack it.
         let probe = match request.op.version() {

@@ -49,7 +49,7 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::put`].
     pub async fn lease(&self, time: Duration) -> Result<Lease, ClientError> {
-        let id = LeaseId(self.shared.random_number());
+        let id = self.new_lease_id();
         let ttl_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let begun = Instant::now();
         self.change_lease(id, LeaseChange::Grant { ttl_ms }).await?;
@@ -63,14 +63,25 @@ impl Namespace {
         Ok(Lease { namespace: self.clone(), id, ends, keeper, revoked: false })
     }
 
+    /// Returns a random id for a lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_lease_id(&self) -> LeaseId {
+        LeaseId(self.shared.random_number())
+    }
+
     /// Changes a lease, unless the namespace is eventual. A member would then write the values of the lease as it knows
     /// them, and so undo a newer write that has not reached it yet.
-    async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(), ClientError> {
+    ///
+    /// # Errors
+    /// As [`Namespace::lease`].
+    #[doc(hidden)]
+    pub async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(), ClientError> {
         if self.state.with(|state| state.mode == Some(Mode::Eventual)) {
             // The answer tells whether it is still eventual.
             self.session(false).run(Op::Batch { actions: Vec::new() }).await?;
         }
-        let precondition = Precondition { strong: true, ..Precondition::NONE };
+        let precondition = Precondition { mode: Some(Mode::Strong), ..Precondition::NONE };
         match self.shared.data(&self.state, precondition, Op::Lease { id, change }, self.options).await {
             Ok((_, meta)) if meta.token.is_none() => Ok(()),
             // A token shows an eventual member, whose mode the client did not know.

@@ -103,6 +103,8 @@ mod client;
 mod connection;
 mod data;
 mod error;
+mod expiry;
+mod gateway;
 mod items;
 mod large;
 mod lease;
@@ -150,6 +152,8 @@ pub use duet_transport::{
     TlsError, Udp,
 };
 pub use error::ClientError;
+#[doc(hidden)]
+pub use gateway::Position;
 pub use items::Items;
 pub use lease::Lease;
 pub use lock::{Holder, Lock, NewLock};
@@ -159,14 +163,13 @@ pub use scan::{Crossed, Scan};
 pub use teams::EachNode;
 pub use token::{InvalidSessionToken, SessionToken};
 pub use txn::Txn;
-pub use typed::{Counter, Map, Set};
+pub use typed::{Counter, Map, Set, Window};
 pub use watch::{Changes, Event, InvalidWatchCursor, NewWatch, WatchCursor};
 pub use within::LocalNode;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
 mod manual {
-    #![doc = include_str!("../../docs/start.md")]
     #![doc = include_str!("../../docs/client.md")]
     #![doc = include_str!("../../docs/types.md")]
 }

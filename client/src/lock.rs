@@ -7,9 +7,13 @@
 use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
-use duet_proto::{Action, ActionResult, Class, Entry, Error, IntoBytes, KeyRange, Mode, Op, Outcome, Stamp, limits};
-use tokio::time::sleep;
+use duet_proto::{
+    Action, ActionResult, Class, Compare, Entry, Error, Expect, IntoBytes, KeyRange, LeaseId, Lifetime, Mode, Op,
+    Outcome, Stamp, limits,
+};
+use tokio::time::{sleep, timeout_at};
 
+use crate::client::deadline;
 use crate::{ClientError, Event, Lease, Namespace};
 
 /// The time after which the lock of a process that has died is free.
@@ -174,7 +178,7 @@ impl NewLock {
     pub async fn try_acquire(self) -> Result<Option<Lock>, ClientError> {
         let mut place = None;
         let lease = self.join(&mut place).await?;
-        let (token, before) = self.position(lease).await?;
+        let (token, before) = self.position(lease.id()).await?;
         let Some(lease) = place else { return Ok(None) };
         if lease.is_lost() {
             return Err(Error::LeaseNotFound { lease: lease.id() }.into());
@@ -184,6 +188,35 @@ impl NewLock {
         }
         lease.revoke().await?;
         Ok(None)
+    }
+
+    /// Gives a lease a place in the queue unless it has one, and waits for its turn. Returns the token, or `None` after `wait`.
+    /// This is for a gateway, whose client renews the lease.
+    ///
+    /// # Errors
+    /// As [`NewLock::acquire`].
+    #[doc(hidden)]
+    pub async fn queue(&self, lease: LeaseId, wait: Duration) -> Result<Option<u64>, ClientError> {
+        let (key, until) = (key(&self.prefix, lease), deadline(wait));
+        let conditions = vec![Compare { key: key.clone(), expect: Expect::Absent }.into()];
+        let put = Action::Put { key, value: self.value.clone(), lifetime: Lifetime::Lease(lease) };
+        let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, put];
+        self.namespace.run(Op::Batch { actions }).await?;
+        loop {
+            let (token, before) = self.position(lease).await?;
+            let Some(before) = before else { return Ok(Some(token)) };
+            let Ok(waited) = timeout_at(until, ended(&self.namespace, before)).await else { return Ok(None) };
+            waited?;
+        }
+    }
+
+    /// Takes a lease out of the queue, and so releases its lock.
+    ///
+    /// # Errors
+    /// As [`Namespace::delete`].
+    #[doc(hidden)]
+    pub async fn leave(&self, lease: LeaseId) -> Result<(), ClientError> {
+        self.namespace.delete(key(&self.prefix, lease)).await.map(drop)
     }
 
     /// Waits until this process holds the lock. Until then, `place` has the lease of its place in the
@@ -213,7 +246,7 @@ impl NewLock {
             self.join(place).await?;
         }
         while let Some(lease) = place.as_ref() {
-            let (token, before) = self.position(lease).await?;
+            let (token, before) = self.position(lease.id()).await?;
             let Some(before) = before else {
                 // During an outage, the answer can come after the end of the lease.
                 return Ok(place.take().filter(|lease| !lease.is_lost()).map(|lease| Lock { lease, token }));
@@ -232,12 +265,12 @@ impl NewLock {
         // `place` has the lease before the key is written. If the caller then loses interest, the
         // lease ends, and a write that is still under way fails.
         let lease = place.insert(self.namespace.lease(self.lease).await?);
-        lease.put(key(&self.prefix, lease), self.value.clone()).await?;
+        lease.put(key(&self.prefix, lease.id()), self.value.clone()).await?;
         Ok(lease)
     }
 
     /// Returns the token of a place, and the key before it. `None` if this process has the lock.
-    async fn position(&self, lease: &Lease) -> Result<(u64, Option<Bytes>), ClientError> {
+    async fn position(&self, lease: LeaseId) -> Result<(u64, Option<Bytes>), ClientError> {
         let (waiting, mode) = waiting(&self.namespace, &self.prefix).await?;
         if mode == Mode::Eventual {
             // Each member has its own view of the queue, and no member ends the leases.
@@ -246,15 +279,15 @@ impl NewLock {
         }
         let own = key(&self.prefix, lease);
         let Some(own) = waiting.iter().find(|entry| entry.key == own) else {
-            return Err(Error::LeaseNotFound { lease: lease.id() }.into());
+            return Err(Error::LeaseNotFound { lease }.into());
         };
         let earlier = waiting.iter().filter(|entry| entry.stamp < own.stamp);
         Ok((token(own.stamp), earlier.max_by_key(|entry| entry.stamp).map(|entry| entry.key.clone())))
     }
 }
 
-fn key(prefix: &Bytes, lease: &Lease) -> Bytes {
-    [&prefix[..], lease.id().to_string().as_bytes()].concat().into()
+fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
+    [&prefix[..], lease.to_string().as_bytes()].concat().into()
 }
 
 /// Waits until a key does not exist.

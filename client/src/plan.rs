@@ -16,6 +16,8 @@ pub(crate) struct RequestPlan<'a> {
     /// The namespace that had the name when the plan was made.
     pub(crate) id: NamespaceId,
     number: Option<SequenceGuard<'a>>,
+    /// Whether the caller has numbered the write. The plan then never changes.
+    pub(crate) is_fixed: bool,
 }
 
 /// The number of a write. Dropping it tells the session that the write has ended.
@@ -37,15 +39,29 @@ impl<'a> RequestPlan<'a> {
         op: Op,
         consistency: Consistency,
     ) -> (RequestPlan<'a>, DataRequest) {
-        let mut plan = RequestPlan { namespace, session, in_session, id: NamespaceId::default(), number: None };
+        let mut plan =
+            RequestPlan { namespace, session, in_session, id: NamespaceId::default(), number: None, is_fixed: false };
         let (name, epoch) = (namespace.name.clone(), Epoch::default());
         let mut request = DataRequest { namespace: name, epoch, op, attempt: None, tokens: Vec::new(), consistency };
         plan.renew(&mut request);
         (plan, request)
     }
 
+    /// Plans a write for the epoch of a number.
+    pub(crate) fn numbered(namespace: &'a SharedNamespace, op: Op, number: Try) -> (RequestPlan<'a>, DataRequest) {
+        let (plan, request) = RequestPlan::new(namespace, None, true, op, Consistency::Linearizable);
+        (
+            RequestPlan { is_fixed: true, ..plan },
+            DataRequest { epoch: number.epoch, attempt: Some(number), ..request },
+        )
+    }
+
     /// Plans the request as if for the first time.
     pub(crate) fn renew(&mut self, request: &mut DataRequest) {
+        if self.is_fixed {
+            self.id = self.namespace.with(|state| state.id);
+            return;
+        }
         let numbered = self.session.filter(|_| request.op.is_write());
         let number = self.namespace.with(|state| {
             (self.id, request.epoch) = (state.id, state.epoch);

@@ -288,10 +288,11 @@ impl<'a> RequestRun<'a> {
             self.next_attempt = None;
             return (!self.waits_for_answer()).then(|| Err(self.time_is_up()));
         }
-        let is_eventual = |namespace: &SharedNamespace| namespace.with(|state| state.mode == Some(Mode::Eventual));
-        if self.policy.precondition.strong && self.policy.namespace.is_some_and(is_eventual) {
-            let why = "this request needs a strong namespace".into();
-            return Some(Err(Error::Unsupported { mode: Mode::Eventual, why }.into()));
+        if let Some((needed, namespace)) = self.policy.precondition.mode.zip(self.policy.namespace)
+            && let Some(mode) = namespace.with(|state| state.mode).filter(|mode| *mode != needed)
+        {
+            let why = format!("this request needs {needed} mode");
+            return Some(Err(Error::Unsupported { mode, why }.into()));
         }
         let for_leader = self.policy.prefers_leader;
         let best = |state: &mut NamespaceState| if for_leader { state.leader } else { state.last_answered };
@@ -677,6 +678,9 @@ impl<'a> RequestRun<'a> {
             return None;
         };
         namespace.with(|state| state.switched(epoch, mode));
+        if self.plan.as_ref().is_some_and(|plan| plan.is_fixed) && epoch >= sent {
+            return Some(Err(error.clone().into()));
+        }
         let current = self.data_request().map_or(sent, |request| request.epoch);
         // A node that names no later epoch lags behind. An answer to a copy from an earlier plan
         // says nothing about the current plan.

@@ -2,6 +2,7 @@
 //! position that the session has seen, and the session's own writes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Try};
 use parking_lot::Mutex;
@@ -12,16 +13,65 @@ use crate::{seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
 #[derive(Debug)]
 pub(crate) struct SharedNamespace {
     pub(crate) name: NamespaceName,
-    state: Mutex<NamespaceState>,
+    state: Arc<Mutex<NamespaceState>>,
+    /// The session of a handle that does not use the client's.
+    separate: Option<Mutex<SeparateSession>>,
+}
+
+/// The parts of a [`NamespaceState`] that belong to one session. Members, epochs and the numbers of writes stay shared.
+#[derive(Debug, Default)]
+struct SeparateSession {
+    id: NamespaceId,
+    seen: SeenTokens,
+    unsettled: UnsettledWrites,
+}
+
+impl SeparateSession {
+    fn exchange(&mut self, state: &mut NamespaceState) {
+        std::mem::swap(&mut self.seen, &mut state.seen);
+        std::mem::swap(&mut self.unsettled, &mut state.unsettled);
+    }
 }
 
 impl SharedNamespace {
     pub(crate) fn new(name: NamespaceName) -> SharedNamespace {
-        SharedNamespace { name, state: Mutex::default() }
+        SharedNamespace { name, state: Arc::default(), separate: None }
+    }
+
+    /// Returns the same namespace with a separate session, which continues some tokens.
+    pub(crate) fn separate(&self, tokens: &[SessionToken]) -> SharedNamespace {
+        // Tokens with a lower id belong to deleted namespaces.
+        let id = tokens.iter().map(|token| token.namespace).max().unwrap_or_default();
+        let mut session = SeparateSession { id, ..SeparateSession::default() };
+        for token in tokens.iter().filter(|token| token.namespace == id) {
+            token.tokens.iter().for_each(|token| session.seen.join(token));
+            session.unsettled.inherit(token.unsettled);
+        }
+        SharedNamespace { name: self.name.clone(), state: self.state.clone(), separate: Some(session.into()) }
+    }
+
+    /// Returns whether no handle uses this state, and it holds nothing but the name.
+    pub(crate) fn is_unused(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1
+            && Arc::strong_count(&self.state) == 1
+            && self.with(|state| {
+                state.id == NamespaceId::default() && state.sequences.last == 0 && state.seen.show().is_empty()
+            })
     }
 
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut NamespaceState) -> T) -> T {
-        f(&mut self.state.lock())
+        let mut state = self.state.lock();
+        let mut separate = self.separate.as_ref().map(Mutex::lock);
+        if let Some(session) = &mut separate {
+            if state.id > session.id {
+                // The session is new, or belongs to a deleted namespace.
+                **session = SeparateSession { id: state.id, ..SeparateSession::default() };
+            }
+            session.exchange(&mut state);
+        }
+        let result = f(&mut state);
+        separate.iter_mut().for_each(|session| session.exchange(&mut state));
+        result
     }
 }
 

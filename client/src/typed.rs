@@ -51,6 +51,16 @@ pub struct Set(Typed);
 #[derive(Clone, Debug)]
 pub struct Map(Typed);
 
+/// The answer of a rate limiter: [`Counter::add_in_window`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Window {
+    /// The sum of the additions in this window.
+    pub count: i64,
+    /// The end of the window, in milliseconds since 1970. [`Namespace::time_until`] returns the time that is left.
+    pub ends_ms: u64,
+}
+
 /// The key of a typed value.
 #[derive(Clone, Debug)]
 struct Typed {
@@ -123,6 +133,30 @@ impl Counter {
         self.0.add(Bytes::new(), amount).await
     }
 
+    /// Adds an amount, and lets the counter end after `length` unless it has an end already. This counts the events of a time
+    /// window, as a rate limiter does.
+    ///
+    /// # Errors
+    /// As [`Counter::add`].
+    pub async fn add_in_window(&self, amount: i64, length: Duration) -> Result<Window, ClientError> {
+        let Typed { namespace, key, .. } = &self.0;
+        let done = namespace
+            .batch()
+            .add(key.clone(), amount)
+            .expire_once(key.clone(), length)
+            .get_counter(key.clone())
+            .run()
+            .await?;
+        let [sum, _, ActionResult::Read { attributes, .. }] = &done.results[..] else {
+            return Err(namespace.unexpected(&Outcome::Batch(done)));
+        };
+        let count = self.0.amount(&first_value(sum.clone()).map(|sum| sum.value).unwrap_or_default())?;
+        // An eventual batch takes time, so the window of the addition can end before the read.
+        let ends_ms =
+            attributes.first().and_then(|(_, known)| known.expiry?.deadline()).unwrap_or(done.stamp.hlc.millis());
+        Ok(Window { count, ends_ms })
+    }
+
     /// Sets the number. Unlike an addition, this can be repeated: of two numbers that are set at the same time, the later one
     /// wins. Additions that the member has not seen are added to it. Needs feature level 4.
     ///
@@ -148,6 +182,25 @@ impl Set {
     /// As [`Namespace::put`], and `WrongType`.
     pub async fn add(&self, member: impl IntoBytes) -> Result<Stamp, ClientError> {
         Ok(self.0.namespace.batch().add_member(self.0.key.clone(), member).run().await?.stamp)
+    }
+
+    /// Adds a member, and returns whether it is new. In an eventual namespace, two clients can both find it new.
+    ///
+    /// # Errors
+    /// As [`Set::add`]. It also needs the right to read the key.
+    pub async fn insert(&self, member: impl IntoBytes) -> Result<bool, ClientError> {
+        let (Typed { namespace, key, .. }, member) = (&self.0, member.into_bytes());
+        let done =
+            namespace.batch().get_member(key.clone(), member.clone()).add_member(key.clone(), member).run().await?;
+        Ok(done.results.into_iter().next().and_then(first_value).is_none())
+    }
+
+    /// Returns the number of members. It reads all of them, page by page.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn size(&self) -> Result<u64, ClientError> {
+        self.0.size().await
     }
 
     /// Removes a member, and returns whether the set had it.
@@ -234,6 +287,14 @@ impl Map {
         Ok(all)
     }
 
+    /// Returns the number of fields. It reads all of them, page by page.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn size(&self) -> Result<u64, ClientError> {
+        self.0.size().await
+    }
+
     /// Returns the fields in byte order, page by page.
     pub fn fields(&self) -> Items {
         self.0.items()
@@ -251,6 +312,14 @@ impl Typed {
 
     fn items(&self) -> Items {
         Items::new(self.namespace.clone(), self.scan())
+    }
+
+    async fn size(&self) -> Result<u64, ClientError> {
+        let (mut items, mut size) = (self.items(), 0);
+        while items.next().await.transpose()?.is_some() {
+            size += 1;
+        }
+        Ok(size)
     }
 
     async fn run(&self, action: TypedAction) -> Result<ActionResult, ClientError> {

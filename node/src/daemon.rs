@@ -27,12 +27,13 @@ use tokio::{
 
 use crate::{
     Node, Parts, StartError,
+    api::{Api, ApiUsers, Http},
     config::{ConfigError, Resolved, TlsFiles},
     files, http,
     log::Level,
     memory::{self, Budget},
     rotate::{self, Rotation},
-    systemd, web,
+    systemd,
 };
 
 /// The version of this build.
@@ -66,6 +67,9 @@ pub enum Failure {
     /// The service for etcd clients did not start.
     #[error("[etcd] {0}")]
     Etcd(#[from] duet_front::FrontError),
+    /// The HTTP API did not start.
+    #[error("[api] {0}")]
+    Api(duet_front::FrontError),
     /// The console did not start.
     #[error("[web] {0}")]
     Web(duet_front::FrontError),
@@ -90,7 +94,9 @@ impl Failure {
         let permanent = match self {
             Failure::Check(CheckError::Certificate(error)) => !error.may_pass(),
             Failure::Check(_) => true,
-            Failure::Etcd(error) | Failure::Web(error) => !matches!(error, duet_front::FrontError::Bind { .. }),
+            Failure::Etcd(error) | Failure::Api(error) | Failure::Web(error) => {
+                !matches!(error, duet_front::FrontError::Bind { .. })
+            }
             Failure::Store(error) | Failure::Start(StartError::Store(error)) => {
                 matches!(
                     error,
@@ -165,6 +171,9 @@ pub enum CheckError {
     /// The certificates or passwords for etcd clients cannot be used.
     #[error("[etcd] {0}")]
     Etcd(#[from] duet_front::FrontError),
+    /// The certificates for the HTTP API cannot be used.
+    #[error("[api] {0}")]
+    Api(duet_front::FrontError),
     /// The certificates for browsers cannot be used.
     #[error("[web] {0}")]
     Web(duet_front::FrontError),
@@ -219,6 +228,9 @@ pub fn check(config: &Resolved) -> Result<String, CheckError> {
     directory(config)?;
     if let Some(etcd) = &config.etcd {
         etcd.check()?;
+    }
+    if let Some(api) = &config.api {
+        api.check().map_err(CheckError::Api)?;
     }
     if let Some(web) = &config.web {
         web.check().map_err(CheckError::Web)?;
@@ -336,6 +348,10 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         Some(settings) => Some(duet_etcd::Server::bind(settings, config.data_dir.clone()).await?),
         None => None,
     };
+    let api = match config.api.clone() {
+        Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Api)?),
+        None => None,
+    };
     let web = match config.web.clone() {
         Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Web)?),
         None => None,
@@ -374,8 +390,12 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
     if let Some(server) = etcd {
         fronts.push(tokio::spawn(server.run(host.clone(), fronts_stopped.clone())));
     }
-    if let Some(front) = web {
-        fronts.push(tokio::spawn(web::serve(host, front, tls.clone(), fronts_stopped)));
+    for (front, roles, has_console) in
+        [(api, node.config().api_users.clone(), false), (web, ApiUsers::default(), true)]
+    {
+        let Some(front) = front else { continue };
+        let (api, has_tls) = (Api::new(host.clone(), front.users(), tls.clone(), roles, None), front.has_tls());
+        fronts.push(tokio::spawn(front.run(Http { api, has_tls, has_console }, fronts_stopped.clone())));
     }
     drop(starting);
     systemd::ready();

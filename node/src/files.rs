@@ -16,7 +16,10 @@ pub(crate) fn raise_and_share(config: &mut Resolved) {
     let files = setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard);
     let free = usize::try_from(files.saturating_sub(RESERVED)).unwrap_or(usize::MAX);
     let for_web = if config.web.is_some() { free / 8 } else { 0 };
-    for (service, share) in [(&mut config.etcd, free - for_web), (&mut config.web, for_web)] {
+    let for_programs = (free - for_web) / if config.etcd.is_some() && config.api.is_some() { 2 } else { 1 };
+    for (service, share) in
+        [(&mut config.etcd, for_programs), (&mut config.api, for_programs), (&mut config.web, for_web)]
+    {
         if let Some(service) = service {
             service.connections = service.connections.min(share.max(LEAST_CONNECTIONS));
             tracing::info!(

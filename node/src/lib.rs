@@ -27,6 +27,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod api;
 mod certificates;
 mod clocks;
 pub mod config;
@@ -48,9 +49,11 @@ mod settings;
 mod status_line;
 pub mod systemd;
 mod term;
-mod web;
+mod user_clients;
+
 mod wiring;
 
+pub use api::{Api, ApiUsers};
 pub use node::{Node, Parts, StartError};
 pub use service::Service;
 pub use settings::Planted;

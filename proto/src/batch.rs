@@ -136,7 +136,7 @@ pub enum Action {
         /// The keys.
         range: KeyRange,
         /// The greatest number of keys, up to [`limits::DELETED_KEYS`]. With 0, the batch fails if there
-        /// are more than that.
+        /// are more than that. A higher number also lets the delete end after [`limits::RANGE_BYTES`].
         limit: u32,
     },
     /// Compares keys, and then runs one of the two parts that follow this action. For strong
@@ -449,7 +449,7 @@ fn nests(mut actions: &[Action], depth: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// The records that the ranges of a batch have found so far.
+/// The records that a batch has read from ranges so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchWork {
     keys: usize,

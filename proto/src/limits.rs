@@ -16,11 +16,11 @@ pub const VALUE_MAX: usize = 16 << 20;
 pub const TXN_OPS: usize = 1024;
 /// Keys and values in one transaction, in bytes.
 pub const TXN_BYTES: usize = 4 << 20;
-/// Keys that the ranges of one batch may find together. Other namespaces wait while a batch runs.
+/// Keys that one batch may read from ranges. Other namespaces wait while a batch runs.
 pub const BATCH_KEYS: usize = 100_000;
 /// The size of these keys and their values, in bytes.
 pub const BATCH_BYTES: usize = 128 << 20;
-/// The size of the values after which a part of a range ends, if they are deleted or only their keys are read.
+/// The size of the values after which a part of a range ends, if it is deleted in parts or only its keys are read.
 pub const RANGE_BYTES: usize = 32 << 20;
 /// The longest name of a namespace, in bytes.
 pub const NAMESPACE_NAME: usize = 128;

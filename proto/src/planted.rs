@@ -6,7 +6,7 @@ thread_local! {
     static PLANTED: Cell<Option<WayInBug>> = const { Cell::new(None) };
 }
 
-/// A bug of etcd's API or of the command line. These have no settings that could name it, so it belongs to the thread. Only
+/// A bug of an API or of the command line. These have no settings that could name it, so it belongs to the thread. Only
 /// the simulation plants one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WayInBug {
@@ -18,6 +18,10 @@ pub enum WayInBug {
     RestoresOpen,
     /// Reads the records of a backup from a member that may be behind.
     BackupsReadLocally,
+    /// Ignores the session of an HTTP request.
+    HttpForgetsSessions,
+    /// Runs an HTTP request again although its `Idempotency-Key` is known.
+    HttpRepeatsWrites,
 }
 
 impl WayInBug {

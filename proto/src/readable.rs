@@ -57,21 +57,37 @@ pub fn span(ms: u64) -> String {
 /// # Errors
 /// A sentence about the fault. The time must be above zero and at most 24 hours.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
+    parse_time(text, &UNITS[..5], "ms, s, m or h", (86_400.0, "24h"))
+}
+
+/// Reads the lifetime of a value. Unlike other times, it can have days, as in `30d`.
+///
+/// # Errors
+/// A sentence about the fault. The time must be above zero and at most 100 years.
+pub fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    parse_time(text, &UNITS, "ms, s, m, h or d", (36_500.0 * 86_400.0, "36500d"))
+}
+
+/// The seconds of each unit.
+const UNITS: [(&str, f64); 6] = [("ms", 0.001), ("", 1.0), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
+
+fn parse_time(
+    text: &str,
+    units: &[(&str, f64)],
+    names: &str,
+    (most, shown): (f64, &str),
+) -> Result<Duration, String> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(unit_at);
-    let seconds_per_unit = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("{text:?} has an unknown unit: expected ms, s, m or h, as in 5s")),
+    let Some((_, seconds_per_unit)) = units.iter().find(|(name, _)| *name == unit) else {
+        return Err(format!("{text:?} has an unknown unit: expected {names}, as in 5s"));
     };
     let number: f64 =
         number.parse().map_err(|_| format!("{text:?} is not a time: expected a number and a unit, as in 5s"))?;
     let seconds = number * seconds_per_unit;
     match Duration::try_from_secs_f64(seconds) {
-        Ok(time) if !time.is_zero() && seconds <= 86_400.0 => Ok(time),
-        _ => Err(format!("{text:?} is out of range: expected a time above zero and up to 24h")),
+        Ok(time) if !time.is_zero() && seconds <= most => Ok(time),
+        _ => Err(format!("{text:?} is out of range: expected a time above zero and up to {shown}")),
     }
 }
 

@@ -47,7 +47,7 @@ async function openTab(browser, origin, faults) {
   page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
   page.on("console", (line) => /Content Security|Trusted/.test(line.text()) && faults.push(line.text()));
   page.on("request", (request) => request.url().startsWith(`${origin}/`) || faults.push(`a request for ${request.url()}`));
-  if (process.env.DUET_PAGE) await page.route(/\.(js|css)$/, (route) => route.fulfill({ path: path.join(process.env.DUET_PAGE, path.basename(route.request().url())) }));
+  if (process.env.DUET_PAGE) await page.route(/(?<!duet)\/\w+\.(js|css)$/, (route) => route.fulfill({ path: path.join(process.env.DUET_PAGE, path.basename(route.request().url())) }));
   return page;
 }
 

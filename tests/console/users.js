@@ -63,11 +63,14 @@ run(async (openTab) => {
 
   assert.doesNotMatch(await call(page, "state", { namespace: "payroll" }), /payroll/);
   assert.doesNotMatch(await call(page, "keys", { namespace: "shop", prefix: "" }), /secret/);
-  assert.match(await call(page, "entry", { namespace: "shop", key: "secret/token" }), /^403 /);
-  assert.match(await call(page, "entry", { namespace: "payroll", key: "total" }), /^403 /);
-  assert.match(await call(page, "switch", { namespace: "shop", to: "eventual", without: [] }), /^403 /);
+  const codes = await page.evaluate(async () => {
+    const { duet } = await import("./api.js");
+    const requests = [duet.namespace("shop").get("secret/token"), duet.namespace("payroll").get("total"), duet.switch("shop", "eventual")];
+    return (await Promise.allSettled(requests)).map(({ reason }) => reason?.code);
+  });
+  for (const code of codes) assert.match(code, /^(permission_denied|unauthorized)$/);
   assert.match(await call(page, "state", {}, "text/plain"), /^400 /);
-  assert.match(await call(page, "entry", { namespace: 7 }), /^400 /);
+  assert.match(await call(page, "keys", { namespace: 7 }), /^400 /);
   assert.match(duet("audit --user editor"), /lacks the right to write the key "web\/title"/);
 
   withInput("another one\n", "user password editor");

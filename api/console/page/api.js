@@ -1,19 +1,26 @@
 // Calls to the server, and their repetition.
 
 import { redraw } from "./dom.js";
+import { Client } from "./duet/index.js";
 
 /** `needs` is the code of the server's refusal while the page has no valid token. */
 export const entrance = { needs: null };
+
+const connect = () => new Client([new URL(".", location.href).href], { token: sessionStorage.getItem("token") ?? undefined });
+
+/** The client for the HTTP API, with the present token. */
+export let duet = connect();
 
 export function keepToken(token) {
   if (token) sessionStorage.setItem("token", token);
   else sessionStorage.removeItem("token");
   entrance.needs = null;
+  duet = connect();
 }
 
 export const hasToken = () => sessionStorage.getItem("token") !== null;
 
-/** Returns the answer, or throws an error with a `code` and a `message`. */
+/** Makes one of the console's own calls. Returns the answer, or throws an error with a `code` and a `message`. */
 export async function call(name, argument) {
   const token = sessionStorage.getItem("token");
   const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };

@@ -1,6 +1,6 @@
 // The frame of all pages: the entrance, the first line, and the choice of the page.
 
-import { Live, call, entrance, hasToken, keepToken } from "./api.js";
+import { Live, call, duet, entrance, hasToken, keepToken } from "./api.js";
 import { nodesPage, overviewPage } from "./cluster.js";
 import { h, redraw, show } from "./dom.js";
 import { keysPage } from "./keys.js";
@@ -90,7 +90,7 @@ let refusal = null;
 async function logIn(event) {
   event.preventDefault();
   try {
-    keepToken((await call("login", Object.fromEntries(new FormData(event.target)))).token);
+    keepToken((await duet.request("POST", "/v1/login", Object.fromEntries(new FormData(event.target)))).token);
     [refusal, cluster.value, cluster.error] = [null, null, null];
     cluster.refresh();
     redraw("h1");

@@ -1,8 +1,9 @@
 // One key: its value, its past, and its editor.
 
-import { Live, call } from "./api.js";
+import { Live, duet } from "./api.js";
 import { h, redraw, say } from "./dom.js";
 import { command, facts, failure, table, waiting } from "./parts.js";
+import { change, earlier, read } from "./values.js";
 import { count, indented, isJson, moment, size, span } from "./words.js";
 
 /** Longer JSON is shown as it is stored. */
@@ -24,7 +25,7 @@ export function entryPane(namespace, key, prefix, changed) {
   // The draft keeps the version that it began with. If the key has another one by now, saving fails.
   let draft = key ? null : { key: prefix, text: "", escaped: false };
   let [error, isBusy, asStored, past] = [null, false, false, null];
-  const live = key && new Live(1000, () => call("entry", { namespace, key }));
+  const live = key && new Live(1000, (last) => read(duet.namespace(namespace), key, last));
   const set = (next, focus) => () => {
     [draft, error] = [next, null];
     redraw(focus);
@@ -33,24 +34,24 @@ export function entryPane(namespace, key, prefix, changed) {
   async function save(event) {
     event.preventDefault();
     if (isBusy) return;
-    const edit = { namespace, key, ...draft };
+    const edit = { key, ...draft };
     isBusy = true;
-    error = await call("save", edit).then(() => null, (error) => error);
+    const conflict = { message: `${key ? "the key was changed meanwhile" : "this key exists already"}; nothing was saved` };
+    error = await change(duet.namespace(namespace), edit).then((held) => (held ? null : conflict), (error) => error);
     isBusy = false;
     if (key) live.refresh();
-    if (error?.code === "compare_failed" && !key) error = { message: "this key exists already; nothing was saved" };
     if (error) return redraw();
     say(edit.text === null ? "Deleted." : "Saved.");
     changed(edit.text === null ? undefined : edit.key);
     if (key && edit.text !== null) set(null, "#entry")();
   }
 
-  async function showPast(revision, earlier = []) {
+  async function showPast(steps = earlier(duet.namespace(namespace), key)) {
     try {
-      const found = await call("past", { namespace, key, revision });
-      past = { ...found, of: live.value.version, versions: [...earlier, ...found.versions] };
+      const found = (await steps.next()).value ?? past;
+      past = { ...found, steps, of: found.versions[0]?.version };
     } catch (failed) {
-      error = failed;
+      [error, past] = [failed, null];
     }
     redraw(error ? null : "#past");
   }
@@ -95,19 +96,19 @@ export function entryPane(namespace, key, prefix, changed) {
   function history(now, { row, details }) {
     if (row.mode === "eventual") return h("p.quiet", "An eventual namespace keeps no earlier values.");
     if (details.history && !details.history.kept) return [h("p.quiet", "The namespace keeps no earlier values. To keep them for a day"), command(`duet ns set-history ${namespace} 24h`)];
-    if (!past) return now.revision && h("button", { onclick: () => showPast(now.revision) }, "Show its past");
-    const version = (one) => h("li", { key: one.version }, h("p.quiet", `${moment(one.written_ms)} · revision\u00a0${one.revision}`), value(one, `Revision ${one.revision}`, asStored));
+    if (!past) return now.revision && h("button", { onclick: () => showPast() }, "Show its past");
+    const version = (one) => h("li", { key: one.version }, h("p.quiet", `${moment(one.writtenMs)} · revision\u00a0${one.revision}`), value(one, `Revision ${one.revision}`, asStored));
     return [
       h("h3", { id: "past", tabindex: -1 }, "Its past"),
-      past.of !== now.version && h("button.small", { onclick: () => showPast(now.revision) }, "Show the newer values, too"),
+      past.of !== now.version && h("button.small", { onclick: () => showPast() }, "Show the newer values, too"),
       h("ol.past", past.versions.map(version)),
-      past.end === "more" && h("button.small", { onclick: () => showPast(past.next, past.versions) }, "Show earlier values"),
+      past.end === "more" && h("button.small", { onclick: () => showPast(past.steps) }, "Show earlier values"),
       past.end !== "more" && h("p.quiet", past.end === "created" ? "With this value, the key was created." : "The history does not reach further back."),
     ];
   }
 
   function shown(now, about) {
-    const ends = ["Ends", now.ends_ms && `in ${span(Math.max(0, now.ends_ms - Date.now()))}`];
+    const ends = ["Ends", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
     if (now.kind === "absent") return h("p.quiet", "The key has no value.");
     if (now.kind === "counter") return [h("p.large", now.elements[0][1]), facts(["Type", now.kind], ends)];
     if (now.kind !== "value") {
@@ -125,7 +126,7 @@ export function entryPane(namespace, key, prefix, changed) {
         isReadable(now) && h("label.check", h("input", { type: "checkbox", checked: asStored, onchange: toggle }), "As stored"),
       ),
       value(now, "The value", asStored),
-      facts(["Size", size(now.bytes)], ["Written", moment(now.written_ms)], ["Revision", now.revision], ["Writes", now.writes && count(now.writes)], ends, ["Lease", now.lease]),
+      facts(["Size", size(now.bytes)], ["Written", moment(now.writtenMs)], ["Revision", now.revision], ["Writes", now.writes && count(now.writes)], ends, ["Lease", now.lease]),
       failure(error),
       history(now, about),
     ];

@@ -1,6 +1,6 @@
 // A mode switch: its plan, its course with an abort, and its result.
 
-import { Live, call, pause } from "./api.js";
+import { Live, call, duet, pause } from "./api.js";
 import { h, redraw, say } from "./dom.js";
 import { switches } from "./namespace.js";
 import { card, failure, mode, state, table, waiting } from "./parts.js";
@@ -35,7 +35,7 @@ export function switchPage({ name: namespace }, latest) {
   const plan = new Live(1000, async (last) => {
     if (run || !present()) return last;
     const to = other(present());
-    return call("plan", { namespace, to, without: to === "strong" ? without : [] });
+    return duet.planSwitch(namespace, to, { without: to === "strong" ? without : [] });
   });
 
   /** Samples the requests until the switch has ended. With `request`, it begins the switch after the first samples. */
@@ -45,7 +45,7 @@ export function switchPage({ name: namespace }, latest) {
     redraw(request && "#course");
     const begin = async () => {
       own.course.asked();
-      error = await call("switch", request).then(() => null, (error) => error);
+      error = await duet.switch(namespace, to, request).then(() => null, (error) => error);
       own.hasBegun = true;
       if (error) run = null;
       redraw(error && "#begin");
@@ -80,7 +80,7 @@ export function switchPage({ name: namespace }, latest) {
   }
 
   async function abort() {
-    error = await call("abort", { namespace }).then(() => null, (error) => error);
+    error = await duet.abortSwitch(namespace).then(() => null, (error) => error);
     redraw();
   }
 
@@ -108,7 +108,7 @@ export function switchPage({ name: namespace }, latest) {
     );
   }
 
-  function planned({ from, to, members, blocks, notes, estimate }) {
+  function planned({ from, to, members, blocks, notes, stopped_ms }) {
     const toggle = (node) => () => {
       without = without.includes(node) ? without.filter((other) => other !== node) : [...without, node];
       plan.refresh();
@@ -117,7 +117,7 @@ export function switchPage({ name: namespace }, latest) {
     const columns = [["Node"], ["State"], ["Keys", "number wide"], ["Writes under way", "number wide"], ["Leave out", "number"]].slice(0, to === "strong" ? 5 : 4);
     const cells = ({ node, reachable, state: text, keys, writes }) =>
       [node, `Node ${node}`, state(reachable ? "good" : "bad", text), count(keys), count(writes), leaveOut(node)].slice(0, columns.length + 1);
-    const begin = () => watch(to, { namespace, to, without: to === "strong" ? without : [] });
+    const begin = () => watch(to, { wait: false, without: to === "strong" ? without : [] });
     return h(
       "section.card",
       { key: "plan", "aria-labelledby": "plan" },
@@ -126,7 +126,7 @@ export function switchPage({ name: namespace }, latest) {
       table("Members", columns, members.map(cells)),
       blocks.map((text) => h("p.notice.bad", sentence(text))),
       notes.map((text) => h("p.notice.warning", sentence(text))),
-      estimate && blocks.length === 0 && h("p", `Writes will wait for about ${span(estimate.stopped_ms)}. Reads continue.`),
+      stopped_ms !== null && blocks.length === 0 && h("p", `Writes will wait for about ${span(stopped_ms)}. Reads continue.`),
       failure(error ?? plan.error),
       h("button.primary", { id: "begin", onclick: begin }, blocks.length ? `Switch to ${to} as soon as possible` : `Switch to ${to}`),
     );

@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _};
 use serde_json::Value;
 
-use crate::{entry, failure::Failure, listing, state::Observer, switch};
+use crate::{failure::Failure, listing, pulse::pulse, state::Observer};
 
 /// A user's client, and the last state that the user has seen.
 #[derive(Debug)]
@@ -23,18 +23,18 @@ impl Session {
         Session { client, observer: Observer::default() }
     }
 
+    /// Returns the client.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) async fn call(&self, name: &str, body: &[u8]) -> Result<Value, Failure> {
         let client = &self.client;
         match name {
             "state" => self.observer.state(client, read(body)?).await,
             "keys" => listing::list(client, read(body)?).await,
-            "entry" => entry::show(client, read(body)?).await,
-            "past" => entry::past(client, read(body)?).await,
-            "save" => entry::save(client, read(body)?).await,
-            "plan" => switch::plan(client, read(body)?).await,
-            "switch" => switch::begin(client, read(body)?).await,
-            "abort" => switch::abort(client, read(body)?).await,
-            "pulse" => switch::pulse(client, read(body)?).await,
+            "pulse" => pulse(client, read(body)?).await,
             _ => Err(Failure::new(StatusCode::NOT_FOUND, "not_found", "there is no such call; load the page again")),
         }
     }

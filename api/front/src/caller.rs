@@ -41,6 +41,17 @@ impl Caller {
         self.slot.as_ref().is_none_or(|slot| slot.is_known())
     }
 
+    /// Notes that the connection has proved a user, so that connections without one are displaced first.
+    pub fn note_user(&self, who: &Who) {
+        if let Some(slot) = self.slot.as_ref().filter(|slot| !slot.is_known()) {
+            slot.belongs_to(if let Who::Guest(guest) = who {
+                guest.namespace.clone()
+            } else {
+                NamespaceName::system()
+            });
+        }
+    }
+
     /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.
     pub fn note_refusal(&self, gate: &Gate, action: &str, claimed: Option<&str>, denied: Denied) {
         let code = match denied {

@@ -193,6 +193,12 @@ impl Front {
         self.users.clone()
     }
 
+    /// Returns whether the connections have TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.certificates.is_some()
+    }
+
     /// Gives connections to the service until `stop` has a value.
     pub async fn run(self, protocol: impl Protocol, mut stop: watch::Receiver<bool>) {
         let Front { settings, listeners, certificates, users } = self;

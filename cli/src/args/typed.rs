@@ -5,7 +5,7 @@ use std::{ffi::OsString, time::Duration};
 use clap::{Args, Subcommand};
 use duet_proto::NamespaceName;
 
-use super::{Escapes, lifetime};
+use super::{Escapes, parse_lifetime};
 
 /// The typed value that a command concerns.
 #[derive(Debug, Args)]
@@ -23,10 +23,10 @@ pub(crate) struct Target {
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Ends {
     /// Let the whole value end after this time, such as 90s, 12h or 30d
-    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    #[arg(long, value_parser = parse_lifetime, value_name = "TIME")]
     pub(crate) ttl: Option<Duration>,
     /// Like --ttl, but keep an end that the value has already
-    #[arg(long, value_parser = lifetime, value_name = "TIME", conflicts_with = "ttl")]
+    #[arg(long, value_parser = parse_lifetime, value_name = "TIME", conflicts_with = "ttl")]
     pub(crate) window: Option<Duration>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Expire {
     #[command(flatten)]
     pub(crate) of: Target,
     /// The time after which the whole value ends, such as 90s, 12h or 30d
-    #[arg(value_parser = lifetime, required_unless_present = "never")]
+    #[arg(value_parser = parse_lifetime, required_unless_present = "never")]
     pub(crate) time: Option<Duration>,
     /// Let the value stay
     #[arg(long, conflicts_with = "time")]
@@ -74,6 +74,9 @@ pub(crate) enum Set {
         /// The members
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<OsString>,
+        /// Print how many of the members are new; needs the right to read
+        #[arg(long)]
+        new: bool,
         #[command(flatten)]
         ends: Ends,
     },
@@ -92,6 +95,13 @@ pub(crate) enum Set {
         /// The member
         #[arg(allow_negative_numbers = true)]
         member: OsString,
+        #[command(flatten)]
+        reading: Reading,
+    },
+    /// Print the number of members
+    Size {
+        #[command(flatten)]
+        of: Target,
         #[command(flatten)]
         reading: Reading,
     },
@@ -139,6 +149,13 @@ pub(crate) enum Map {
         #[command(flatten)]
         ends: Ends,
     },
+    /// Print the number of fields
+    Size {
+        #[command(flatten)]
+        of: Target,
+        #[command(flatten)]
+        reading: Reading,
+    },
     /// Remove fields; a missing field is not an error
     Remove {
         #[command(flatten)]
@@ -161,14 +178,22 @@ pub(crate) enum Map {
 
 impl Set {
     pub(crate) fn target(&self) -> &Target {
-        let (Set::Add { of, .. } | Set::Remove { of, .. } | Set::Has { of, .. } | Set::List { of, .. }) = self;
+        let (Set::Add { of, .. }
+        | Set::Remove { of, .. }
+        | Set::Has { of, .. }
+        | Set::Size { of, .. }
+        | Set::List { of, .. }) = self;
         of
     }
 }
 
 impl Map {
     pub(crate) fn target(&self) -> &Target {
-        let (Map::Set { of, .. } | Map::Add { of, .. } | Map::Remove { of, .. } | Map::Get { of, .. }) = self;
+        let (Map::Set { of, .. }
+        | Map::Add { of, .. }
+        | Map::Remove { of, .. }
+        | Map::Get { of, .. }
+        | Map::Size { of, .. }) = self;
         of
     }
 }

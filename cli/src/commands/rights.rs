@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The cost of a password's hash, as in etcd.
-const COST: u32 = 10;
+pub(super) const COST: u32 = 10;
 
 /// Runs `duet grant`.
 pub(super) async fn grant(client: &Client, verb: args::Grant, printer: Printer) -> Result<(), Failure> {

@@ -3,9 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use duet_client::{
-    ActionResult, Batch, BatchResult, Client, Element, Item, Items, KeyRange, Kind, Namespace, limits,
-};
+use duet_client::{ActionResult, Batch, BatchResult, Client, Element, Item, Items, Kind, Namespace, limits};
 use duet_proto::TypedAction;
 use serde_json::json;
 
@@ -39,32 +37,50 @@ pub(super) async fn add(client: &Client, verb: &Add, printer: Printer) -> Result
 /// Runs `duet expire`.
 pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> Result<(), Failure> {
     let Value { namespace, key, .. } = Value::open(client, &verb.of, None, printer)?;
-    // The lifetime would wait for a later value of the key.
-    if namespace.items(KeyRange::key(key.clone())).page(1).next().await.transpose()?.is_none() {
+    if !namespace.expire(key.clone(), verb.time).await? {
         return Err(Failure::not_found(format!(
-            "the key {} has no counter, set or map in namespace {}; duet put --ttl gives a plain value a lifetime",
+            "the key {} does not exist in namespace {}",
             escape(&key),
             verb.of.namespace
         )));
     }
-    namespace.batch().expire(key.clone(), verb.time).run().await?;
     printer.answer(&Row::new(key, None, None), String::new)
 }
 
 /// Runs `duet set`.
 pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result<(), Failure> {
-    let reading = if let Set::Has { reading, .. } | Set::List { reading, .. } = verb { Some(*reading) } else { None };
+    let reading = if let Set::Has { reading, .. } | Set::Size { reading, .. } | Set::List { reading, .. } = verb {
+        Some(*reading)
+    } else {
+        None
+    };
     let value = Value::open(client, verb.target(), reading, printer)?;
     let set = value.namespace.set(value.key.clone());
     match verb {
-        Set::Add { members, ends, .. } => {
-            let mut version = None;
-            for members in value.elements(Kind::Set, members)?.chunks(AT_ONCE) {
-                let added = members.iter().map(|member| TypedAction::Put(member.clone(), Bytes::new()));
-                version = Some(value.write(added, Some(*ends)).await?.stamp);
+        Set::Add { members, ends, new, .. } => {
+            let (mut version, mut absent) = (None, 0);
+            for members in value.elements(Kind::Set, members)?.chunks(if *new { AT_ONCE / 2 } else { AT_ONCE }) {
+                let actions = members.iter().flat_map(|member| {
+                    new.then(|| TypedAction::Get(member.clone()))
+                        .into_iter()
+                        .chain([TypedAction::Put(member.clone(), Bytes::new())])
+                });
+                let done = value.write(actions, Some(*ends)).await?;
+                absent += done
+                    .results
+                    .iter()
+                    .filter(|result| matches!(result, ActionResult::Read { entries, .. } if entries.is_empty()))
+                    .count();
+                version = Some(done.stamp);
             }
-            printer.answer(&Row::new(value.key, None, version), String::new)
+            let row = Row::new(value.key, None, version);
+            match new {
+                true => printer
+                    .answer(&json!({ "key": row.key, "version": row.version, "new": absent }), || absent.to_string()),
+                false => printer.answer(&row, String::new),
+            }
         }
+        Set::Size { .. } => value.print_size(set.size().await?),
         Set::Remove { members, .. } => value.remove(Kind::Set, members).await,
         Set::Has { member, .. } => {
             let member = value.element(Kind::Set, member)?;
@@ -85,7 +101,7 @@ pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result
 
 /// Runs `duet map`.
 pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result<(), Failure> {
-    let reading = if let Map::Get { reading, .. } = verb { Some(*reading) } else { None };
+    let reading = if let Map::Get { reading, .. } | Map::Size { reading, .. } = verb { Some(*reading) } else { None };
     let value = Value::open(client, verb.target(), reading, printer)?;
     let map = value.namespace.map(value.key.clone());
     match verb {
@@ -95,6 +111,7 @@ pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result
             printer.answer(&Row::element(field, None, Some(stamp)), String::new)
         }
         Map::Add { field, amount, ends, .. } => value.add(value.element(Kind::Map, field)?, *amount, *ends).await,
+        Map::Size { .. } => value.print_size(map.size().await?),
         Map::Remove { fields, .. } => value.remove(Kind::Map, fields).await,
         Map::Get { fields, .. } if fields.is_empty() => {
             list(Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
@@ -186,6 +203,10 @@ impl<'a> Value<'a> {
         names.iter().map(|name| self.element(kind, name)).collect()
     }
 
+    fn print_size(&self, size: u64) -> Result<(), Failure> {
+        self.printer.answer(&json!({ "key": Text(self.key.clone()), "size": size }), || size.to_string())
+    }
+
     fn lacks(&self, what: &str, name: &[u8]) -> Failure {
         let (key, name, namespace) = (escape(&self.key), escape(name), &self.of.namespace);
         Failure::not_found(format!("the key {key} has no {what} {name} in namespace {namespace}"))
@@ -197,23 +218,33 @@ impl<'a> Value<'a> {
         actions: impl IntoIterator<Item = TypedAction>,
         ends: Option<Ends>,
     ) -> Result<BatchResult, Failure> {
+        Ok(self.batch(actions, ends).run().await?)
+    }
+
+    fn batch(&self, actions: impl IntoIterator<Item = TypedAction>, ends: Option<Ends>) -> Batch {
         let batch = actions.into_iter().fold(self.namespace.batch(), Batch::typed);
-        let batch = match ends {
+        match ends {
             Some(Ends { ttl: Some(ttl), .. }) => batch.expire(self.key.clone(), ttl),
             Some(Ends { window: Some(window), .. }) => batch.expire_once(self.key.clone(), window),
             _ => batch,
-        };
-        Ok(batch.run().await?)
+        }
     }
 
     async fn add(&self, element: Element, amount: i64, ends: Ends) -> Result<(), Failure> {
-        let done = self.write([TypedAction::Add(element.clone(), amount)], Some(ends)).await?;
+        let batch = self.batch([TypedAction::Add(element.clone(), amount)], Some(ends));
+        let done = batch.typed(TypedAction::Get(element.clone())).run().await?;
+        let expires_ms = match done.results.last() {
+            Some(ActionResult::Read { attributes, .. }) => {
+                attributes.first().and_then(|(_, known)| known.expiry?.deadline())
+            }
+            _ => None,
+        };
         let number = match done.results.into_iter().next() {
             Some(ActionResult::Read { mut entries, .. }) => entries.pop().map(|entry| entry.value),
             _ => None,
         };
         let text = escape(&number.clone().unwrap_or_default());
-        self.printer.answer(&Row::element(element, number, Some(done.stamp)), || text)
+        self.printer.answer(&Row { expires_ms, ..Row::element(element, number, Some(done.stamp)) }, || text)
     }
 
     async fn remove(&self, kind: Kind, names: &[OsString]) -> Result<(), Failure> {

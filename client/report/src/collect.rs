@@ -45,10 +45,11 @@ pub async fn settled(client: &Client) -> Result<Report, ClientError> {
 pub async fn switches(client: &Client, report: &Report) -> BTreeMap<NamespaceId, SwitchInfo> {
     let admin = client.admin();
     let told = report.namespaces.iter().filter(|row| row.phase == Phase::Switching || row.epoch > 1);
-    let ask = told.map(|row| {
+    // With the closures in the stream's type, the compiler could not prove that the future is `Send`.
+    let ask = Vec::from_iter(told.map(|row| {
         let admin = admin.clone();
         async move { Some((NamespaceId(row.id), admin.switch(&row.name).await.ok()?)) }
-    });
+    }));
     stream::iter(ask).buffer_unordered(SIDE_BY_SIDE).filter_map(std::future::ready).collect().await
 }
 

@@ -14,10 +14,11 @@ use super::{
 /// are not set, are ignored.
 pub(super) fn impossible(layers: &Layers) -> Vec<Fault> {
     let set = Set(layers);
-    let mut faults: Vec<Fault> = [heartbeat, no_quorum_time, token_wait, same_file, etcd_pair, etcd_users, web_pair]
-        .iter()
-        .filter_map(|check| check(&set))
-        .collect();
+    let mut faults: Vec<Fault> =
+        [heartbeat, no_quorum_time, token_wait, same_file, etcd_pair, etcd_users, web_pair, api_pair]
+            .iter()
+            .filter_map(|check| check(&set))
+            .collect();
     faults.extend(reach(&set).into_iter().chain(address_in_use(&set)));
     faults.extend(family(&set));
     faults
@@ -136,6 +137,10 @@ fn same_file(set: &Set<'_>) -> Option<Fault> {
 fn etcd_pair(set: &Set<'_>) -> Option<Fault> {
     let keys = ["etcd.cert", "etcd.key", "etcd.clients", "etcd.passwords", "etcd.hosts", "etcd.users"];
     pair(set, "etcd clients", "etcd.listeners", &keys)
+}
+
+fn api_pair(set: &Set<'_>) -> Option<Fault> {
+    pair(set, "the HTTP API", "api.listen", &["api.cert", "api.key", "api.clients"])
 }
 
 fn web_pair(set: &Set<'_>) -> Option<Fault> {

@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Number { unit: &'static str, min: u64, max: u64 },
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// Names of users, with commas between them.
+    Users,
     /// Directives for the log.
     Directives,
     /// Node ids and addresses: `[[founders]]` tables in the file, `1=HOST:PORT,2=HOST:PORT` elsewhere.
@@ -91,6 +93,7 @@ impl Key {
             Kind::Path => "PATH".into(),
             Kind::Cluster => "NAME".into(),
             Kind::Directives => "LEVEL".into(),
+            Kind::Users => "USER,…".into(),
         }
     }
 
@@ -109,6 +112,7 @@ impl Key {
             Kind::Loopback => "loopback IP:PORT, or off".into(),
             Kind::Address => "HOST:PORT".into(),
             Kind::Directives => "off, error, warn, info, debug, trace, or TARGET=LEVEL,…".into(),
+            Kind::Users => "names with commas between them".into(),
             Kind::Founders => format!("1 to {} nodes", limits::MEMBERS),
             Kind::Modes => "strong or eventual for each name".into(),
             Kind::Namespaces(_) => "a namespace for each".into(),
@@ -146,6 +150,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
          docs/etcd.md",
     ),
     ("web", "The console, for the users in the table of rights; see docs/console.md"),
+    ("api", "The HTTP API, for curl and for programs in any language; see docs/http.md"),
     ("limits", "Limits for clients"),
     ("audit", "The files of namespaces that record their requests (duet ns record); see docs/teams.md"),
     ("disk", "Disk space and memory of the store"),
@@ -293,6 +298,32 @@ pub(super) const KEYS: &[Key] = &[
         Absent("web-clients.pem"),
         "PEM file with the authorities of the browsers' certificates, whose common names are then the users; if not set, \
          users log in with passwords",
+    ),
+    key(
+        "api.listen",
+        Kind::Socket,
+        Absent("127.0.0.1:7480"),
+        "TCP address of the HTTP API; if not set, the node serves none",
+    ),
+    key(
+        "api.cert",
+        Kind::Path,
+        Absent("api.pem"),
+        "PEM file with the certificate for HTTPS. Without it, only clients on this machine are served",
+    ),
+    key("api.key", Kind::Path, Absent("api.key"), "PEM file with the private key of `api.cert`, not encrypted"),
+    key(
+        "api.clients",
+        Kind::Path,
+        Absent("api-clients.pem"),
+        "PEM file with the authorities of the clients' certificates, whose common names are then the users",
+    ),
+    key("api.admins", Kind::Users, Absent("ops"), "Users of the cluster who have the role admin in this API"),
+    key(
+        "api.anonymous",
+        Kind::Choice(&["off", "client", "admin"]),
+        Default("off"),
+        "Role of clients on this machine that prove no user. Leave it off if a proxy runs on this machine",
     ),
     key(
         "limits.value_bytes",

@@ -27,13 +27,14 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use duet_proto::{ClusterName, Mode, NamespaceName, NodeId};
+use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Role};
 
 pub use self::{
     example::{Documented, documented, example},
     fault::{ConfigError, Fault, Origin, Place},
 };
 use self::{keys::KEYS, layers::Layers, values::Value};
+use crate::ApiUsers;
 
 /// The checked configuration of one node.
 #[derive(Clone, Debug)]
@@ -58,6 +59,10 @@ pub struct Resolved {
     pub etcd: Option<duet_front::Settings>,
     /// The settings of the console, if the node serves it.
     pub web: Option<duet_front::Settings>,
+    /// The HTTP API, if the node serves it.
+    pub api: Option<duet_front::Settings>,
+    /// The roles of its clients.
+    pub api_users: ApiUsers,
     /// The modes that namespaces should have. Differences are only reported.
     pub expect: BTreeMap<NamespaceName, Mode>,
     /// Limits for requests of clients.
@@ -172,6 +177,8 @@ impl Resolved {
             founders,
             etcd: None,
             web: None,
+            api: None,
+            api_users: ApiUsers::default(),
             audit: None,
             expect: read.expect(),
             limits: read.limits(),
@@ -278,7 +285,9 @@ impl Reader<'_> {
             cluster: self.cluster()?,
             listen,
             etcd,
-            web: self.web(base)?,
+            web: self.front(base, "web", ["web.listen", "web.cert", "web.key", "web.clients"])?,
+            api: self.front(base, "api", ["api.listen", "api.cert", "api.key", "api.clients"])?,
+            api_users: self.api_users(),
             advertise,
             audit: Some(duet_gate::Files {
                 folder: if self.0.get("audit.dir").is_some() {
@@ -370,15 +379,29 @@ impl Reader<'_> {
         Ok(cert?.zip(key?).map(|(cert, key)| duet_front::TlsFiles { cert, key, clients }))
     }
 
-    /// Returns the settings of the console, if it has an address.
-    fn web(&self, base: &Path) -> Result<Option<duet_front::Settings>, Fault> {
-        let Some((Value::Socket(Some(address)), _)) = self.0.get("web.listen") else { return Ok(None) };
+    fn api_users(&self) -> ApiUsers {
+        let [anonymous, admins] = ["api.anonymous", "api.admins"].map(|key| self.text(key).unwrap_or_default());
+        ApiUsers {
+            anonymous: [Role::Client, Role::Admin].into_iter().find(|role| role.to_string() == anonymous),
+            admins: admins.split(',').map(str::trim).filter(|name| !name.is_empty()).map(Into::into).collect(),
+        }
+    }
+
+    /// Returns the settings of a service for the whole cluster, if it has an address.
+    fn front(
+        &self,
+        base: &Path,
+        section: &'static str,
+
+        [listen, tls @ ..]: [&'static str; 4],
+    ) -> Result<Option<duet_front::Settings>, Fault> {
+        let Some((Value::Socket(Some(address)), _)) = self.0.get(listen) else { return Ok(None) };
         Ok(Some(duet_front::Settings {
             connections: duet_front::CONNECTIONS,
-            section: "web",
-            protocols: duet_console::PROTOCOLS,
+            section,
+            protocols: duet_http::PROTOCOLS,
             listeners: vec![duet_front::Listener { address: *address, namespace: None }],
-            tls: self.front_tls(base, ["web.cert", "web.key", "web.clients"])?,
+            tls: self.front_tls(base, tls)?,
             access: duet_front::Access::default(),
             passwords: None,
             host: String::new(),

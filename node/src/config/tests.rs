@@ -279,6 +279,8 @@ fn the_example_file_has_the_real_defaults() {
         disk,
         etcd: None,
         web: None,
+        api: None,
+        api_users: crate::ApiUsers::default(),
         audit,
         ..whole.clone()
     };

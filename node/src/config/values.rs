@@ -70,7 +70,7 @@ fn one(kind: Kind, text: &str) -> Result<Value, String> {
     match kind {
         _ if text.is_empty() => Err("the value is empty".into()),
         Kind::Cluster => ClusterName::new(text).map(Value::Cluster).map_err(|error| error.to_string()),
-        Kind::Path => Ok(Value::Text(text.to_owned())),
+        Kind::Path | Kind::Users => Ok(Value::Text(text.to_owned())),
         Kind::Address => address(text).map(|()| Value::Text(text.to_owned())),
         Kind::Directives => directives(text).map(|()| Value::Text(text.to_owned())),
         Kind::Socket => match text.parse::<SocketAddr>() {

@@ -31,6 +31,8 @@ enum Benchmark {
     Etcd(Options),
     /// Compare Duet's etcd API with etcd, with the same client
     EtcdApi(Options),
+    /// Compare the HTTP API with etcd's JSON gateway
+    Http(Options),
     /// Compare Duet with etcd over slow links; needs root
     Distant(Options),
     /// Compare eventual namespaces with redis
@@ -68,6 +70,7 @@ fn main() -> Result<()> {
         match benchmark {
             Benchmark::Etcd(options) => etcd::run(options.resolved()).await,
             Benchmark::EtcdApi(options) => etcd_api::run(options.resolved()).await,
+            Benchmark::Http(options) => benchmarks::http::run(options.resolved()).await,
             Benchmark::Distant(options) => benchmarks::distant::run(options.resolved()).await,
             Benchmark::Redis(options) => redis::run(options.resolved()).await,
             Benchmark::Scale(options) => scale::run(options.resolved()).await,

@@ -68,6 +68,11 @@ fn the_api_of_etcd_beside_etcd() -> Result<()> {
 }
 
 #[test]
+fn the_http_api_beside_the_gateway_of_etcd() -> Result<()> {
+    complete(&measured("http")?, 2, 4)
+}
+
+#[test]
 fn eventual_namespaces_beside_redis() -> Result<()> {
     complete(&measured("redis")?, 8, 16)
 }

@@ -17,6 +17,7 @@ mod etcd;
 mod etcd_clients;
 mod etcd_server;
 mod eventual;
+mod http;
 mod kubernetes;
 mod packaging;
 mod partitions;

@@ -86,7 +86,20 @@ fn the_commands_work_in_both_modes_and_after_a_switch() -> Result<()> {
         refuse(&cluster, "map add shop cart coupon", 1, "is not a whole number")?;
         refuse(&cluster, "add shop visits 9223372036854775807", 1, "64 bits")?;
         refuse(&cluster, "put -e shop \\xff\\xff\\x00duet\\x00a x", 1, "reserved")?;
-        refuse(&cluster, "expire shop nothing 1s", 4, "no counter, set or map")?;
+        refuse(&cluster, "expire shop nothing 1s", 4, "does not exist")?;
+        expect(
+            &cluster,
+            &[
+                ("set add shop tags --new red pink pink", "1\n"),
+                ("set size shop tags", "3\n"),
+                ("map size shop cart", "2\n"),
+                ("expire shop plain 1h", ""),
+                ("get shop plain", "text\n"),
+                ("expire shop plain 200ms", ""),
+            ],
+        )?;
+        until("the plain key has ended", || Ok(run(&cluster, "get shop plain")?.0 == 4))?;
+        ensure!(succeed(&cluster, "-o json add shop requests --window 1h")?.contains("expires_ms"));
         succeed(&cluster, "ns verify shop --deep")?;
         expect(&cluster, &[("expire shop cart 200ms", ""), ("del shop tags", "")])?;
         until("the cart has ended", || Ok(run(&cluster, "get shop cart")?.0 == 4))?;

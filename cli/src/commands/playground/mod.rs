@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/playground.toml   the cluster's name and ports; a new start in DIR continues the same cluster
 //!     ca.pem ca.key  admin.pem admin.key  client.pem client.key
-//!     client.env        DUET_ENDPOINTS, DUET_CACERT, DUET_CERT, DUET_KEY (the admin's)
+//!     client.env        DUET_ENDPOINTS, DUET_CACERT, DUET_CERT, DUET_KEY (the admin's), DUET_URLS
 //!     nodeN/            duetd.toml  node.pem node.key  data/  duetd.log  pid (while it runs)
 //! ```
 //!
@@ -87,6 +87,8 @@ pub(crate) struct Playground {
     links: Option<Links>,
     /// The ports for etcd clients, if they are served.
     etcd: Vec<u16>,
+    /// The ports of the HTTP API. The demo has none.
+    api: Vec<u16>,
     _lock: Flock<fs::File>,
 }
 
@@ -117,7 +119,8 @@ impl Playground {
         certificates(&dir, &layout)?;
         let running = layout.ports.iter().map(|_| None).collect();
         let etcd = if options.etcd { layout.etcd.clone() } else { Vec::new() };
-        let playground = Playground { running, dir, layout, duetd, links: None, etcd, _lock: lock };
+        let api = if relays { Vec::new() } else { api_ports(&layout, options.base_port)? };
+        let playground = Playground { running, dir, layout, duetd, links: None, etcd, api, _lock: lock };
         playground.configure()?;
         Ok(playground)
     }
@@ -238,6 +241,7 @@ impl Playground {
             dir: self.dir.clone(),
             env: self.dir.join("client.env"),
             endpoints: self.nodes().into_iter().map(|n| self.address(n).to_string()).collect(),
+            api: self.api_urls(),
             nodes: nodes.collect(),
         }
     }
@@ -284,6 +288,10 @@ impl Playground {
         }
         if let Some(port) = self.etcd.get(index(node)) {
             command.env("DUETD_ETCD_LISTENERS", format!("127.0.0.1:{port}={ETCD_NAMESPACE}"));
+        }
+        if let Some(port) = self.api.get(index(node)) {
+            command.env("DUETD_API_LISTEN", format!("127.0.0.1:{port}"));
+            command.env("DUETD_API_ANONYMOUS", std::env::var_os("DUETD_API_ANONYMOUS").unwrap_or("admin".into()));
         }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = Command::from(command)
@@ -397,13 +405,18 @@ impl Playground {
         let endpoints: Vec<String> = self.nodes().into_iter().map(|n| self.address(n).to_string()).collect();
         let file = |name: &str| quoted(&self.dir.join(name));
         let env = format!(
-            "DUET_ENDPOINTS={}\nDUET_CACERT={}\nDUET_CERT={}\nDUET_KEY={}\n",
+            "DUET_ENDPOINTS={}\nDUET_CACERT={}\nDUET_CERT={}\nDUET_KEY={}\nDUET_URLS={}\n",
             endpoints.join(","),
             file("ca.pem"),
             file("admin.pem"),
             file("admin.key"),
+            self.api_urls().join(","),
         );
         replace(&self.dir.join("client.env"), env.as_bytes())
+    }
+
+    fn api_urls(&self) -> Vec<String> {
+        self.api.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
     }
 }
 
@@ -413,6 +426,7 @@ pub(crate) struct Summary {
     pub(crate) dir: PathBuf,
     pub(crate) env: PathBuf,
     pub(crate) endpoints: Vec<String>,
+    pub(crate) api: Vec<String>,
     pub(crate) nodes: Vec<NodeSummary>,
 }
 
@@ -574,6 +588,16 @@ fn etcd_ports(ports: &[u16], base: Option<u16>) -> Result<Vec<u16>, Failure> {
         return Err(Failure::failed("no free ports for etcd clients were found from 2379 on"));
     }
     Ok(ports)
+}
+
+/// Returns ports for the HTTP API: from 7480 on, or any free ones if a base was chosen. The ports after a base may be meant
+/// for another playground.
+fn api_ports(layout: &Layout, base: Option<u16>) -> Result<Vec<u16>, Failure> {
+    let nodes = layout.ports.len();
+    let usual = (7480..7580).filter(|port| base.is_none() && free(*port).is_ok());
+    let is_spare =
+        |port: &u16| ![&layout.ports, &layout.relays, &layout.etcd].iter().any(|ports| ports.contains(port));
+    Ok(usual.chain(choose_ports(4 * nodes as u16, Some(0))?).filter(is_spare).take(nodes).collect())
 }
 
 fn free(port: u16) -> std::io::Result<()> {

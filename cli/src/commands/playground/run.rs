@@ -44,17 +44,22 @@ pub(crate) async fn run(options: &args::Playground, printer: Printer) -> Result<
         });
         let nodes = table(&[">NODE", "ADDRESS", ">PID", "METRICS", "LOG"], rows);
         let env = quoted(&env);
+        let url = format!("{}/v1/ns/shop", summary.api.first().map_or("", String::as_str));
+        let curl = format!(
+            "Over HTTP, every program on this machine is an administrator:\n\n  curl -X PUT {url}\n  \
+             curl -X PUT {url}/keys/order/1 -d 'two coffees'\n  curl {url}/keys/order/1\n\n"
+        );
         if !cluster.etcd_urls().is_empty() {
             let urls = cluster.etcd_urls().join(",");
             return format!(
                 "\n{nodes}\nThe cluster serves etcd clients. In another terminal:\n\n  export ETCDCTL_API=3 \
                  ETCDCTL_ENDPOINTS={urls}\n  etcdctl put a b\n  etcdctl get a\n\nThe same data, as Duet sees \
-                 it:\n\n  set -a; . {env}; set +a\n  duet get default a\n\nCtrl-C stops the cluster.\n"
+                 it:\n\n  set -a; . {env}; set +a\n  duet get default a\n\n{curl}Ctrl-C stops the cluster.\n"
             );
         }
         format!(
             "\n{nodes}\nThe cluster is ready. In another terminal:\n\n  set -a; . {env}; set +a\n  duet ns \
-             create orders\n  duet put orders 1 'two apples'\n  duet get orders 1\n  duet status\n\nCtrl-C \
+             create orders\n  duet put orders 1 'two apples'\n  duet get orders 1\n  duet status\n\n{curl}Ctrl-C \
              stops the cluster. The next `duet playground` in this directory starts it again with its data.\n"
         )
     })?;

@@ -5,6 +5,7 @@ pub(crate) mod etcd;
 pub(crate) mod etcd_api;
 pub(crate) mod figures;
 pub(crate) mod floor;
+pub(crate) mod http;
 pub(crate) mod redis;
 pub(crate) mod scale;
 pub(crate) mod switch;

@@ -11,7 +11,7 @@ use duet_bench::Duet;
 pub(crate) struct Nodes {
     cluster: Cluster,
     clients: Vec<Client>,
-    etcd: Vec<Port>,
+    ports: Vec<Port>,
 }
 
 impl Nodes {
@@ -77,8 +77,8 @@ impl Nodes {
         Ok(self.clients.first().context("there is no client")?.admin().timeout(PATIENCE))
     }
 
-    /// Starts nodes on some hosts. `etcd` has the ports that their settings name.
-    pub(crate) async fn start_as(connections: u32, layout: Layout, etcd: Vec<Port>) -> Result<Nodes> {
+    /// Starts nodes on some hosts. `ports` are those that their settings name.
+    pub(crate) async fn start_as(connections: u32, layout: Layout, ports: Vec<Port>) -> Result<Nodes> {
         println!("starting three nodes of {} …", binary("duetd")?.display());
         let mut cluster = Cluster::prepare_as(&ClusterName::new("bench")?, layout)?;
         for id in cluster.ids() {
@@ -91,7 +91,7 @@ impl Nodes {
         for _ in 0..connections.max(1) {
             clients.push(cluster.client().await?);
         }
-        Ok(Nodes { cluster, clients, etcd })
+        Ok(Nodes { cluster, clients, ports })
     }
 
     /// Creates a namespace and opens it through each client.
@@ -115,10 +115,10 @@ impl Nodes {
         Ok(())
     }
 
-    /// Returns the URL of each node for etcd clients. With several namespaces, each has three in a row.
+    /// Returns the URL of each node. With several namespaces, each has three in a row.
     #[must_use]
     pub(crate) fn urls(&self) -> Vec<String> {
-        self.etcd.iter().map(|port| format!("http://127.0.0.1:{}", port.number())).collect()
+        self.ports.iter().map(|port| format!("http://127.0.0.1:{}", port.number())).collect()
     }
 
     /// Returns the sum of the terms of all namespaces. It rises with each election.

@@ -14,7 +14,8 @@ use std::{
 use duet_client::{Client, Namespace, NewNamespace};
 use duet_engine_strong::Offload;
 use duet_etcd::KvService;
-use duet_node::{Node, Parts, config::Resolved};
+use duet_front::{Access, Users};
+use duet_node::{Api, ApiUsers, Node, Parts, config::Resolved};
 use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, WayInBug};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
 use duet_transport::{
@@ -47,6 +48,8 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// The etcd service of each running node, by machine.
 pub(super) type EtcdServices = Arc<Mutex<BTreeMap<u32, Arc<KvService>>>>;
+/// The same for the HTTP API.
+pub(super) type HttpServices = Arc<Mutex<BTreeMap<u32, Arc<Api>>>>;
 
 /// A running simulation.
 pub struct World {
@@ -69,6 +72,7 @@ pub struct World {
     planted: Option<Bug>,
     disks: Disks,
     etcd: EtcdServices,
+    pub(super) http: HttpServices,
 }
 
 /// A host: the parts that survive a crash, and its node while that runs.
@@ -179,6 +183,7 @@ impl World {
             planted,
             disks,
             etcd: EtcdServices::default(),
+            http: HttpServices::default(),
         };
         for id in 1..=plan.nodes {
             world.boot(id).await?;
@@ -253,6 +258,10 @@ impl World {
         };
         let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
+        let users = Arc::new(Users::new(Access::default()));
+        self.http
+            .lock()
+            .insert(id, Api::new(node.host(), users, machine.tls.clone(), ApiUsers::default(), Some(!seed)));
         machine.node = Some(node);
         Ok(())
     }
@@ -350,6 +359,7 @@ impl World {
         let Some(node) = machine.node.take() else { return false };
         node.kill();
         self.etcd.lock().remove(&id);
+        self.http.lock().remove(&id);
         self.net.crash(address(id).ip());
         machine.disk = machine.disk.crash(seed);
         self.disks.put(machine.identity, machine.disk.clone());

@@ -79,6 +79,8 @@ planted! {
     more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
+    an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
+    an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
     a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];

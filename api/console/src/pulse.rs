@@ -1,10 +1,10 @@
-//! A mode switch: its plan, its beginning, its course and its abort.
+//! The samples for the timeline of a mode switch.
 
 use std::time::Duration;
 
 use duet_client::Client;
-use duet_proto::{Mode, NamespaceName, NodeId, Request, Response, limits};
-use duet_report::{collect, past};
+use duet_proto::{NamespaceName, NodeId, Request, Response, limits};
+use duet_report::past;
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -16,30 +16,10 @@ use crate::failure::Failure;
 const PULSE: Duration = Duration::from_millis(250);
 
 #[derive(Deserialize)]
-pub(crate) struct Switch {
-    namespace: NamespaceName,
-    to: Mode,
-    without: Vec<NodeId>,
-}
-
-#[derive(Deserialize)]
 pub(crate) struct Asked {
     namespace: NamespaceName,
-    /// For a pulse: the nodes to ask.
-    #[serde(default)]
+    /// The nodes to ask.
     nodes: Vec<NodeId>,
-}
-
-pub(crate) async fn plan(client: &Client, Switch { namespace, to, without }: Switch) -> Result<Value, Failure> {
-    Ok(json!(collect::plan(client, &namespace, to, &without).await?))
-}
-
-pub(crate) async fn begin(client: &Client, Switch { namespace, to, without }: Switch) -> Result<Value, Failure> {
-    Ok(json!(client.admin().switch_mode(namespace.as_str(), to, without).await?))
-}
-
-pub(crate) async fn abort(client: &Client, asked: Asked) -> Result<Value, Failure> {
-    Ok(json!(client.admin().abort_switch(asked.namespace.as_str()).await?))
 }
 
 /// Returns the writes and the reads that each node has answered since its start, and the state of the switch. The page draws

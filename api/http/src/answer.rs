@@ -1,0 +1,114 @@
+//! The parts that answers have in common.
+
+use axum::{
+    http::{HeaderName, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use duet_client::{ActionResult, Attributes, Element, Entry, Item, Kind, Stamp};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{problem::Problem, values::Text};
+
+pub(crate) type Answer = Result<Response, Problem>;
+
+/// A key or an element, with the parts that an answer knows.
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Entry)]
+pub(crate) struct Row {
+    pub(crate) key: Text,
+    /// `counter`, `set` or `map`. A plain key has no type.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub(crate) kind: Option<Kind>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) member: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) field: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<Text>,
+    /// In a watch, the value before the change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<Text>,
+    /// The `ETag`, without its quotes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
+    /// The revision of the change, in decimal digits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<String>,
+    /// The time of the change, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) written_ms: Option<u64>,
+    /// The end of the value, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_ms: Option<u64>,
+}
+
+impl Row {
+    pub(crate) fn plain(key: Bytes, value: Option<Bytes>, stamp: Stamp) -> Row {
+        let (version, written_ms) = (Some(stamp.to_string()), Some(stamp.hlc.millis()));
+        Row { key: Text(key), value: value.map(Text), version, written_ms, ..Row::default() }
+    }
+
+    pub(crate) fn element(Element { key, kind, name }: Element, value: Option<Bytes>, stamp: Stamp) -> Row {
+        let row = Row { kind: Some(kind), ..Row::plain(key, value, stamp) };
+        match kind {
+            Kind::Set => Row { member: Some(Text(name)), value: None, ..row },
+            Kind::Map => Row { field: Some(Text(name)), ..row },
+            _ => row,
+        }
+    }
+
+    pub(crate) fn item(item: Item) -> Row {
+        Row { expires_ms: item.deadline_ms, ..Row::element(item.element, Some(item.value), item.stamp) }
+    }
+}
+
+/// Returns the first entry that an action has read.
+pub(crate) fn first(result: Option<&ActionResult>) -> Option<(Entry, Attributes)> {
+    let ActionResult::Read { entries, attributes, .. } = result? else { return None };
+    Some((entries.first()?.clone(), attributes.first().map(|(_, known)| *known).unwrap_or_default()))
+}
+
+pub(crate) fn expires_ms(attributes: Attributes) -> Option<u64> {
+    attributes.expiry?.deadline()
+}
+
+pub(crate) fn document(document: impl Serialize) -> Answer {
+    let mut text =
+        serde_json::to_vec(&document).map_err(|error| duet_client::Error::Malformed { why: error.to_string() })?;
+    text.push(b'\n');
+    Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
+}
+
+pub(crate) fn etag(stamp: Stamp) -> String {
+    format!("\"{stamp}\"")
+}
+
+/// Returns an answer with the version and the attributes of a value in its headers.
+pub(crate) fn versioned(stamp: Stamp, known: Attributes, answer: impl IntoResponse) -> Answer {
+    let lease = known.expiry.and_then(|expiry| expiry.lease());
+    let headers: [(_, Option<HeaderValue>); _] = [
+        (header::ETAG, etag(stamp).try_into().ok()),
+        (const { HeaderName::from_static("duet-written-ms") }, Some(stamp.hlc.millis().into())),
+        (const { HeaderName::from_static("duet-expires-ms") }, expires_ms(known).map(Into::into)),
+        (const { HeaderName::from_static("duet-revision") }, known.revisions.map(|it| it.changed.into())),
+        (const { HeaderName::from_static("duet-writes") }, known.revisions.map(|it| it.writes.into())),
+        (const { HeaderName::from_static("duet-lease") }, lease.and_then(|id| id.to_string().try_into().ok())),
+    ];
+    let mut response = answer.into_response();
+    // With the session and the headers for browsers, the map then needs to grow only once.
+    response.headers_mut().reserve(10);
+    response.headers_mut().extend(headers.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    Ok(response)
+}
+
+/// Returns the answer to a write.
+pub(crate) fn written(stamp: Stamp) -> Answer {
+    versioned(stamp, Attributes::default(), StatusCode::NO_CONTENT)
+}
+
+pub(crate) fn done() -> Answer {
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

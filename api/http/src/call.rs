@@ -1,0 +1,230 @@
+//! A request whose user is known: its path, parameters, session and body.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    str::FromStr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use axum::{
+    extract::Request,
+    http::{HeaderMap, HeaderName, Method, Uri, header},
+};
+use bytes::Bytes;
+use duet_client::{Admin, BatchResult, CallOptions, Consistency, KeyRange, Namespace, SessionToken, limits};
+use duet_proto::{
+    Action, Op, Outcome, WayInBug,
+    readable::{parse_span, quoted},
+};
+use percent_encoding::percent_decode_str;
+
+use crate::{
+    Authenticator, User,
+    body::{self, Content},
+    idempotency,
+    parameters::is_header,
+    problem::Problem,
+    routes::Route,
+    values,
+};
+
+const SESSION: HeaderName = HeaderName::from_static("duet-session");
+/// The most tokens in the session of a request.
+const TOKENS: usize = 256;
+/// The headers that change the meaning of a write. A route that cannot obey one refuses it.
+static BINDING: [HeaderName; 7] = [
+    header::IF_MATCH,
+    header::IF_NONE_MATCH,
+    header::IF_UNMODIFIED_SINCE,
+    header::CONTENT_ENCODING,
+    header::CONTENT_RANGE,
+    idempotency::KEY,
+    idempotency::ATTEMPT,
+];
+
+/// The longest time that a request may ask for.
+const LONGEST: Duration = Duration::from_secs(60);
+
+pub(crate) struct Call {
+    pub(crate) user: User,
+    pub(crate) authenticator: Arc<dyn Authenticator>,
+    pub(crate) body: Content,
+    uri: Uri,
+    headers: HeaderMap,
+    parameters: BTreeMap<&'static str, Bytes>,
+    /// The handle with the request's session, once the route has needed it.
+    namespace: OnceLock<Namespace>,
+}
+
+impl Call {
+    /// Reads a request. It refuses all that the route would ignore: a write with a mistyped lifetime would do harm.
+    pub(crate) async fn read(
+        route: &Route,
+        user: User,
+        authenticator: Arc<dyn Authenticator>,
+        request: Request,
+    ) -> Result<Call, Problem> {
+        let ((head, body), mut parameters) = (request.into_parts(), BTreeMap::new());
+        let mut binding = head.headers.keys().filter(|name| route.method != Method::GET && BINDING.contains(name));
+        if let Some(name) = binding.find(|name| !route.parameters().any(|(known, _)| *name == known)) {
+            return Err(Problem::invalid(format!("this route does not support the header {name}")));
+        }
+        let key = route.path.ends_with("{key}").then_some("key");
+        let known = || route.parameters().map(|(name, _)| name).filter(|name| !is_header(name)).chain(key);
+        for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let Some(name) = known().find(|known| *known == name) else {
+                let (name, known) = (quoted(name.as_bytes()), Vec::from_iter(known()).join(", "));
+                return Err(Problem::invalid(format!("this route has no parameter {name}; it takes: {known}")));
+            };
+            if parameters.insert(name, decode(&value.replace('+', " "))).is_some() {
+                return Err(Problem::invalid(format!("the parameter {name} is given twice")));
+            }
+        }
+        let body = body::read(body, limits::VALUE_MAX).await?;
+        if route.body.is_none() && !body.bytes.is_empty() {
+            return Err(Problem::invalid(format!(
+                "this route takes no body, but the parameters: {}",
+                Vec::from_iter(known()).join(", ")
+            )));
+        }
+        Ok(Call {
+            user,
+            authenticator,
+            body,
+            uri: head.uri,
+            headers: head.headers,
+            parameters,
+            namespace: OnceLock::new(),
+        })
+    }
+
+    /// Adds the session to an answer. After an error, it tells the next write of one that may still run.
+    pub(crate) fn add_session(&self, headers: &mut HeaderMap) {
+        // A client that has not learned the namespace would write a token that all nodes ignore.
+        let Some((namespace, position)) = self.namespace.get().and_then(|it| Some((it, it.position()?))) else {
+            return headers.extend(self.headers.get_all(SESSION).iter().map(|token| (SESSION, token.clone())));
+        };
+        headers.extend(namespace.session_token().to_string().try_into().map(|token| (SESSION, token)));
+        headers.extend(idempotency::position_header(position));
+    }
+
+    /// Runs an operation in the namespace and the session of the request.
+    pub(crate) async fn run(&self, op: Op) -> Result<Outcome, Problem> {
+        match op.is_write()
+            && (self.headers.contains_key(idempotency::KEY) || self.headers.contains_key(idempotency::ATTEMPT))
+        {
+            true => Box::pin(idempotency::run(self, op)).await,
+            false => Ok(self.namespace()?.run(op).await?.outcome),
+        }
+    }
+
+    pub(crate) async fn batch(&self, actions: Vec<Action>) -> Result<BatchResult, Problem> {
+        match self.run(Op::Batch { actions }).await? {
+            Outcome::Batch(result) => Ok(result),
+            _ => Err(Problem::unexpected()),
+        }
+    }
+
+    /// Returns the last three parts of a path such as `/v1/ns/NAMESPACE/KIND/KEY`, still encoded.
+    pub(crate) fn path(&self) -> [&str; 3] {
+        let mut parts = self.uri.path().splitn(6, '/').skip(3);
+        [(); 3].map(|()| parts.next().unwrap_or_default())
+    }
+
+    /// Returns the name of the namespace.
+    pub(crate) fn name(&self) -> &str {
+        self.path()[0]
+    }
+
+    pub(crate) fn namespace(&self) -> Result<&Namespace, Problem> {
+        if let Some(namespace) = self.namespace.get() {
+            return Ok(namespace);
+        }
+        let tokens = self.tokens()?;
+        let consistency = if self.flag("local")? { Consistency::Local } else { Consistency::Linearizable };
+        let options = CallOptions {
+            timeout: Some(self.timeout()?),
+            revision: self.parsed("revision")?,
+            consistency,
+            ..CallOptions::default()
+        };
+        let namespace = self.user.client.namespace(self.name())?.with(options).separate_session(&tokens);
+        Ok(self.namespace.get_or_init(|| namespace))
+    }
+
+    pub(crate) fn admin(&self) -> Result<Admin, Problem> {
+        Ok(self.user.client.admin().timeout(self.timeout()?))
+    }
+
+    /// Returns the key. It can be a parameter, because clients remove `.` and `..` from a path.
+    pub(crate) fn key(&self) -> Result<Bytes, Problem> {
+        match (self.path()[2], self.bytes("key")) {
+            ("", Some(key)) if !key.is_empty() => Ok(key),
+            (key, None) if !key.is_empty() => Ok(decode(key)),
+            _ => Err(Problem::invalid("name one key that is not empty, either in the path or as the parameter key")),
+        }
+    }
+
+    pub(crate) fn range(&self) -> Result<KeyRange, Problem> {
+        values::range(["key", "prefix", "from", "to"].map(|name| self.bytes(name)))
+    }
+
+    /// Returns a header. Several lines are joined into a list.
+    pub(crate) fn header(&self, name: &HeaderName) -> Result<Option<String>, Problem> {
+        let lines: Result<Vec<_>, _> = self.headers.get_all(name).iter().map(|line| line.to_str()).collect();
+        let lines = lines.map_err(|_| Problem::invalid(format!("the header {name} must be ASCII")))?;
+        Ok((!lines.is_empty()).then(|| lines.join(",")))
+    }
+
+    pub(crate) fn bytes(&self, name: &str) -> Option<Bytes> {
+        self.parameters.get(name).cloned()
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        match self.bytes(name).map(|text| text.to_ascii_lowercase()).as_deref() {
+            Some(b"" | b"true" | b"1") => Ok(true),
+            Some(b"false" | b"0") | None => Ok(false),
+            Some(_) => Err(Problem::invalid(format!("the parameter {name} must be true or false"))),
+        }
+    }
+
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
+        let value = self.parameters.get(name).map(|text| String::from_utf8_lossy(text).parse()).transpose();
+        value.map_err(|error| Problem::invalid(format!("the parameter {name} is wrong: {error}")))
+    }
+
+    pub(crate) fn required<T: FromStr<Err: Display>>(&self, name: &str) -> Result<T, Problem> {
+        self.parsed(name)?.ok_or_else(|| Problem::invalid(format!("the parameter {name} is missing")))
+    }
+
+    /// Returns a time to wait.
+    pub(crate) fn time(&self, name: &str) -> Result<Option<Duration>, Problem> {
+        match self.parsed::<String>(name)?.as_deref().map(parse_span).transpose().map_err(Problem::invalid)? {
+            Some(time) if time > LONGEST => {
+                Err(Problem::invalid(format!("the parameter {name} must be at most {LONGEST:?}")))
+            }
+            time => Ok(time),
+        }
+    }
+
+    fn timeout(&self) -> Result<Duration, Problem> {
+        Ok(self.time("timeout")?.unwrap_or(self.user.client.options().timeout))
+    }
+
+    fn tokens(&self) -> Result<Vec<SessionToken>, Problem> {
+        let text = self.header(&SESSION)?.filter(|_| !WayInBug::HttpForgetsSessions.is_planted()).unwrap_or_default();
+        let tokens: Result<Vec<_>, _> =
+            text.split(',').filter(|token| !token.trim().is_empty()).take(TOKENS + 1).map(str::parse).collect();
+        let wrong = || {
+            Problem::invalid(format!("the header Duet-Session must have up to {TOKENS} tokens of earlier answers"))
+        };
+        tokens.ok().filter(|tokens| tokens.len() <= TOKENS).ok_or_else(wrong)
+    }
+}
+
+pub(crate) fn decode(text: &str) -> Bytes {
+    percent_decode_str(text).collect()
+}

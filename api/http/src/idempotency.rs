@@ -1,0 +1,115 @@
+//! Writes that run once, however often a client sends them and through whichever nodes.
+//!
+//! A strong namespace remembers the answers to numbered writes (`specs/strong-engine-machine.md`). Every node derives the same
+//! number from the headers of a request:
+//!
+//! | headers | session | sequence | position before the first copy |
+//! | --- | --- | --- | --- |
+//! | `Idempotency-Key` | a hash of the user and a secret | a hash of the key and the write | unknown, so the present one |
+//! | also `Duet-Attempt` | a hash of the user and the key | from the header | from the header |
+//!
+//! With the true position, the namespace notices when it may have forgotten an answer. Without it, a late retry runs again.
+
+use axum::http::{HeaderName, HeaderValue};
+use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId, Position};
+use duet_proto::{Op, Outcome, SessionId, Try, TypedAction, WayInBug, frame};
+use sha2::{Digest, Sha256};
+
+use crate::{call::Call, problem::Problem};
+
+pub(crate) const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const ATTEMPT: HeaderName = HeaderName::from_static("duet-attempt");
+const POSITION: HeaderName = HeaderName::from_static("duet-position");
+const KEY_BYTES: usize = 255;
+/// How often a write is sent again with a newer position.
+const ROUNDS: usize = 8;
+
+/// Returns the header from which a client makes `Duet-Attempt`. An eventual namespace has none.
+pub(crate) fn position_header(Position { id, mode, epoch, index }: Position) -> Option<(HeaderName, HeaderValue)> {
+    let text = (mode == Mode::Strong).then(|| format!("{}.{}.{index}", id.0, epoch.0))?;
+    Some((POSITION, text.try_into().ok()?))
+}
+
+/// Runs a write whose request has one of the headers.
+pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
+    let (namespace, key) = (call.namespace()?, call.header(&KEY)?.unwrap_or_default());
+    let (user, key) = (call.user.id.as_bytes(), key.trim_matches('"').as_bytes());
+    if !(1..=KEY_BYTES).contains(&key.len()) {
+        return Err(Problem::invalid(format!("the header Idempotency-Key must have 1 to {KEY_BYTES} characters")));
+    }
+    if WayInBug::HttpRepeatsWrites.is_planted() {
+        return Ok(namespace.run(op).await?.outcome);
+    }
+    let Some(attempt) = call.header(&ATTEMPT)? else {
+        // A client that knew the session could declare its writes answered, and so block the user.
+        let session = SessionId(hash(&[b"key", user, &call.authenticator.secret()]));
+        return once(namespace, session, hash(&[key, &frame::encode(&op)]) as u64, op).await;
+    };
+    let wrong = || Problem::invalid("the header Duet-Attempt must have two numbers and a Duet-Position, or 0.0.0");
+    let (id, number) = parse(&attempt, SessionId(hash(&[b"attempt", user, key]))).ok_or_else(wrong)?;
+    if position(namespace).await?.id > id {
+        return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
+    }
+    Ok(namespace.run_numbered(op, number).await?.outcome)
+}
+
+/// Runs a write unless the namespace remembers its answer.
+async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) -> Result<Outcome, Problem> {
+    let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
+    for _ in 0..ROUNDS {
+        let known = position(namespace).await?;
+        let (epoch, seen) = match known.mode {
+            Mode::Strong => (known.epoch, known.index),
+            // These cannot run now. But the members know the answer if an earlier copy has run before the switch.
+            Mode::Eventual if adds || op.is_conditional() => {
+                (Epoch(known.epoch.0.saturating_sub(1)).max(Epoch::FIRST), u64::MAX)
+            }
+            // The refusal of this number tells whether the namespace is still eventual.
+            Mode::Eventual => (known.epoch, 0),
+        };
+        match namespace.run_numbered(op.clone(), Try { session, sequence, answered_below: 0, seen, epoch }).await {
+            Err(ClientError::Cluster(Error::EpochChanged { mode: mode @ Mode::Eventual, .. }))
+                if adds || op.is_conditional() =>
+            {
+                let why = if op.is_conditional() {
+                    "conditions need a strong namespace"
+                } else {
+                    "an addition with an Idempotency-Key needs a strong namespace"
+                };
+                return Err(Error::Unsupported { mode, why: why.into() }.into());
+            }
+            Err(ClientError::Cluster(Error::EpochChanged { mode: Mode::Eventual, .. })) => {
+                return Ok(namespace.repeatable(true).run(op).await?.outcome);
+            }
+            Err(ClientError::Cluster(Error::EpochChanged { .. } | Error::SessionExpired { .. })) => {}
+            result => return Ok(result?.outcome),
+        }
+    }
+    Err(Error::Overloaded { why: "the log of the namespace moves too fast for a write with a key".into() }.into())
+}
+
+async fn position(namespace: &Namespace) -> Result<Position, Problem> {
+    if namespace.position().is_none() {
+        // An empty batch needs no right to any key.
+        Box::pin(namespace.batch().run()).await?;
+    }
+    Ok(namespace.position().ok_or_else(|| Error::Changing {
+        namespace: namespace.name().clone(),
+        why: "this node does not know it yet".into(),
+    })?)
+}
+
+/// Reads `SEQUENCE OLDEST ID.EPOCH.INDEX`.
+fn parse(text: &str, session: SessionId) -> Option<(NamespaceId, Try)> {
+    let numbers: Vec<u64> = text.splitn(5, [' ', '.']).map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    let [sequence, answered_below, id, epoch, seen] = numbers[..] else { return None };
+    let epoch = Epoch(epoch.try_into().ok()?).max(Epoch::FIRST);
+    Some((NamespaceId(id), Try { session, sequence, answered_below, seen, epoch }))
+}
+
+fn hash(parts: &[&[u8]]) -> u128 {
+    let hasher = parts.iter().fold(Sha256::new(), |hasher, part| {
+        hasher.chain_update((part.len() as u64).to_be_bytes()).chain_update(part)
+    });
+    hasher.finalize().iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte))
+}

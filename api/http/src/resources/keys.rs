@@ -1,0 +1,118 @@
+//! Plain keys, whose values are the bodies of requests and answers.
+
+use std::time::Duration;
+
+use axum::http::{
+    StatusCode,
+    header::{IF_MATCH, IF_NONE_MATCH},
+};
+use bytes::Bytes;
+use duet_client::{ActionResult, Change, Error, Expect, Expiry, KeyRange, Mode, Stamp};
+use duet_proto::{Action, Compare, Lifetime, Mutation, Op, Outcome};
+
+use crate::{
+    answer::{Answer, done, etag, first, versioned, written},
+    call::Call,
+    problem::Problem,
+    values::{Ttl, lifetime},
+};
+
+pub(crate) async fn get(call: &Call) -> Answer {
+    let read = call.batch(vec![Action::get(call.key()?)]).await?;
+    let (entry, attributes) = first(read.results.first()).ok_or_else(|| Problem::not_found("plain key"))?;
+    let matches = |tags: &str| tags.split(',').map(str::trim).any(|tag| tag == "*" || tag == etag(entry.stamp));
+    if call.header(&IF_MATCH)?.is_some_and(|tags| !matches(&tags)) {
+        return Err(Error::CompareFailed { found: Some(entry.stamp) }.into());
+    }
+    if call.header(&IF_NONE_MATCH)?.is_some_and(|tags| matches(&tags.replace("W/", ""))) {
+        return versioned(entry.stamp, attributes, StatusCode::NOT_MODIFIED);
+    }
+    versioned(entry.stamp, attributes, entry.value)
+}
+
+pub(crate) async fn put(call: &Call) -> Answer {
+    let (key, value, expect) = (call.key()?, call.body.bytes.clone(), expectation(call)?);
+    let actions = if call.bytes("ttl").is_some_and(|ttl| ttl == "keep") && call.bytes("lease").is_none() {
+        Box::pin(keeping_lifetime(call, key.clone(), value)).await?
+    } else {
+        match lifetime(call.parsed("ttl")?, call.parsed("lease")?)? {
+            Lifetime::Unlimited => return written(change(call, Mutation::put(key, value), expect).await?),
+            lifetime => vec![Action::Put { key: key.clone(), value, lifetime }],
+        }
+    };
+    let Some(expect) = expect else { return written(call.batch(actions).await?.stamp) };
+    let look = Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true };
+    let done = call.batch(branch(key, expect, actions, look)).await?;
+    match done.results.last() {
+        Some(ActionResult::Put) => written(done.stamp),
+        other => Err(Error::CompareFailed { found: first(other).map(|(entry, _)| entry.stamp) }.into()),
+    }
+}
+
+pub(crate) async fn expire(call: &Call) -> Answer {
+    let Ttl(ms) = call.required("ttl")?;
+    if call.namespace()?.expire(call.key()?, ms.map(Duration::from_millis)).await? {
+        done()
+    } else {
+        Err(Problem::not_found("key"))
+    }
+}
+
+pub(crate) async fn delete(call: &Call) -> Answer {
+    change(call, Mutation { key: call.key()?, change: Change::Delete }, expectation(call)?).await?;
+    done()
+}
+
+async fn change(call: &Call, mutation: Mutation, expect: Option<Expect>) -> Result<Stamp, Problem> {
+    let op = match expect {
+        Some(expect) => Op::CompareAndSet { expect, mutation },
+        None => Op::Write { mutation },
+    };
+    match call.run(op).await? {
+        Outcome::Written(stamp) => Ok(stamp),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+/// Returns the actions that write a value which ends like the present one.
+async fn keeping_lifetime(call: &Call, key: Bytes, value: Bytes) -> Result<Vec<Action>, Problem> {
+    let namespace = call.namespace()?;
+    let read =
+        call.batch(vec![Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true }]).await?;
+    let put = |lifetime| Action::Put { key: key.clone(), value: value.clone(), lifetime };
+    if namespace.position().is_some_and(|position| position.mode == Mode::Strong) {
+        let update = Action::Update { key: key.clone(), value: Some(value.clone()), lifetime: None };
+        return Ok(branch(key.clone(), Expect::Present, vec![update], put(Lifetime::Unlimited)));
+    }
+    Ok(vec![put(match first(read.results.first()).and_then(|(_, known)| known.expiry) {
+        None => Lifetime::Unlimited,
+        Some(Expiry::At(at_ms)) => Lifetime::Millis((namespace.time_until(at_ms).await?.as_millis() as u64).max(1)),
+        Some(Expiry::Lease(lease)) => Lifetime::Lease(lease),
+        Some(Expiry::Renewable { lease, ttl_ms, .. }) => Lifetime::Renewable { lease, ttl_ms },
+    })])
+}
+
+fn branch(key: Bytes, expect: Expect, then: Vec<Action>, otherwise: Action) -> Vec<Action> {
+    let head = Action::If {
+        conditions: vec![Compare { key, expect }.into()],
+        at_start: false,
+        then: then.len() as u32,
+        otherwise: 1,
+    };
+    [head].into_iter().chain(then).chain([otherwise]).collect()
+}
+
+/// Returns the condition of a write.
+fn expectation(call: &Call) -> Result<Option<Expect>, Problem> {
+    Ok(match (call.header(&IF_MATCH)?.as_deref(), call.header(&IF_NONE_MATCH)?.as_deref()) {
+        (None, None) => None,
+        (None, Some("*")) => Some(Expect::Absent),
+        (Some("*"), None) => Some(Expect::Present),
+        (Some(tag), None) if let Ok(stamp) = tag.trim_matches('"').parse() => Some(Expect::Stamp(stamp)),
+        _ => {
+            return Err(Problem::invalid(
+                "a write takes either If-Match with one ETag or *, or If-None-Match with *",
+            ));
+        }
+    })
+}

@@ -1,0 +1,95 @@
+//! The way of a request to its handler.
+
+use std::{
+    fmt,
+    sync::{Arc, LazyLock},
+};
+
+use axum::{
+    Extension, Router,
+    extract::Request,
+    http::{StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::{MethodFilter, on},
+};
+use tower_service::Service as _;
+
+use crate::{
+    Authenticator,
+    answer::Answer,
+    call::Call,
+    openapi, origin,
+    problem::Problem,
+    routes::{Handler, LOGIN, ROUTES, Route},
+    users::Users,
+};
+
+static ROUTER: LazyLock<Router> = LazyLock::new(|| {
+    let mut router = Router::new();
+    for route in ROUTES {
+        let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
+        let handler = on(method, move |Extension(users), request| run(route, users, request));
+        router = match route.path.strip_suffix("{key}") {
+            Some(path) => router.route(path, handler.clone()).route(&format!("{path}{{*key}}"), handler),
+            None => router.route(route.path, handler),
+        };
+    }
+    let refuse = |status, why: &'static str| move || std::future::ready(Problem::new(status, "no_route", why));
+    router
+        .fallback(refuse(StatusCode::NOT_FOUND, "there is no such route; /v1/openapi.json lists them all"))
+        .method_not_allowed_fallback(refuse(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "this route takes only the methods in the header Allow",
+        ))
+        .with_state(())
+});
+
+/// The API for one connection.
+pub struct Service {
+    users: Arc<Users>,
+    has_tls: bool,
+}
+
+impl Service {
+    /// Returns the API for a connection with or without TLS.
+    #[must_use]
+    pub fn new(authenticator: Arc<dyn Authenticator>, has_tls: bool) -> Service {
+        Service { users: Arc::new(Users::new(authenticator)), has_tls }
+    }
+
+    /// Answers a request.
+    pub async fn answer(&self, mut request: Request) -> Response {
+        request.extensions_mut().insert(self.users.clone());
+        let has_secret = request.headers().contains_key(header::AUTHORIZATION) || request.uri().path() == LOGIN;
+        let mut response = match origin::check(request.headers(), self.has_tls, has_secret) {
+            Ok(()) => ROUTER.clone().call(request).await.into_response(),
+            Err(problem) => problem.into_response(),
+        };
+        origin::protect(response.headers_mut());
+        response
+    }
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Service").finish_non_exhaustive()
+    }
+}
+
+async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answer {
+    let handler = match route.handler {
+        Handler::Document => {
+            return Ok(([(header::CONTENT_TYPE, "application/json")], openapi::TEXT.as_str()).into_response());
+        }
+        Handler::Login => return users.log_in(request.into_body()).await,
+        Handler::ForUsers(handler) => handler,
+    };
+    let user = users.user(request.headers()).await?;
+    let call = Call::read(route, user, users.authenticator.clone(), request).await?;
+    let mut response = handler(&call).await.into_response();
+    if response.status().is_success() {
+        *response.status_mut() = route.status;
+    }
+    call.add_session(response.headers_mut());
+    Ok(response)
+}

@@ -1,0 +1,161 @@
+//! Connects the HTTP API and the console with the node.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use duet_client::BoxFuture;
+use duet_console::Session;
+use duet_front::{Caller, Denied, Host, Protocol, Stream, Users};
+use duet_http::{Service, User};
+use duet_proto::{Guest, NamespaceName, PasswordHash, Role, Who};
+use duet_transport::Tls;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::user_clients::UserClients;
+
+/// The name of clients without a user, in messages and in the audit log.
+const ANONYMOUS: &str = "(anonymous)";
+
+/// The roles that the configuration gives to clients of the HTTP API.
+#[derive(Clone, Debug, Default)]
+pub struct ApiUsers {
+    /// The role of clients on this machine that prove no user.
+    pub anonymous: Option<Role>,
+    /// The users of the cluster who have the role admin.
+    pub admins: BTreeSet<String>,
+}
+
+/// The HTTP API of a node.
+pub struct Api {
+    clients: UserClients,
+    roles: ApiUsers,
+}
+
+impl Api {
+    /// Returns the API. Only a simulation gives it a seed.
+    #[must_use]
+    pub fn new(host: Arc<dyn Host>, users: Arc<Users>, tls: Tls, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
+        Arc::new(Api { clients: UserClients::new(host, users, tls, seed), roles })
+    }
+
+    /// Returns the API for one connection.
+    #[must_use]
+    pub fn service(self: &Arc<Api>, caller: Caller, has_tls: bool) -> Service {
+        Service::new(self.connection(caller), has_tls)
+    }
+
+    fn connection(self: &Arc<Api>, caller: Caller) -> Arc<Connection> {
+        Arc::new(Connection { api: self.clone(), caller, last: Mutex::default() })
+    }
+}
+
+impl fmt::Debug for Api {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Api").finish_non_exhaustive()
+    }
+}
+
+/// The protocol of a listener: the API, with or without the console.
+pub(crate) struct Http {
+    pub(crate) api: Arc<Api>,
+    pub(crate) has_tls: bool,
+    pub(crate) has_console: bool,
+}
+
+impl Protocol for Http {
+    async fn serve(
+        &self,
+        stream: impl Stream,
+        caller: Caller,
+        revoked: impl Future<Output = ()> + Send,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let stop = async move { drop(stop.wait_for(|stop| *stop).await) };
+        let served = async {
+            if self.has_console {
+                return duet_console::serve(stream, self.has_tls, self.api.connection(caller), stop).await;
+            }
+            let service = self.api.service(caller, self.has_tls);
+            duet_http::serve(stream, |request| service.answer(request), stop).await;
+        };
+        tokio::select! {
+            () = served => {}
+            () = revoked => {}
+        }
+    }
+}
+
+struct Connection {
+    api: Arc<Api>,
+    caller: Caller,
+    /// The user of the last request. The connection keeps this client, however many other users the node has.
+    last: Mutex<Option<(Who, User)>>,
+}
+
+impl Connection {
+    async fn who(&self, token: Option<&str>) -> Option<Who> {
+        let (Api { clients, roles }, caller) = (&*self.api, &self.caller);
+        let proved = || {
+            Some(match clients.user(token, caller)? {
+                Who::Client { name, .. } if roles.admins.contains(&name) => Who::Client { name, role: Role::Admin },
+                who => who,
+            })
+        };
+        if let Some(who) = proved() {
+            return Some(who);
+        }
+        let (who, denied) = if token.is_some() {
+            // Another node may have issued the token for a password that this node does not know yet.
+            Box::pin(clients.gate().catch_up()).await;
+            (proved(), Denied::InvalidToken)
+        } else {
+            let role = roles.anonymous.filter(|_| caller.address.ip().to_canonical().is_loopback());
+            (role.map(|role| Who::Client { name: ANONYMOUS.into(), role }), Denied::NoUser)
+        };
+        if who.is_none() {
+            caller.note_refusal(clients.gate(), "log in", None, denied);
+        }
+        who
+    }
+}
+
+impl duet_http::Authenticator for Connection {
+    fn user<'a>(&'a self, token: Option<&'a str>) -> BoxFuture<'a, Option<User>> {
+        Box::pin(async move {
+            let who = self.who(token).await?;
+            let mut last = self.last.lock();
+            if last.as_ref().is_none_or(|(known, _)| *known != who) {
+                let id = match &who {
+                    Who::Client { name, .. } => format!("/{name}"),
+                    Who::Guest(Guest { namespace, user: Some((name, _)) }) => format!("{namespace}/{name}"),
+                    Who::Guest(_) | Who::Node(_) => return None,
+                };
+                let client = self.api.clients.session(who.clone(), &self.caller)?.client().clone();
+                *last = Some((who, User { id: id.into(), client }));
+            }
+            last.as_ref().map(|(_, user)| user.clone())
+        })
+    }
+
+    fn log_in<'a>(&'a self, user: &'a str, password: &'a str) -> BoxFuture<'a, Option<String>> {
+        Box::pin(self.api.clients.log_in(&self.caller, user, password))
+    }
+
+    fn hash(&self, password: String) -> BoxFuture<'_, Option<PasswordHash>> {
+        Box::pin(self.api.clients.hash(password))
+    }
+
+    fn secret(&self) -> Vec<u8> {
+        self.api.clients.gate().policy().token_secret(&NamespaceName::system())
+    }
+}
+
+impl duet_console::Authenticator for Connection {
+    fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
+        self.api.clients.session(self.api.clients.user(token, &self.caller)?, &self.caller)
+    }
+
+    fn takes_passwords(&self) -> bool {
+        true
+    }
+}

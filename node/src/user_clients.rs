@@ -1,0 +1,115 @@
+//! The users of the console and of the HTTP API. Each gets a client whose requests are all calls of this node's service.
+
+use std::{
+    collections::VecDeque,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duet_client::{BoxFuture, Client, LocalNode};
+use duet_console::Session;
+use duet_front::{Call, Caller, Host, Origin, Route, Users};
+use duet_gate::{Charge, ClientContext, Gate};
+use duet_proto::{LocalNamespace, NamespaceName, NodeId, PasswordHash, Request, Requester, Response, Who};
+use duet_transport::Tls;
+use parking_lot::Mutex;
+
+/// The number of clients that are kept. A user whose client was dropped gets another one.
+const KEPT: usize = 256;
+
+/// The clients of a service's users.
+pub(crate) struct UserClients {
+    host: Arc<dyn Host>,
+    users: Arc<Users>,
+    /// A client needs certificates. That of a user opens no connection with them.
+    tls: Tls,
+    /// The latest is first.
+    kept: Mutex<VecDeque<(Who, IpAddr, Arc<Session>)>>,
+    /// In a simulation, the seed of the next client.
+    seed: Option<AtomicU64>,
+}
+
+impl UserClients {
+    pub(crate) fn new(host: Arc<dyn Host>, users: Arc<Users>, tls: Tls, seed: Option<u64>) -> UserClients {
+        UserClients { host, users, tls, kept: Mutex::default(), seed: seed.map(AtomicU64::new) }
+    }
+
+    pub(crate) async fn hash(&self, password: String) -> Option<PasswordHash> {
+        self.users.hash(&NamespaceName::system(), password).await
+    }
+
+    pub(crate) fn gate(&self) -> &Gate {
+        self.host.gate()
+    }
+
+    /// Returns the user of a token, or else that of the connection's certificate.
+    pub(crate) fn user(&self, token: Option<&str>, caller: &Caller) -> Option<Who> {
+        duet_front::person(token, caller, &*self.gate().policy(), self.gate().now_ms())
+    }
+
+    /// Returns the client of a user on the caller's host.
+    pub(crate) fn session(&self, who: Who, caller: &Caller) -> Option<Arc<Session>> {
+        caller.note_user(&who);
+        let (host, address, mut kept) = (&self.host, caller.address, self.kept.lock());
+        let known = kept.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
+        let client = match known.and_then(|at| kept.remove(at)) {
+            Some((_, _, client)) => client,
+            None => {
+                let client = host.gate().context(Requester { who: who.clone(), address: Some(address) });
+                let connection = Arc::new(UserConnection { host: host.clone(), client, to: host.id() });
+                let builder = Client::builder().within(host.id(), connection).tls(self.tls.clone());
+                let builder =
+                    self.seed.iter().fold(builder, |builder, seed| builder.seed(seed.fetch_add(1, Relaxed)));
+                Arc::new(Session::new(builder.build().ok()?))
+            }
+        };
+        kept.truncate(KEPT - 1);
+        kept.push_front((who, address.ip(), client.clone()));
+        Some(client)
+    }
+
+    /// Returns a token if the password is right. Both outcomes enter the audit log.
+    pub(crate) async fn log_in(&self, caller: &Caller, user: &str, password: &str) -> Option<String> {
+        let gate = self.host.gate();
+        gate.catch_up().await;
+        let token = self.users.log_in(user, password, &*gate.policy(), gate.now_ms()).await;
+        let token = token.inspect_err(|denied| caller.note_refusal(gate, "log in", Some(user), *denied)).ok()?;
+        caller.note_login(gate, self.user(Some(&token), caller)?);
+        Some(token)
+    }
+}
+
+/// A user's connection to one node, through the service of this node.
+#[derive(Clone, Debug)]
+struct UserConnection {
+    host: Arc<dyn Host>,
+    client: Arc<ClientContext>,
+    to: NodeId,
+}
+
+impl LocalNode for UserConnection {
+    fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
+        let UserConnection { host, client, to } = self.clone();
+        let answer = async move {
+            let call = Call { operation: request.try_into()?, route: Route::Node(to), timeout };
+            host.call(Origin::Client(&client, Charge::Request), call).await
+        };
+        Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.host.now_ms()
+    }
+
+    fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace> {
+        self.host.namespace(name)
+    }
+
+    fn way_to(&self, to: NodeId) -> Option<Arc<dyn LocalNode>> {
+        Some(Arc::new(UserConnection { to, ..self.clone() }))
+    }
+}
