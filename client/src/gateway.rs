@@ -34,8 +34,13 @@ impl Namespace {
     #[must_use]
     pub fn separate_session(&self, tokens: &[SessionToken]) -> Namespace {
         if let Some(known) = self.shared.local.as_ref().and_then(|local| local.namespace(self.name())) {
-            // Without a mode, the next request fetches the topology. Other nodes would ignore a token with an old id.
-            self.state.with(|state| state.mode.take_if(|_| known.id > state.id));
+            let own = self.shared.pool.own_node();
+            self.state.with(|state| {
+                // Without a mode, the next request fetches the topology. Other nodes would ignore a token with an old id.
+                state.mode.take_if(|_| known.id > state.id);
+                // An eventual write to another member would have an unknown outcome if that member has died.
+                state.last_answered = own.filter(|own| state.members.contains(own)).or(state.last_answered);
+            });
         }
         Namespace { shared: self.shared.clone(), state: Arc::new(self.state.separate(tokens)), options: self.options }
     }

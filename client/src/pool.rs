@@ -50,7 +50,7 @@ pub(crate) enum PoolConnection {
 #[derive(Debug)]
 pub(crate) struct Pool {
     connector: Connector,
-    local: Option<Arc<dyn LocalNode>>,
+    local: Option<(NodeId, Arc<dyn LocalNode>)>,
     targets: Mutex<Targets>,
 }
 
@@ -115,11 +115,16 @@ impl Pool {
             (Target::Node(node), TargetState { connection, ..TargetState::default() })
         });
         let targets = Mutex::new(endpoints.iter().enumerate().map(endpoint).chain(own).collect());
-        Pool { connector, local: local.map(|(_, local)| local), targets }
+        Pool { connector, local, targets }
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Targets) -> T) -> T {
         f(&mut self.targets.lock())
+    }
+
+    /// Returns the node that the client runs in.
+    pub(crate) fn own_node(&self) -> Option<NodeId> {
+        self.local.as_ref().map(|(node, _)| *node)
     }
 
     /// Returns the connection to a node, if there is one and the node answers.
@@ -185,7 +190,7 @@ impl Pool {
                 return Some(PoolConnection::Ready(connection.clone()));
             }
             if let Target::Node(node) = target
-                && let Some(way) = self.local.as_ref().and_then(|local| local.way_to(node))
+                && let Some(way) = self.local.as_ref().and_then(|(_, local)| local.way_to(node))
             {
                 let connection = Arc::new(NodeConnection::local(way, node));
                 state.connection = ConnectionState::Ready(connection.clone());

@@ -83,12 +83,15 @@ def audit():
 
 def check_rate_limiter():
     shop, name = shop_of(till), f"hasty-{next(numbers)}"
-    for requests in itertools.count(1):
+    for requests in range(1, 1000):
         try:
             shop.admit(name)
         except TooFast:
             assert requests > shop.requests_per_second
             return
+        except DuetError as error:
+            assert error.is_passing, error
+    raise AssertionError("the rate is not limited")
 
 
 for item, count in STOCK.items():

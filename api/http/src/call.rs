@@ -113,9 +113,8 @@ impl Call {
 
     /// Runs an operation in the namespace and the session of the request.
     pub(crate) async fn run(&self, op: Op) -> Result<Outcome, Problem> {
-        match op.is_write()
-            && (self.headers.contains_key(idempotency::KEY) || self.headers.contains_key(idempotency::ATTEMPT))
-        {
+        let has_key = idempotency::attempt(self)?.is_some() || self.headers.contains_key(idempotency::KEY);
+        match op.is_write() && has_key {
             true => Box::pin(idempotency::run(self, op)).await,
             false => Ok(self.namespace()?.run(op).await?.outcome),
         }

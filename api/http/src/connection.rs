@@ -33,7 +33,7 @@ pub async fn serve<F: Future<Output = Response>>(
     let service =
         service_fn(|request: Request<hyper::body::Incoming>| answer(request.map(Body::new)).map(Ok::<_, Infallible>));
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES);
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES).max_header_size(HEAD_BYTES);
     let mut connection =
         pin!(builder.serve_connection(TokioIo::new(WriteTimeout { stream, stalled: None }), service));
     tokio::select! {

@@ -30,6 +30,12 @@ pub(crate) fn position_header(Position { id, mode, epoch, index }: Position) -> 
     Some((POSITION, text.try_into().ok()?))
 }
 
+/// Returns the namespace and the number in `Duet-Attempt`, still without a session.
+pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, Try)>, Problem> {
+    let wrong = || Problem::invalid("the header Duet-Attempt must have two numbers and a Duet-Position, or 0.0.0");
+    call.header(&ATTEMPT)?.map(|text| parse(&text).ok_or_else(wrong)).transpose()
+}
+
 /// Runs a write whose request has one of the headers.
 pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     let (namespace, key) = (call.namespace()?, call.header(&KEY)?.unwrap_or_default());
@@ -40,13 +46,12 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     if WayInBug::HttpRepeatsWrites.is_planted() {
         return Ok(namespace.run(op).await?.outcome);
     }
-    let Some(attempt) = call.header(&ATTEMPT)? else {
+    let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
         let session = SessionId(hash(&[b"key", user, &call.authenticator.secret()]));
         return once(namespace, session, hash(&[key, &frame::encode(&op)]) as u64, op).await;
     };
-    let wrong = || Problem::invalid("the header Duet-Attempt must have two numbers and a Duet-Position, or 0.0.0");
-    let (id, number) = parse(&attempt, SessionId(hash(&[b"attempt", user, key]))).ok_or_else(wrong)?;
+    let number = Try { session: SessionId(hash(&[b"attempt", user, key])), ..number };
     if position(namespace).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
@@ -100,11 +105,11 @@ async fn position(namespace: &Namespace) -> Result<Position, Problem> {
 }
 
 /// Reads `SEQUENCE OLDEST ID.EPOCH.INDEX`.
-fn parse(text: &str, session: SessionId) -> Option<(NamespaceId, Try)> {
+fn parse(text: &str) -> Option<(NamespaceId, Try)> {
     let numbers: Vec<u64> = text.splitn(5, [' ', '.']).map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let [sequence, answered_below, id, epoch, seen] = numbers[..] else { return None };
     let epoch = Epoch(epoch.try_into().ok()?).max(Epoch::FIRST);
-    Some((NamespaceId(id), Try { session, sequence, answered_below, seen, epoch }))
+    Some((NamespaceId(id), Try { session: SessionId::default(), sequence, answered_below, seen, epoch }))
 }
 
 fn hash(parts: &[&[u8]]) -> u128 {

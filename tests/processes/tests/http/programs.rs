@@ -121,7 +121,7 @@ async fn the_shop_keeps_exact_books_on_both_sides_of_a_partition_and_through_swi
 #[test]
 fn the_answers_fit_the_openapi_document() -> Result<()> {
     let served = Served::start(Layout::local(1), ANONYMOUS)?;
-    served.script(&[], "PUT ns/shop -> 201");
+    served.script(&[], "PUT ns/shop -> 201\nPUT ns/other -> 201");
     let mut command = python()?;
     command.current_dir(served.cluster.path("")).arg(tools()?.join("languages/python/bin/schemathesis"));
     command.arg("--config-file").arg(root().join("tests/clients/schemathesis.toml"));

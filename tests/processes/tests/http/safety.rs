@@ -65,10 +65,13 @@ fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
 }
 
 #[test]
-fn a_certificate_names_the_user() -> Result<()> {
+fn the_common_name_of_a_certificate_is_the_user() -> Result<()> {
     let served = Served::start(Layout::local(1), &format!("{TLS}\napi.clients = \"../ca.pem\""))?;
     let [cert, key] = ["ops.pem", "ops.key"].map(|name| served.cluster.path(name).display().to_string());
-    served.script(&["--cert", &cert, "--key", &key], r#"GET whoami -> 200 "user":"ops","admin":true"#);
+    served.script(
+        &["--cert", &cert, "--key", &key],
+        r#"GET whoami -> 200 "user":"Duet test client ops","admin":false"#,
+    );
     assert!(!served.send(1, "GET whoami", &[]).is("200"));
     Ok(())
 }

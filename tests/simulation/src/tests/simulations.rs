@@ -58,7 +58,7 @@ simulations! {
     imports: |seed, bug| only(seed, Mode::Eventual, [Feature::Imports], bug), [];
     backups: |seed, bug| only(seed, Mode::Strong, [Feature::Etcd, Feature::Faults, Feature::Restore], bug), [];
     restores: |seed, bug| only(seed, Mode::Strong, [Feature::Rights, Feature::Restore], bug), [];
-    http, 3 of 20: |seed, bug| sim::run_http(seed, bug).map(Progress::of),
+    http, 3 of 12: |seed, bug| sim::run_http(seed, bug).map(Progress::of),
         [10 "repeated additions", 20 "reads in a session", 2 "switches"];
     upgrades, 2 of 8: |seed, bug| product(&ProductPlan::upgrade(seed), bug),
         [100 "acknowledged writes", 20 "timestamps", 4 "switches"];
