@@ -624,8 +624,10 @@ impl<'a> RequestRun<'a> {
                 }
             }
         }
-        // A node without a replica says less than a member did.
-        if self.last_error.is_none() || !matches!(error, Error::NotHere { .. }) {
+        // A node without a replica says less than a member did. A dead member is only the cause of a lost quorum.
+        let says_less =
+            matches!(error, Error::NotHere { .. }) || self.no_quorum && matches!(error, Error::Unavailable { .. });
+        if self.last_error.is_none() || !says_less {
             self.last_error = Some(error);
         }
         None

@@ -15,6 +15,9 @@ const duet = connect(async (...request) => {
   throw new TypeError("the answer is lost");
 });
 
+assert.throws(() => new Client(process.env.DUET_URLS, { user: "ops" }), TypeError);
+for (const options of [{ if_absent: true }, 5000]) await assert.rejects(duet.namespace("n").put("k", "1", options), TypeError);
+
 /** These answer "ok". */
 const actions = {
   use(word, mode) {

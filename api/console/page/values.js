@@ -104,7 +104,7 @@ export async function change(namespace, { key: name, version, text, escaped }) {
     text === null ? namespace.delete(key, condition) : namespace.put(key, escaped ? unescaped(text) : text, { ...condition, ttl: version ? "keep" : undefined });
   if (text === null && !version) return isUnchanged();
   try {
-    await write({ ifVersion: version, ifAbsent: !version });
+    await write(version ? { ifVersion: version } : { ifAbsent: true });
   } catch (/** @type {any} */ error) {
     if (error.code !== "unsupported" && error.code !== "compare_failed") throw error;
     // An eventual namespace has no atomic comparison. This one notices all changes that the member knows.

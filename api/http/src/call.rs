@@ -21,12 +21,13 @@ use duet_proto::{
 use percent_encoding::percent_decode_str;
 
 use crate::{
-    Authenticator, User,
+    User,
     body::{self, Content},
     idempotency,
     parameters::is_header,
     problem::Problem,
     routes::Route,
+    users::Users,
     values,
 };
 
@@ -49,10 +50,10 @@ const LONGEST: Duration = Duration::from_secs(60);
 
 pub(crate) struct Call {
     pub(crate) user: User,
-    pub(crate) authenticator: Arc<dyn Authenticator>,
+    pub(crate) users: Arc<Users>,
     pub(crate) body: Content,
     uri: Uri,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     parameters: BTreeMap<&'static str, Bytes>,
     /// The handle with the request's session, once the route has needed it.
     namespace: OnceLock<Namespace>,
@@ -63,7 +64,7 @@ impl Call {
     pub(crate) async fn read(
         route: &Route,
         user: User,
-        authenticator: Arc<dyn Authenticator>,
+        users: Arc<Users>,
         request: Request,
     ) -> Result<Call, Problem> {
         let ((head, body), mut parameters) = (request.into_parts(), BTreeMap::new());
@@ -90,15 +91,7 @@ impl Call {
                 Vec::from_iter(known()).join(", ")
             )));
         }
-        Ok(Call {
-            user,
-            authenticator,
-            body,
-            uri: head.uri,
-            headers: head.headers,
-            parameters,
-            namespace: OnceLock::new(),
-        })
+        Ok(Call { user, users, body, uri: head.uri, headers: head.headers, parameters, namespace: OnceLock::new() })
     }
 
     /// Adds the session to an answer. After an error, it tells the next write of one that may still run.

@@ -48,7 +48,7 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     }
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
-        let session = SessionId(hash(&[b"key", user, &call.authenticator.secret()]));
+        let session = SessionId(hash(&[b"key", user, &call.users.authenticator.secret()]));
         return once(namespace, session, hash(&[key, &frame::encode(&op)]) as u64, op).await;
     };
     let number = Try { session: SessionId(hash(&[b"attempt", user, key])), ..number };

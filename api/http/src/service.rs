@@ -85,7 +85,7 @@ async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answ
         Handler::ForUsers(handler) => handler,
     };
     let user = users.user(request.headers()).await?;
-    let call = Call::read(route, user, users.authenticator.clone(), request).await?;
+    let call = Call::read(route, user, users, request).await?;
     let mut response = handler(&call).await.into_response();
     if response.status().is_success() {
         *response.status_mut() = route.status;

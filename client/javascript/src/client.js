@@ -1,4 +1,4 @@
-import { encodeJson } from "./encoding.js";
+import { checked, encodeJson } from "./encoding.js";
 import { Namespace } from "./namespace.js";
 import { Session } from "./session.js";
 import { Transport, pause } from "./transport.js";
@@ -24,7 +24,7 @@ export class Client {
    * @param {Options} options
    */
   constructor(addresses, options = {}) {
-    this.#transport = new Transport(typeof addresses === "string" ? addresses.split(/\s*,\s*/) : addresses, options);
+    this.#transport = new Transport(typeof addresses === "string" ? addresses.split(/\s*,\s*/) : addresses, checked(options, "user", "password", "token", "timeout", "fetch"));
   }
 
   /**
@@ -71,7 +71,8 @@ export class Client {
    * @param {{ without?: number[] }} options
    * @returns {Promise<Plan>}
    */
-  planSwitch(name, to, { without } = {}) {
+  planSwitch(name, to, options = {}) {
+    const { without } = checked(options, "without");
     return this.#transport.json({ method: "POST", path: `${pathOf(name)}/switch/plan`, body: encodeJson({ to, without }), repeat: "always" });
   }
 
@@ -82,7 +83,8 @@ export class Client {
    * @param {{ without?: number[], wait?: boolean }} options
    * @returns {Promise<NamespaceInfo>}
    */
-  async switch(name, to, { without, wait = true } = {}) {
+  async switch(name, to, options = {}) {
+    const { without, wait = true } = checked(options, "without", "wait");
     let info = await this.request("POST", `${pathOf(name)}/switch`, { to, without });
     while (wait && info.phase === "switching") info = await pause(50).then(() => this.request("GET", pathOf(name)));
     return info;
@@ -105,6 +107,7 @@ export class Client {
    * @returns {Promise<any>}
    */
   request(method, path, body, query) {
+    if (!path.startsWith("/")) throw new TypeError("a path begins with a slash, as in /v1/whoami");
     return this.#transport.json({ method, path, query, body: encodeJson(body) });
   }
 }

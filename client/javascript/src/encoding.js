@@ -96,3 +96,14 @@ export function encodeJson(document) {
     return typeof value === "bigint" ? String(value) : name === "ttl" ? span(value) : value;
   });
 }
+
+/**
+ * Refuses unknown options. A write with a mistyped condition or lifetime would do harm.
+ * @template {object} T
+ * @param {T} options
+ * @param {(keyof T & string)[]} names
+ */
+export function checked(options, ...names) {
+  if (typeof options === "object" && Object.keys(options).every((name) => names.some((known) => known === name))) return options;
+  throw new TypeError(`the options must be an object with some of: ${names.join(", ")}`);
+}

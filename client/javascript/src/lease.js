@@ -65,7 +65,8 @@ export class Lease {
   /** Ends the lease, and deletes its keys. */
   async revoke() {
     this.#lose();
-    await this.#transport.send({ method: "DELETE", path: this.#path, repeat: "always" }).catch(ignoring("lease_not_found"));
+    // After a switch to eventual, the keys end by themselves.
+    await this.#transport.send({ method: "DELETE", path: this.#path, repeat: "always" }).catch(ignoring("lease_not_found")).catch(ignoring("unsupported"));
   }
 
   /** @param {number} sent The cluster counts the time from a later moment, so this client notices the end first. */

@@ -1,5 +1,5 @@
 import { batchResult } from "./batch.js";
-import { Entry, bytes, data, encodeJson, entryOf, span, text } from "./encoding.js";
+import { Entry, bytes, checked, data, encodeJson, entryOf, span, text } from "./encoding.js";
 import { ignoring } from "./error.js";
 import { Lease, Lock } from "./lease.js";
 import { Watch } from "./watch.js";
@@ -62,7 +62,8 @@ export class Namespace {
    * @param {Data} value
    * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
    */
-  async put(key, value, { ttl, lease, ifVersion, ifAbsent } = {}) {
+  async put(key, value, options = {}) {
+    const { ttl, lease, ifVersion, ifAbsent } = checked(options, "ttl", "lease", "ifVersion", "ifAbsent");
     const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" };
     return entryOf(key, await this.#send("PUT", "keys/", { key, ttl: span(ttl), lease: lease?.id }, { headers, body: bytes(value) })).version;
   }
@@ -72,7 +73,8 @@ export class Namespace {
    * @param {Data} key
    * @param {{ ifVersion?: string }} options
    */
-  async delete(key, { ifVersion } = {}) {
+  async delete(key, options = {}) {
+    const { ifVersion } = checked(options, "ifVersion");
     await this.#send("DELETE", "keys/", { key }, { headers: { "if-match": ifVersion !== undefined && `"${ifVersion}"` } });
   }
 
@@ -120,7 +122,8 @@ export class Namespace {
    * @param {number | bigint} amount
    * @param {{ field?: Data, ttl?: number }} options
    */
-  async add(key, amount = 1, { field, ttl } = {}) {
+  async add(key, amount = 1, options = {}) {
+    const { field, ttl } = checked(options, "field", "ttl");
     const path = field === undefined ? "counters/" : "maps/";
     return BigInt(text((await this.#send("POST", path, { key, field, ttl: span(ttl) }, { body: String(amount) })).body));
   }
@@ -151,7 +154,8 @@ export class Namespace {
    * @param {number | bigint} number
    * @param {{ ttl?: number }} options
    */
-  async setCounter(key, number, { ttl } = {}) {
+  async setCounter(key, number, options = {}) {
+    const { ttl } = checked(options, "ttl");
     await this.#send("PUT", "counters/", { key, ttl: span(ttl) }, { body: String(number) });
   }
 
@@ -162,7 +166,8 @@ export class Namespace {
    * @param {{ ttl?: number }} options
    * @returns {Promise<boolean>}
    */
-  async addMember(key, member, { ttl } = {}) {
+  async addMember(key, member, options = {}) {
+    const { ttl } = checked(options, "ttl");
     return (await this.#json("POST", "sets/", { key, member, ttl: span(ttl) })).new;
   }
 
@@ -208,7 +213,8 @@ export class Namespace {
    * @param {Data} value
    * @param {{ ttl?: number }} options
    */
-  async setField(key, field, value, { ttl } = {}) {
+  async setField(key, field, value, options = {}) {
+    const { ttl } = checked(options, "ttl");
     await this.#send("PUT", "maps/", { key, field, ttl: span(ttl) }, { body: bytes(value) });
   }
 
@@ -287,7 +293,7 @@ export class Namespace {
    * @param {LockOptions} options
    */
   lock(name, options = {}) {
-    return Lock.acquire(this.#transport, this.#path, name, options);
+    return Lock.acquire(this.#transport, this.#path, name, checked(options, "value", "ttl", "wait"));
   }
 
   /** @param {Data} name */

@@ -57,6 +57,9 @@ export class Transport {
     if (addresses.length === 0 || !addresses.every((address) => /^https?:\/\/./.test(address))) {
       throw new TypeError("a client needs addresses such as http://127.0.0.1:7480");
     }
+    if ((options.user === undefined) !== (options.password === undefined) || options.token === "") {
+      throw new TypeError("give both a user and a password, or a token that is not empty");
+    }
     this.#addresses = addresses.map((address) => new URL(address).href.replace(/\/$/, ""));
     this.#options = options;
   }

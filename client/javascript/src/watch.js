@@ -67,7 +67,8 @@ export class Watch {
         /** @type {WatchEvent[]} */
         const events = [];
         for await (const { event: kind, data, session, id } of this.#messages()) {
-          if (kind === "problem") throw problem(500, data);
+          // The next request logs in again, if it can.
+          if (kind === "problem" && problem(500, data).code !== "invalid_token") throw problem(500, data);
           if (kind === "complete" || kind === "restarted") events.push({ kind });
           if (kind === "put" || kind === "delete" || kind === "present" || kind === "cleared") events.push({ kind, entry: new Entry(JSON.parse(data)) });
           if (session) this.#request.session?.watched(this, session);

@@ -86,7 +86,7 @@ export declare class Client {
      * @param {{ without?: number[] }} options
      * @returns {Promise<Plan>}
      */
-    planSwitch(name: string, to: Mode, { without }?: {
+    planSwitch(name: string, to: Mode, options?: {
         without?: number[];
     }): Promise<Plan>;
     /**
@@ -96,7 +96,7 @@ export declare class Client {
      * @param {{ without?: number[], wait?: boolean }} options
      * @returns {Promise<NamespaceInfo>}
      */
-    switch(name: string, to: Mode, { without, wait }?: {
+    switch(name: string, to: Mode, options?: {
         without?: number[];
         wait?: boolean;
     }): Promise<NamespaceInfo>;

@@ -81,3 +81,10 @@ export declare const span: (time: number | string | undefined) => string | undef
 export declare function encodeQuery(query: Query): string;
 /** @param {unknown} document */
 export declare function encodeJson(document: unknown): string;
+/**
+ * Refuses unknown options. A write with a mistyped condition or lifetime would do harm.
+ * @template {object} T
+ * @param {T} options
+ * @param {(keyof T & string)[]} names
+ */
+export declare function checked<T extends object>(options: T, ...names: (keyof T & string)[]): T;

@@ -58,7 +58,7 @@ export declare class Namespace {
      * @param {Data} value
      * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
      */
-    put(key: Data, value: Data, { ttl, lease, ifVersion, ifAbsent }?: {
+    put(key: Data, value: Data, options?: {
         ttl?: number | "keep";
         lease?: Lease;
         ifVersion?: string;
@@ -69,7 +69,7 @@ export declare class Namespace {
      * @param {Data} key
      * @param {{ ifVersion?: string }} options
      */
-    delete(key: Data, { ifVersion }?: {
+    delete(key: Data, options?: {
         ifVersion?: string;
     }): Promise<void>;
     /**
@@ -103,7 +103,7 @@ export declare class Namespace {
      * @param {number | bigint} amount
      * @param {{ field?: Data, ttl?: number }} options
      */
-    add(key: Data, amount?: number | bigint, { field, ttl }?: {
+    add(key: Data, amount?: number | bigint, options?: {
         field?: Data;
         ttl?: number;
     }): Promise<bigint>;
@@ -128,7 +128,7 @@ export declare class Namespace {
      * @param {number | bigint} number
      * @param {{ ttl?: number }} options
      */
-    setCounter(key: Data, number: number | bigint, { ttl }?: {
+    setCounter(key: Data, number: number | bigint, options?: {
         ttl?: number;
     }): Promise<void>;
     /**
@@ -138,7 +138,7 @@ export declare class Namespace {
      * @param {{ ttl?: number }} options
      * @returns {Promise<boolean>}
      */
-    addMember(key: Data, member: Data, { ttl }?: {
+    addMember(key: Data, member: Data, options?: {
         ttl?: number;
     }): Promise<boolean>;
     /**
@@ -171,7 +171,7 @@ export declare class Namespace {
      * @param {Data} value
      * @param {{ ttl?: number }} options
      */
-    setField(key: Data, field: Data, value: Data, { ttl }?: {
+    setField(key: Data, field: Data, value: Data, options?: {
         ttl?: number;
     }): Promise<void>;
     /**

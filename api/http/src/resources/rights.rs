@@ -52,7 +52,7 @@ pub(crate) struct Closing {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Password {
-    /// 1 to 71 bytes. Without a password, a certificate proves the user.
+    /// 1 to 71 bytes. Without a password, a certificate proves a new user, and a user that exists stays unchanged.
     password: Option<String>,
 }
 
@@ -131,16 +131,16 @@ pub(crate) async fn put_user(call: &Call) -> Answer {
     let wrong = || Problem::invalid("a password must have 1 to 71 bytes");
     let hash = match call.body.json::<Password>()?.password {
         Some(password) if password.is_empty() => return Err(wrong()),
-        Some(password) => Some(call.authenticator.hash(password).await.ok_or_else(wrong)?),
+        Some(password) => Some(call.users.authenticator.hash(password).await.ok_or_else(wrong)?),
         None => None,
     };
-    let replace = RightsChange::SetPassword(name(call, 0)?, hash.clone());
-    match call.admin()?.change_rights(scope(call)?.as_deref(), replace).await {
-        Err(ClientError::Cluster(Error::Rights(RightsFault::UserNotFound(user)))) => {
-            apply(call, RightsChange::AddUser(user, hash)).await
+    let add = RightsChange::AddUser(name(call, 0)?, hash.clone());
+    match call.admin()?.change_rights(scope(call)?.as_deref(), add).await {
+        Err(ClientError::Cluster(Error::Rights(RightsFault::UserExists(user)))) if hash.is_some() => {
+            apply(call, RightsChange::SetPassword(user, hash)).await
         }
+        Ok(()) | Err(ClientError::Cluster(Error::Rights(RightsFault::UserExists(_)))) => done(),
         Err(error) => Err(error.into()),
-        Ok(()) => done(),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Watches, as server-sent events. The id of an event is a cursor, with which any node continues.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
-    http::{HeaderName, header},
+    http::{HeaderMap, HeaderName, header},
     response::IntoResponse,
 };
 use duet_client::{Changes, Error, Event, Mode, Namespace, WatchCursor};
@@ -14,6 +14,7 @@ use crate::{
     answer::{Answer, Row, expires_ms},
     call::Call,
     problem::Problem,
+    users::Users,
     values::Text,
 };
 
@@ -25,6 +26,9 @@ struct Events {
     changes: Changes,
     namespace: Namespace,
     sent: Option<WatchCursor>,
+    users: Arc<Users>,
+    /// The headers with the password or the token of the client.
+    headers: HeaderMap,
 }
 
 pub(crate) async fn follow(call: &Call) -> Answer {
@@ -39,7 +43,13 @@ pub(crate) async fn follow(call: &Call) -> Answer {
         watch = watch
             .after(id.parse().map_err(|_| Problem::invalid("the header Last-Event-ID must be the id of an event"))?);
     }
-    let events = Events { changes: watch.start().await?, namespace: call.namespace()?.clone(), sent: None };
+    let events = Events {
+        changes: watch.start().await?,
+        namespace: call.namespace()?.clone(),
+        sent: None,
+        users: call.users.clone(),
+        headers: call.headers.clone(),
+    };
     let texts = futures::stream::unfold(Some(events), |events| async move {
         let mut events = events?;
         Some(match events.next().await? {
@@ -60,7 +70,8 @@ impl Events {
             .into()))
         };
         let event = timeout(SILENCE, self.changes.next()).await.unwrap_or_else(silent)?;
-        Some(event.map(|event| self.text(event)).map_err(Problem::from))
+        // A watch must not outlast its password or token.
+        Some(self.users.user(&self.headers).await.and_then(|_| Ok(self.text(event?))))
     }
 
     /// Returns an event. Of those that have arrived together, only the last one has an id.

@@ -16,6 +16,8 @@ def path_of(namespace: str) -> str:
 
 def request(nodes: Nodes, method: str, path: str, body: object = None, query: Query | None = None) -> Operation[Any]:
     """Calls any route with JSON, such as those for rights and quotas."""
+    if not path.startswith("/"):
+        raise ValueError("a path begins with a slash, as in /v1/whoami")
     content = None if body is None else to_json(body)
     response = yield from nodes.send(Request(method, path, "always" if method == "GET" else "never", query or {}, body=content))
     return response.json() if response.content else None

@@ -58,6 +58,8 @@ class Nodes:
         self._addresses = [address.strip().rstrip("/") for address in listed]
         if not listed or not all(address.startswith(("http://", "https://")) for address in self._addresses):
             raise ValueError("a client needs addresses such as http://127.0.0.1:7480")
+        if (user is None) != (password is None) or token == "":
+            raise ValueError("give both a user and a password, or a token that is not empty")
         self._login = None if password is None else Request("POST", _LOGIN, body=to_json({"user": user, "password": password}))
         self._token = token
         self._login_ends = 0.0

@@ -48,7 +48,9 @@ class LeaseState:
 
     def _revoke(self) -> Operation[None]:
         self._is_revoked = True
-        yield from ignoring("lease_not_found", self._nodes.send(Request("DELETE", f"{self._path}/leases/{self.id}")))
+        sent = self._nodes.send(Request("DELETE", f"{self._path}/leases/{self.id}"))
+        # After a switch to eventual, the keys end by themselves.
+        yield from ignoring("unsupported", ignoring("lease_not_found", sent))
 
     def _queue(self, name: Data, value: Data, deadline: float) -> Operation[int | None]:
         """Waits for a lock, and returns its token. Returns `None` if the lease is lost before."""

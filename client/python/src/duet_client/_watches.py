@@ -71,8 +71,8 @@ class WatchState:
     def _message(self, fields: dict[bytes, Any]) -> None:
         kind = fields[b"event"].decode()
         if kind == "problem":
-            # The node ends the stream after it.
-            if not (error := problem(500, fields[b"data"])).is_passing:
+            # The node ends the stream after it. The next request logs in again, if it can.
+            if not (error := problem(500, fields[b"data"])).is_passing and error.code != "invalid_token":
                 self._ready.append(error)
         elif kind != "progress":
             row = json.loads(fields[b"data"])

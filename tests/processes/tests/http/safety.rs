@@ -19,6 +19,7 @@ fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
         PUT ns/shop -> 201
         PUT ns/other -> 201
         PUT users/app {"password":"first"} -> 204
+        PUT users/app -> 204
         PUT users/ops?in=shop {"password":"own"} -> 204
         PUT roles/web -> 204
         PUT users/app/roles/web -> 204
@@ -61,6 +62,19 @@ fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
         "#,
     );
     served.script(&app, "GET whoami -> 401 invalid_token");
+    Ok(())
+}
+
+#[test]
+fn a_watch_ends_with_its_password() -> Result<()> {
+    let served = Served::start(Layout::local(1), ANONYMOUS)?;
+    served.script(&[], "PUT ns/n -> 201");
+    let url = format!("{}/v1/ns/n/watch", served.urls[0]);
+    let mut watch =
+        Program::start(std::process::Command::new("curl").args(["-sN", "--noproxy", "*", "-uops:secret", &url]))?;
+    assert_eq!(watch.after("event: ")?, "progress");
+    served.script(&[], "PUT users/ops {\"password\":\"other\"} -> 204\nPUT ns/n/keys/k 1 -> 204");
+    assert!(watch.after("data: {\"")?.contains("wrong_password"));
     Ok(())
 }
 
