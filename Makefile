@@ -151,6 +151,7 @@ export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
 $(RELEASED_BUILD)/debug/duet:
 	rm -rf $(RELEASED_BUILD) && mkdir -p $(RELEASED_BUILD)/source
 	git archive $(RELEASED) | tar x -m -C $(RELEASED_BUILD)/source
+	cp .cargo/config.toml $(RELEASED_BUILD)/source/.cargo
 	sed -n '/^\[profile.dev.package\]/,/^$$/p' Cargo.toml >$(RELEASED_BUILD)/dependencies.toml
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
 	 CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(RELEASED_BUILD) \

@@ -462,8 +462,8 @@ fn entries<'a>(raw: DBIterator<'a>) -> Scan<'a> {
 /// release`). Without them, the first write would crash the process.
 fn check_processor() -> Result<(), StoreError> {
     #[cfg(all(duet_sse42, target_arch = "x86_64"))]
-    if !(is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq")) {
-        return Err(StoreError::Processor { needs: "SSE 4.2 and PCLMULQDQ (x86, since 2010)" });
+    if !is_x86_feature_detected!("sse4.2") {
+        return Err(StoreError::Processor { needs: "SSE 4.2 (x86-64-v2)" });
     }
     Ok(())
 }
