@@ -274,12 +274,14 @@ async fn accept_connection(shared: Arc<Shared>, incoming: quinn::Incoming, permi
     drop(permit);
     if let Err(refusal) = accepted {
         shared.counters.refused(refusal);
-        tracing::warn!(%remote, reason = refusal.label(), "refused a connection: {refusal}");
+        if refusal != Refusal::Interrupted {
+            tracing::warn!(%remote, reason = refusal.label(), "refused a connection: {refusal}");
+        }
     }
 }
 
 async fn complete_handshake(shared: &Shared, incoming: quinn::Incoming) -> Result<(), Refusal> {
-    let handshake = |e: quinn::ConnectionError| Refusal::of(&e).unwrap_or(Refusal::Handshake);
+    let handshake = |e: quinn::ConnectionError| Refusal::of(&e).unwrap_or(Refusal::Interrupted);
     let connecting = incoming.accept().map_err(handshake)?;
     let connection = timeout(shared.patience, connecting).await.map_err(|_| Refusal::Timeout)?.map_err(handshake)?;
     let admitted = timeout(shared.patience, admit(shared, &connection)).await.unwrap_or(Err(Refusal::Timeout));

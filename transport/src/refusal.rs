@@ -79,6 +79,8 @@ refusals! {
     Expired = 258, "expired", "the certificate has expired or is not valid yet; check its validity and the clock";
     /// Any other failure of the TLS or QUIC handshake.
     Handshake = 259, "handshake", "the TLS handshake failed; check the certificates on both sides";
+    /// One side has left during the handshake or the greeting.
+    Interrupted = 260, "interrupted", "the connection ended during the handshake; the other side may be stopping or busy";
 }
 
 impl Refusal {
@@ -109,7 +111,28 @@ impl Refusal {
             // unknown_ca, or decrypt_error: an authority of the same name, but with another key.
             0x130 | 0x133 => Refusal::UnknownAuthority,
             0x12d => Refusal::Expired,
+            // NO_ERROR, CONNECTION_REFUSED and APPLICATION_ERROR: the other side has left, or is stopping.
+            0x0 | 0x2 | 0xc => Refusal::Interrupted,
             _ => Refusal::Handshake,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_side_that_leaves_during_the_handshake_is_no_fault_of_certificates() {
+        let closed = |error_code| {
+            Refusal::of(&ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: Default::default(),
+            }))
+        };
+        assert_eq!(closed(quinn::TransportErrorCode::APPLICATION_ERROR), Some(Refusal::Interrupted));
+        assert_eq!(closed(quinn::TransportErrorCode::CONNECTION_REFUSED), Some(Refusal::Interrupted));
+        assert_eq!(closed(quinn::TransportErrorCode::crypto(42)), Some(Refusal::Handshake));
     }
 }

@@ -7,7 +7,10 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst},
+        atomic::{
+            AtomicBool, AtomicU32, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::Duration,
 };
@@ -460,7 +463,7 @@ pub(crate) async fn admit(
     version: u32,
 ) -> Result<ClientConnection, Refusal> {
     let slot = service.slots.clone().try_acquire_owned().map_err(|_| Refusal::TooMany)?;
-    let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Handshake)?;
+    let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
     let mut reader = FrameReader::new(receive, MAX_GREETING);
     let hello = reader.next().await?.ok_or(Refusal::Malformed)?;
     let hello: Hello = frame::decode(&hello).map_err(|_| Refusal::Malformed)?;
@@ -503,7 +506,7 @@ pub(crate) async fn admit(
         number,
         _slot: slot,
     };
-    write_frame(&mut send, greeting).await.map_err(|_| Refusal::Handshake)?;
+    write_frame(&mut send, greeting).await.map_err(|_| Refusal::Interrupted)?;
     let began = Instant::now();
     tokio::spawn(write(slot, send, queue.small.clone(), large_answers, queue.flow.clone(), no_more));
     let both = [memory(service.limits.big_requests / LARGE_SHARES), service.large.clone()];

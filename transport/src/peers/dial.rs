@@ -145,7 +145,7 @@ impl PeerTls {
 impl Peers {
     /// Exchanges greetings with a peer that has connected. Its certificate names `node`.
     pub(crate) async fn admit(&self, connection: &Connection, node: NodeId, version: u32) -> Result<(), Refusal> {
-        let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Handshake)?;
+        let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
         let hello = FrameReader::new(receive, PEER_GREETING).next().await?.ok_or(Refusal::Malformed)?;
         // A node whose build is too old gets an answer too, as it names the level that the cluster
         // needs.
@@ -158,7 +158,7 @@ impl Peers {
         if !matches!(checked, Ok(_) | Err(Refusal::Outdated)) || node == self.0.config.me {
             return Err(checked.err().unwrap_or(Refusal::ClaimedId));
         }
-        write_frame(&mut send, answer).await.map_err(|_| Refusal::Handshake)?;
+        write_frame(&mut send, answer).await.map_err(|_| Refusal::Interrupted)?;
         send.finish().ok();
         match checked {
             Ok(introduction) => self.0.install(node, connection.clone(), false, introduction),
@@ -360,7 +360,7 @@ impl Inner {
             } else {
                 self.greeting(version)
             };
-            write_frame(&mut send, hello).await.map_err(|_| Refusal::Handshake)?;
+            write_frame(&mut send, hello).await.map_err(|_| Refusal::Interrupted)?;
             send.finish().ok();
             let Some(hello) = FrameReader::new(receive, PEER_GREETING).next().await? else {
                 return Err(connection.close_reason().map_or(Refusal::Malformed, reason));
