@@ -61,6 +61,8 @@ pub struct Config {
     pub offload: Option<Offload>,
     /// The changes for watchers, which both engines of a node share.
     pub feeds: Arc<Feeds>,
+    /// The changes of the catalog, for the router.
+    pub journal: Arc<crate::Journal>,
     /// The round trips to distant nodes. Each timeout that waits for such a node is four of them longer.
     pub round_trips: RoundTrips,
     /// The seed of the election timeouts.
@@ -115,6 +117,7 @@ impl Config {
             pending_bytes: 64 << 20,
             offload: None,
             feeds: Arc::default(),
+            journal: Arc::default(),
             round_trips: RoundTrips::default(),
             seed: u64::from(node.0) << 32 ^ boot.0,
             planted: None,

@@ -2,11 +2,13 @@
 
 mod reads;
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::Sum,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use duet_proto::{
@@ -15,6 +17,7 @@ use duet_proto::{
 };
 use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
 use parking_lot::Mutex;
+pub use reads::{Answers, Past, Recall};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -24,8 +27,6 @@ use crate::{
     log::Row,
     machine::{self, Base, RequestId, Sessions},
 };
-
-pub use reads::{Answers, Past, Recall};
 
 /// A replica to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,6 +251,7 @@ pub struct Handle {
     pub(crate) board: Arc<Mutex<Board>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) journal: Arc<crate::Journal>,
     pub(crate) level: Arc<AtomicU32>,
     /// The table that was needed last.
     pub(crate) ended: Arc<Mutex<Ended>>,
@@ -386,6 +388,13 @@ impl Handle {
         voters: BTreeSet<NodeId>,
     ) -> Result<MembersChange, GroupError> {
         self.ask(namespace, |reply| Command::SetMembers { id: EpochId { namespace, epoch }, voters, reply }).await
+    }
+
+    /// Takes the changes of the catalog after a position, without the audit log, and returns them with their position. After
+    /// `None`, the caller must read [all records](Handle::records).
+    #[must_use]
+    pub fn catalog_changes(&self, known: u64) -> Option<(u64, crate::ChangedRecords)> {
+        self.journal.take(known)
     }
 
     /// Starts an election at once, unless this replica already waits for votes.

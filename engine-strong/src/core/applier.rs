@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use duet_proto::portion::Portion;
-use duet_proto::{EpochId, Level, NamespaceId, Place};
+use duet_proto::{EpochId, Level, NamespaceId, Place, portion::Portion};
 use duet_store::{Batch, Feed};
 use raft::{
     RawNode, StateRole,
@@ -167,8 +166,13 @@ impl Applier {
     ) -> Result<(), Fault> {
         let written = raw.store().applied.index;
         let Some(machine) = self.machine_mut().filter(|machine| machine.applied() > written) else { return Ok(()) };
+        let of_catalog =
+            (id.namespace == NamespaceId::SYSTEM).then(|| machine.unwritten_before(duet_proto::audit::PREFIX));
         let visible = machine.write(&mut batch);
         cx.store.write(batch)?;
+        if let Some(changes) = of_catalog {
+            cx.config.journal.add(written..machine.applied(), changes);
+        }
         self.note_written(id, visible, raw, cx);
         Ok(())
     }

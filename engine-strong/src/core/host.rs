@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Consistency, DataRequest, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
+    Consistency, DataRequest, Epoch, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
     NamespaceStatus, NodeId, Op, planted_bug, readable::size,
 };
 use duet_store::{Batch, DiskFull, Store, StoreError};
@@ -678,7 +678,8 @@ impl Host {
 
     fn create(&mut self, spec: GroupSpec, reply: oneshot::Sender<Result<(), GroupError>>, now: Instant) {
         let id = spec.id();
-        let existing = self.groups.range(..).find(|(other, _)| other.namespace == id.namespace);
+        let existing =
+            self.groups.range(EpochId { epoch: Epoch(0), ..id }..=EpochId { epoch: Epoch(u32::MAX), ..id }).next();
         match existing {
             Some((_, Slot::Removing)) => {
                 let why = "an earlier replica is being removed".to_owned();

@@ -29,7 +29,6 @@ use self::{
     outlet::Outlet,
 };
 pub use self::{link::PeerLink, sorter::Sorter};
-
 use crate::{
     Config, Handle,
     core::{Host, Persisted, Step},
@@ -112,6 +111,7 @@ impl StrongEngine {
             node: config.node,
             drivers: inboxes.into_iter().collect(),
             appliers: appliers.into(),
+            journal: config.journal.clone(),
             board,
             store,
             feeds,

@@ -39,9 +39,6 @@ use duet_store::{Batch, Family, StoreError, Table, View};
 use duet_typed::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::snapshot::{Installer, Phase};
-
-pub(crate) use self::command::{RequestIds, join};
 use self::{apply::Changes, leases::Leases, rows::clear_leases, sessions::Bounds};
 pub use self::{
     command::{Command, CommandError, RequestId, Write},
@@ -50,6 +47,7 @@ pub use self::{
     timeline::{Changeset, Timeline},
 };
 pub(crate) use self::{
+    command::{RequestIds, join},
     history::{AsOf, changes_after, compaction, page_at},
     leases::needed_leases,
     rows::{
@@ -58,6 +56,7 @@ pub(crate) use self::{
     },
     sessions::{Remembered, Sessions, Verdict, recall},
 };
+use crate::snapshot::{Installer, Phase};
 
 /// The group of a machine, and the node on which it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -429,6 +428,11 @@ impl Machine {
     /// Removes and returns the changes of applied entries, in order.
     pub fn take_changesets(&mut self) -> Vec<Changeset> {
         std::mem::take(&mut self.commits)
+    }
+
+    /// Returns the changes of the keys before `end` that are not written yet.
+    pub(crate) fn unwritten_before(&self, end: &'static str) -> duet_store::Overlay {
+        self.table.changes(&duet_proto::KeyRange { start: Default::default(), end: Some(end.into()) })
     }
 
     /// Returns the last applied index.

@@ -11,21 +11,20 @@ mod safeguards;
 mod switch;
 mod teams;
 
-use super::Secret;
 use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Boot, Change, Compare, DiskId, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
     NamespacePolicy, NodeId, Op, Resource, Retention, Stamp, check_address, limits, revision,
 };
+pub(crate) use members::{MembershipReport, report_membership, waits_for_others};
 use serde::{Deserialize, Serialize};
+pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_delivered, other_mode};
 
+use super::Secret;
 use crate::catalog::{
     Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, NodeRecord, NodeState, View, encode,
 };
-
-pub(crate) use members::{MembershipReport, report_membership, waits_for_others};
-pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_delivered, other_mode};
 
 /// Replicas of a new namespace by default, if there are enough nodes.
 const DEFAULT_REPLICAS: usize = 3;
@@ -263,8 +262,7 @@ fn create(
 /// them: otherwise a namespace that is created early would have fewer replicas.
 pub(crate) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]) -> Result<Vec<NodeId>, Error> {
     let started = |node: &NodeId| view.nodes.get(node).is_some_and(|entry| entry.record.boot > Boot(0));
-    let mut nodes: Vec<_> =
-        view.replicas().into_iter().filter(|(node, _)| view.is_active(*node) && started(node)).collect();
+    let mut nodes: Vec<_> = view.replicas().into_iter().filter(|(node, _)| started(node)).collect();
     nodes.sort_by_key(|(node, count)| (away.contains(node), *count, *node));
     let founders = view.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
     let starting = founders.iter().filter(|node| !view.nodes.contains_key(*node)).count();

@@ -1,6 +1,5 @@
 //! The catalog as a node knows it: all entries as of one position in the log of the system group.
 
-use super::Secret;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -12,9 +11,12 @@ use duet_proto::{
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
-use super::records::{
-    self, BuildRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord, NamespaceState,
-    NodeRecord, NodeState,
+use super::{
+    Secret,
+    records::{
+        self, BuildRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord, NamespaceState,
+        NodeRecord, NodeState,
+    },
 };
 
 /// An entry with the version of its key. Transactions compare the version before they change the
@@ -69,6 +71,8 @@ pub struct View {
     pub policy_revision: u64,
     /// Entries that this build cannot read. While there are any, the node deletes no replica.
     pub unreadable: OrdMap<Bytes, EntryError>,
+    /// How many namespaces involve each node, without the catalog.
+    pub(crate) replica_counts: OrdMap<NodeId, usize>,
 }
 
 impl View {
@@ -95,6 +99,7 @@ impl View {
             }),
             Key::Namespace(name) => read::<NamespaceRecord>(stamp, bytes).map(|entry| {
                 self.by_id.insert(entry.record.id, name.clone());
+                self.count_replicas(&entry.record, 1);
                 self.namespaces.insert(name, entry);
             }),
             Key::Revision(namespace) => read(stamp, bytes).map(|entry| {
@@ -145,6 +150,7 @@ impl View {
             Key::Namespace(name) => {
                 if let Some(old) = self.namespaces.remove(name) {
                     self.by_id.remove(&old.record.id);
+                    self.count_replicas(&old.record, -1);
                 }
             }
             Key::Revision(namespace) => {
@@ -174,6 +180,16 @@ impl View {
             Key::Build(node) => {
                 self.builds.remove(node);
             }
+        }
+    }
+
+    fn count_replicas(&mut self, record: &NamespaceRecord, change: isize) {
+        if record.id == NamespaceId::SYSTEM {
+            return;
+        }
+        for node in record.involved() {
+            let count = self.replica_counts.entry(node).or_default();
+            *count = count.saturating_add_signed(change);
         }
     }
 
@@ -258,12 +274,7 @@ impl View {
     /// Returns how many replicas each node has or should have, without those of the catalog.
     #[must_use]
     pub fn replicas(&self) -> BTreeMap<NodeId, usize> {
-        let mut count: BTreeMap<_, _> = self.active().map(|(node, _)| (node, 0)).collect();
-        let users = self.namespaces.values().filter(|entry| entry.record.id != NamespaceId::SYSTEM);
-        for node in users.flat_map(|entry| entry.record.involved()) {
-            *count.entry(node).or_default() += 1;
-        }
-        count
+        self.active().map(|(node, _)| (node, self.replica_counts.get(&node).copied().unwrap_or(0))).collect()
     }
 
     /// Returns the members of a namespace and their addresses, beginning with the one that

@@ -1,13 +1,10 @@
 //! The view of this node: the catalog as its own replica has applied it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use duet_engine_strong::Handle as Strong;
+use duet_engine_strong::{ChangedRecords, Handle as Strong};
 use duet_proto::{NamespaceId, Stamp};
 use duet_store::StoreError;
 use parking_lot::Mutex;
@@ -57,25 +54,25 @@ impl LocalView {
         if before.version >= position {
             return Ok(None);
         }
-        let (version, records) = strong.records(NamespaceId::SYSTEM)?;
+        let (version, changes) = match strong.catalog_changes(before.version) {
+            // The journal follows the store by a moment, so it may lack a position that the caller has seen.
+            Some((version, changes)) if version >= position || position == u64::MAX => (version, changes),
+            _ => read_all(strong, &versions)?,
+        };
         if version <= before.version {
             return Ok(None);
         }
         let mut view = View { version, ..View::clone(&before) };
         let mut touched = Vec::new();
-        for (key, record) in &records {
-            if versions.get(key) != Some(&record.stamp) {
-                versions.insert(key.clone(), record.stamp);
-                touched.push(key.clone());
-                view.apply(key, record.live().map(|value| (record.stamp, &value[..])));
-            }
-        }
-        if versions.len() > records.len() {
-            let kept: BTreeSet<_> = records.iter().map(|(key, _)| key).collect();
-            let gone: Vec<_> = versions.keys().filter(|key| !kept.contains(key)).cloned().collect();
-            for key in gone {
-                versions.remove(&key);
-                view.apply(&key, None);
+        for (key, record) in changes {
+            let value = record.as_ref().and_then(|record| Some((record.stamp, &record.live()?[..])));
+            // The key may be a slice of a large buffer, which must not stay in memory.
+            let known = match value {
+                Some((stamp, _)) => versions.insert(Bytes::copy_from_slice(&key), stamp),
+                None => versions.remove(&key),
+            };
+            if known != value.map(|(stamp, _)| stamp) {
+                view.apply(&key, value);
                 touched.push(key);
             }
         }
@@ -95,4 +92,12 @@ impl LocalView {
         self.changed.notify_waiters();
         Ok(Some(ids))
     }
+}
+
+/// Reads the whole catalog, after a start or a snapshot. Known keys that it lacks count as deleted.
+fn read_all(strong: &Strong, known: &BTreeMap<Bytes, Stamp>) -> Result<(u64, ChangedRecords), StoreError> {
+    let (version, records) = strong.records(NamespaceId::SYSTEM)?;
+    let mut changes = ChangedRecords::from_iter(known.keys().map(|key| (key.clone(), None)));
+    changes.extend(records.into_iter().map(|(key, record)| (key, Some(record))));
+    Ok((version, changes))
 }

@@ -133,6 +133,9 @@ impl Group {
         self.applier.serve(machine);
         self.check_all = true;
         cx.metrics.snapshots_installed += 1;
+        if self.id.namespace == duet_proto::NamespaceId::SYSTEM {
+            cx.config.journal.clear();
+        }
         cx.changed.push(self.id);
         cx.bulk.push((from, Bulk::Done { id }));
         Ok(())
