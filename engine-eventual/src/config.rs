@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicU32};
 
-use duet_proto::{Boot, Level, NodeId, RoundTrips};
+use duet_proto::{Boot, Level, NodeId, RoundTrips, origin};
 
 /// The settings of all replicas of a node, for one start of the node.
 #[derive(Clone, Debug)]
@@ -72,12 +72,13 @@ impl Config {
 
     /// Returns how much longer than `stall_ms` a chunk of a distant peer may take.
     pub(crate) fn margin_ms(&self, peer: NodeId) -> u64 {
-        10 * self.round_trips.to(peer).as_millis() as u64
+        10 * self.round_trips.to(origin::node(peer)).as_millis() as u64
     }
 
     /// Returns the size of a chunk for a peer. Each chunk costs a round trip, so a distant peer gets up to four times more.
     pub(crate) fn chunk_bytes_for(&self, peer: NodeId) -> usize {
         self.chunk_bytes
-            * (1 + self.round_trips.to(peer).as_millis() / RoundTrips::DISTANT.as_millis()).min(4) as usize
+            * (1 + self.round_trips.to(origin::node(peer)).as_millis() / RoundTrips::DISTANT.as_millis()).min(4)
+                as usize
     }
 }

@@ -101,6 +101,8 @@ pub struct EventualReplicaInfo {
     pub whole: bool,
     /// The error that stopped the replica, if it has failed.
     pub failed: Option<String>,
+    /// The origin with which it stamps its writes, unless it could not be opened.
+    pub origin: Option<NodeId>,
 }
 
 /// The state of one member that is needed for a change of the members (rule 8) or the end of an

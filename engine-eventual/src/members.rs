@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::NodeId;
+use duet_proto::{NodeId, origin};
 use serde::{Deserialize, Serialize};
 
 use crate::Frontier;
 
-/// The members of a namespace in one version of its catalog entry.
+/// The members of a namespace in one version of its catalog entry, each by its [`origin`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The version. It rises with each change. Copies count only between members with the same
@@ -30,6 +30,12 @@ impl Members {
     #[must_use]
     pub fn hears(&self, node: NodeId) -> bool {
         self.nodes.contains(&node) || self.leaving.contains(&node)
+    }
+
+    /// Returns the origin of a node among the members and the leaving ones.
+    #[must_use]
+    pub fn origin_of(&self, node: NodeId) -> Option<NodeId> {
+        self.everyone().find(|member| origin::node(*member) == node)
     }
 
     /// Returns all nodes whose reports are needed before a tombstone is forgotten.

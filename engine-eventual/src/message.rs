@@ -1,7 +1,7 @@
 //! The messages between replicas, encoded as postcard after a version byte.
 
 use bytes::Bytes;
-use duet_proto::{Body, Digest, Epoch, Flow, Hlc, NamespaceId, NodeId, Record, Stamp, Summary};
+use duet_proto::{Body, Digest, Epoch, Flow, Hlc, NamespaceId, NodeId, Record, Stamp, Summary, origin};
 use serde::{Deserialize, Serialize};
 
 use crate::Frontier;
@@ -23,6 +23,9 @@ pub struct Envelope {
     pub time_ms: u64,
     /// The message.
     pub message: Message,
+    /// The origin of the sender, if that is not its node. Only then does it follow the message.
+    #[serde(skip)]
+    pub origin: Option<NodeId>,
 }
 
 /// The content of a message.
@@ -261,7 +264,10 @@ impl Envelope {
     pub fn encode(&self) -> Result<Bytes, MessageError> {
         let mut buffer = Vec::with_capacity(self.message.size_hint());
         buffer.push(VERSION);
-        let bytes = postcard::to_extend(self, buffer);
+        let bytes = match self.origin {
+            None => postcard::to_extend(self, buffer),
+            Some(origin) => postcard::to_extend(&(self, origin), buffer),
+        };
         bytes.map(Bytes::from).map_err(|e| MessageError::Malformed(e.to_string()))
     }
 
@@ -280,6 +286,12 @@ impl Envelope {
             None => Err(MessageError::Malformed("it is empty".into())),
             Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
                 Ok((envelope, [])) => Ok(envelope),
+                Ok((envelope, rest))
+                    if let Ok((sender, [])) = postcard::take_from_bytes(rest)
+                        && origin::node(sender) != sender =>
+                {
+                    Ok(Envelope { origin: Some(sender), ..envelope })
+                }
                 Ok((_, rest)) => Err(MessageError::Malformed(format!("it has {} extra bytes", rest.len()))),
                 Err(error) => Err(MessageError::Malformed(error.to_string())),
             },
@@ -302,7 +314,7 @@ mod tests {
             writes: vec![Written { hlc: Hlc(9), key: "k".into(), body: Body::Value("v".into()) }],
         };
         let (namespace, epoch, version, time_ms) = (NamespaceId(3), Epoch(1), 5, 1000);
-        Envelope { namespace, epoch, version, time_ms, message: Message::Push(push) }
+        Envelope { namespace, epoch, version, time_ms, message: Message::Push(push), origin: None }
     }
 
     #[test]

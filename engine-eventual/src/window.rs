@@ -97,6 +97,7 @@ impl Window {
             version: reader.map_or(0, |r| r.version),
             moved: reader.map_or_else(Frontier::default, |r| r.moved.clone()),
             whole: reader.is_some_and(|r| r.whole),
+            origin: reader.map(|r| r.origin),
             failed: state.err(),
         }
     }

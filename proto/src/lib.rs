@@ -27,6 +27,7 @@ pub mod limits;
 mod link;
 mod op;
 mod operation;
+pub mod origin;
 mod planted;
 mod policy;
 pub mod portion;

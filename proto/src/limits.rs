@@ -26,6 +26,7 @@ pub const RANGE_BYTES: usize = 32 << 20;
 pub const NAMESPACE_NAME: usize = 128;
 /// The longest name of a cluster, in bytes.
 pub const CLUSTER_NAME: usize = 64;
+
 /// Entries in one page of a scan.
 pub const SCAN_ENTRIES: u32 = 10_000;
 /// Keys and values in one page of a scan, in bytes. One entry always fits.
@@ -47,6 +48,8 @@ pub const NODES: usize = 64;
 pub const FOUNDER_ID: u32 = 1_000_000;
 /// Members of one namespace.
 pub const MEMBERS: usize = 9;
+/// Returns of former members to an eventual namespace in one epoch. Each makes tokens and pushes 13 bytes longer.
+pub const RETURNS: u32 = 400;
 /// Requests of one client connection that may wait for their answers. Beyond that, the node stops
 /// reading.
 pub const IN_FLIGHT: usize = 8192;

@@ -472,8 +472,10 @@ impl EtcdNamespace {
             (Some(revisions), Mode::Strong) => (revisions.created, revisions.changed, revisions.writes),
             (None, Mode::Strong) => return Err(self.without_history()),
             (_, Mode::Eventual) => {
-                let revision =
-                    eventual::revision(stamp.hlc.millis().max(self.eventual().first_ms.load(Relaxed)), stamp.node);
+                let revision = eventual::revision(
+                    stamp.hlc.millis().max(self.eventual().first_ms.load(Relaxed)),
+                    duet_proto::origin::node(stamp.node),
+                );
                 (revision, revision, 1)
             }
         };

@@ -43,24 +43,24 @@ mod write;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(crate) use batch::unsupported;
 use bytes::Bytes;
+pub use clock::Clock;
 use duet_proto::{
     Answer, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary, Token,
 };
 use duet_store::{Batch, Snapshot, StoreError, Table, Update, View};
-
-use crate::{
-    Config, Envelope, Frontier, Members,
-    rows::{CopyState, Meta},
-};
-pub(crate) use batch::unsupported;
-pub use clock::Clock;
 pub use fence::{Base, Order, Refused};
 pub(crate) use read::Reader;
 use registers::Registers;
 use roles::Roles;
 use state::State;
 use step::Step;
+
+use crate::{
+    Config, Envelope, Frontier, Members,
+    rows::{CopyState, Meta},
+};
 
 /// Identifies a client's request until it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -252,6 +252,8 @@ impl Replica {
     }
 
     fn from_meta(config: Config, namespace: NamespaceId, epoch: Epoch, meta: Meta) -> Replica {
+        // The core knows all members by their origins, also itself.
+        let config = Config { node: meta.members.origin_of(config.node).unwrap_or(config.node), ..config };
         let state = State::new(config, namespace, epoch, meta);
         Replica { roles: Roles::new(&state), state, table: None, in_flight: false, begun_ms: None, converged: None }
     }

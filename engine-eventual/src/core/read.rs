@@ -30,6 +30,7 @@ pub(super) fn note_seen(token: &mut Token, origin: NodeId, hlc: Hlc) {
 pub(crate) struct Reader {
     pub(crate) id: EpochId,
     pub(crate) node: NodeId,
+    pub(crate) origin: NodeId,
     pub(crate) version: u64,
     pub(crate) moved: Frontier,
     pub(crate) whole: bool,
@@ -44,7 +45,8 @@ impl Replica {
     pub(crate) fn reader(&self) -> Reader {
         Reader {
             id: EpochId { namespace: self.state.namespace, epoch: self.state.epoch },
-            node: self.state.config.node,
+            node: duet_proto::origin::node(self.origin()),
+            origin: self.origin(),
             version: self.state.synced.members.version,
             moved: self.state.synced.moved.clone(),
             whole: self.state.synced.copy_state == CopyState::Whole,

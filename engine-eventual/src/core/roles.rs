@@ -3,7 +3,7 @@
 //! Each role owns its state, and gets the shared state with the [`Step`]. If an input concerns several
 //! roles, this file calls them in order.
 
-use duet_proto::{NodeId, planted_bug};
+use duet_proto::{NodeId, origin, planted_bug};
 use duet_store::StoreError;
 
 use super::{
@@ -101,13 +101,15 @@ impl Roles {
         self.heal.recount.advance(step)
     }
 
-    fn peer(&mut self, step: &mut Step<'_>, from: NodeId, envelope: Envelope) -> Result<(), StoreError> {
-        let stranger = from == step.state.config.node || !step.state.meta.members.hears(from);
+    fn peer(&mut self, step: &mut Step<'_>, node: NodeId, envelope: Envelope) -> Result<(), StoreError> {
+        let from = envelope.origin.unwrap_or(node);
+        let stranger =
+            origin::node(from) != node || from == step.state.config.node || !step.state.meta.members.hears(from);
         if stranger || (envelope.namespace, envelope.epoch) != step.state.id() {
             step.state.counters.strangers += 1;
             return Ok(());
         }
-        step.cx.clock.note_message(from, envelope.time_ms);
+        step.cx.clock.note_message(node, envelope.time_ms);
         let version = envelope.version;
         if let Some(peer) = step.state.peers.get_mut(&from) {
             peer.heard_ms = step.cx.now_ms;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{NodeId, Record, Stamp, planted_bug};
+use duet_proto::{NodeId, Record, Stamp, origin, planted_bug};
 use duet_store::StoreError;
 
 use super::{Step, converge::Convergence};
@@ -97,7 +97,7 @@ impl Sessions {
     }
 
     pub(super) fn is_silent(&self, peer: NodeId) -> bool {
-        self.silent.contains(&peer)
+        self.silent.contains(&origin::node(peer))
     }
 
     pub(super) fn set_silent(&mut self, silent: &BTreeSet<NodeId>) {

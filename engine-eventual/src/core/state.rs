@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, planted_bug};
+use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, origin, planted_bug};
 use duet_store::{StoreError, View};
 
 use super::{Clock, heal::Damage, peers::Peer};
@@ -35,6 +35,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(config: Config, namespace: NamespaceId, epoch: Epoch, meta: Meta) -> State {
+        // A late answer to an earlier replica on this node must not fit a request of this one.
+        let nonces = u64::from(config.node.0 - origin::node(config.node).0) << 32;
         State {
             namespace,
             epoch,
@@ -46,7 +48,7 @@ impl State {
             beyond: true,
             damage: Damage::default(),
             counters: EventualCounters::default(),
-            nonces: 0,
+            nonces,
         }
     }
 

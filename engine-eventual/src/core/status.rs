@@ -75,6 +75,12 @@ impl Replica {
         self.roles.sessions.set_silent(silent);
     }
 
+    /// Returns the origin with which the replica stamps its writes.
+    #[must_use]
+    pub fn origin(&self) -> NodeId {
+        self.state.config.node
+    }
+
     /// Makes the next step report the durable state in any case.
     pub fn report_soon(&mut self) {
         self.roles.reports.send_soon();

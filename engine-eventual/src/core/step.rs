@@ -1,7 +1,7 @@
 //! A step in progress: the context in which each role of a replica does its work.
 
 use bytes::Bytes;
-use duet_proto::{Hlc, HlcState, NodeId, Record, planted_bug};
+use duet_proto::{Hlc, HlcState, NodeId, Record, origin, planted_bug};
 use duet_store::StoreError;
 
 use super::{
@@ -45,6 +45,7 @@ impl Step<'_> {
             version: self.state.meta.members.version,
             time_ms: self.cx.clock.now_ms(),
             message,
+            origin: Some(self.state.config.node).filter(|me| origin::node(*me) != *me),
         };
         self.effects.messages.push((to.into_iter().collect(), envelope));
     }

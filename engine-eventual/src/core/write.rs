@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
-    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, planted_bug, row,
+    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, origin, planted_bug, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
@@ -392,7 +392,7 @@ fn overwritten(step: &Step<'_>, op: &Op, since: Hlc) -> Result<Option<(Stamp, Ou
 /// Checks that the replica may accept writes now.
 pub(super) fn admit(step: &Step<'_>) -> Result<(), Error> {
     let node = step.state.config.node;
-    let unavailable = |why: &str| Err(Error::Unavailable { node, why: why.into() });
+    let unavailable = |why: &str| Err(Error::Unavailable { node: origin::node(node), why: why.into() });
     if !step.state.meta.members.nodes.contains(&node) {
         return unavailable("it is not a member of this namespace");
     }

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Body, EpochId, Flow, FrameSink, NodeId,
+    Body, EpochId, Flow, FrameSink, NodeId, origin,
     row::{self, Slot},
 };
 use duet_store::{DiskFull, prefetch_soon};
@@ -87,7 +87,7 @@ impl Peers {
     /// Queues a message to several peers, to be sent by `by`. Returns for how many peers it is too
     /// long.
     pub(super) fn send(&mut self, to: &[NodeId], flow: Flow, message: &[u8], by: Instant) -> u64 {
-        to.iter().map(|node| u64::from(!self.outbox.push(*node, flow, message, by))).sum()
+        to.iter().map(|node| u64::from(!self.outbox.push(origin::node(*node), flow, message, by))).sum()
     }
 
     fn sent(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
@@ -198,7 +198,7 @@ impl Driver {
     fn peer_returned(&mut self, from: NodeId, now: Instant) {
         for (id, local) in &mut self.replicas {
             if let ReplicaState::Running(running) = &mut local.state
-                && running.replica.members().hears(from)
+                && running.replica.members().origin_of(from).is_some()
                 && running.replica.is_apart()
             {
                 running.replica.report_soon();
@@ -240,7 +240,8 @@ impl Driver {
                 ReplicaState::Running(running) => Some(running.replica.members()),
                 _ => None,
             });
-            self.peers.known = running.flat_map(|members| members.everyone()).filter(|node| *node != me).collect();
+            self.peers.known =
+                running.flat_map(|members| members.everyone()).map(origin::node).filter(|node| *node != me).collect();
             self.board.peers().insert(self.share.driver, self.peers.known.clone());
         }
         for node in &self.peers.known {

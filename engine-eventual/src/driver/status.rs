@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use duet_proto::{
     Digest, EpochId, EventualStatus, GroupRole, MemberProgress, Mode, NamespaceId, NamespaceName, NamespaceStatus,
-    Phase, QuorumHealth,
+    Phase, QuorumHealth, origin,
 };
 use tokio::time::Instant;
 
@@ -89,12 +89,12 @@ fn status(
     let Running { replica, lag, .. } = running;
     let status = replica.status();
     let members = replica.members();
-    let others = members.nodes.iter().filter(|node| **node != context.config.replica.node);
+    let others = members.nodes.iter().filter(|node| **node != replica.origin());
     let progress = others.map(|node| MemberProgress {
-        node: *node,
+        node: origin::node(*node),
         matched: replica.held_by(*node).0,
         lag: lag.beyond(replica.held_by(*node)),
-        active: peers.is_active(*node, context.now),
+        active: peers.is_active(origin::node(*node), context.now),
         snapshot: replica.is_serving(*node),
         learner: false,
     });

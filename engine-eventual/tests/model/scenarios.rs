@@ -602,6 +602,7 @@ fn corrected_clocks_accept_writes_again() {
 fn messages_of_strangers_and_other_epochs_are_ignored() {
     let mut world = World::scripted(2, 1, plain);
     let mut envelope = duet_engine_eventual::Envelope {
+        origin: None,
         namespace: NAMESPACE,
         epoch: crate::world::EPOCH,
         version: 1,

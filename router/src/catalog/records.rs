@@ -23,13 +23,14 @@
 //! cannot read is missing from its [`View`](crate::View). While there is one, the node deletes no
 //! replica, because it deletes those that the catalog does not contain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_engine_eventual::{Frontier, Members};
 use duet_engine_strong::Answers;
 use duet_proto::{
     BaseInfo, Boot, Build, DiskId, Epoch, Level, Mode, NamespaceId, NamespaceName, NodeId, Process, SwitchPast,
+    origin,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -150,9 +151,7 @@ pub struct NamespaceRecord {
     /// In strong mode only those of `initial`. A member that returns has deleted its log and its
     /// votes, so it joins without data.
     ///
-    /// In eventual mode all of them, and none may return in this epoch. A returning member would
-    /// continue its own writes from the copy that it gets from another member. A third member that
-    /// lacks some of the writes before that point would not notice the gap.
+    /// In eventual mode all of them, until they return under a new origin.
     pub left: Vec<NodeId>,
     /// The change that is in progress, if any.
     pub state: NamespaceState,
@@ -169,6 +168,15 @@ pub struct NamespaceRecord {
     pub fence_generation: u64,
     /// The latest switches, in order.
     pub history: Vec<SwitchPast>,
+    /// How often each node has returned in this eventual epoch, which gives its [`origin`]. An entry without any return ends
+    /// before this field, so that builds below feature level 4 can read it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "if_present")]
+    pub returns: BTreeMap<NodeId, u32>,
+}
+
+/// Reads a field before which an entry may end.
+fn if_present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(rest: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(rest).unwrap_or_default())
 }
 
 /// The data with which an epoch began. Every member of the base set had it.
@@ -320,6 +328,7 @@ impl NamespaceRecord {
             owed: Vec::new(),
             fence_generation: 0,
             history: Vec::new(),
+            returns: BTreeMap::new(),
         }
     }
 
@@ -392,22 +401,35 @@ impl NamespaceRecord {
     /// or are leaving, exchange data but accept no writes.
     #[must_use]
     pub fn engine_members(&self) -> Members {
-        let nodes: BTreeSet<_> = self.members.iter().copied().collect();
-        let leaving = self.involved().difference(&nodes).copied().collect();
+        let nodes = self.origins(&self.members);
+        let leaving = self.origins(&self.involved()).difference(&nodes).copied().collect();
         Members { version: self.version, nodes, copies: self.copies, leaving, keep_tombstones: !self.owed.is_empty() }
     }
 
-    /// Returns whether `node` has left in this epoch, and the change is complete. All members then have its writes, except
+    /// Returns the id under which a node stamps its writes in this eventual epoch.
+    #[must_use]
+    pub fn origin(&self, node: NodeId) -> NodeId {
+        origin::of(node, self.returns.get(&node).copied().unwrap_or(0))
+    }
+
+    /// Returns the origins of these nodes.
+    pub fn origins<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<NodeId> {
+        nodes.into_iter().map(|node| self.origin(*node)).collect()
+    }
+
+    /// Returns whether an origin has left in this epoch, and the change is complete. All members then have its writes, except
     /// for those that were given up.
     #[must_use]
-    pub fn has_departed(&self, node: NodeId) -> bool {
-        self.left.contains(&node) && !self.involved().contains(&node)
+    pub fn has_departed(&self, origin: NodeId) -> bool {
+        let node = origin::node(origin);
+        let current = self.origin(node);
+        origin < current || origin == current && self.left.contains(&node) && !self.involved().contains(&node)
     }
 
     /// Returns whether `node` begins the epoch with its data, rather than with an empty replica.
     #[must_use]
     pub fn starts(&self, node: NodeId) -> bool {
-        self.initial.contains(&node) && !self.left.contains(&node)
+        self.initial.contains(&node) && !self.left.contains(&node) && !self.returns.contains_key(&node)
     }
 
     /// Returns the member that campaigns first, so that the leaders of many namespaces are spread
@@ -587,6 +609,7 @@ mod tests {
                 owed: vec![(NodeId(n), Epoch(n))],
                 fence_generation: id,
                 history: Vec::new(),
+                returns: BTreeMap::new(),
             },
         )
     }
@@ -595,6 +618,13 @@ mod tests {
         #[test]
         fn entries_read_back(record in records()) {
             prop_assert_eq!(decode::<NamespaceRecord>(&encode(&record)), Ok(record));
+        }
+
+        #[test]
+        fn returns_follow_the_bytes_of_earlier_releases(old in records(), node in any::<u32>()) {
+            let new = NamespaceRecord { returns: [(NodeId(node), 2)].into(), ..old.clone() };
+            prop_assert!(encode(&new).starts_with(&encode(&old)));
+            prop_assert_eq!(decode::<NamespaceRecord>(&encode(&new)), Ok(new));
         }
 
         #[test]

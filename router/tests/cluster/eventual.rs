@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use duet_proto::{Admin, Error, Expect, Mode, Mutation, NamespaceInfo, NodeId, Op, Phase, QuorumHealth, Response};
+use duet_proto::{
+    Admin, Error, Expect, Level, Mode, Mutation, NamespaceInfo, NodeId, Op, Phase, QuorumHealth, Response,
+};
 
 use super::harness::{Cluster, name};
 
@@ -152,6 +154,39 @@ async fn a_member_that_never_comes_is_given_up() {
     assert!(!cluster.holds(4, &info));
     cluster.put(3, "e", "k", "w").await;
     cluster.reads(1, "e", "k", "w").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_member_returns_under_a_new_origin() {
+    let mut cluster = Cluster::start(3).await;
+    cluster
+        .until(|c| c.nodes.values().all(|node| node.router.view().cluster_level().level >= Level::PLACEMENT))
+        .await;
+    let info = cluster.create_eventual(1, "e", &[], 2).await;
+    // A node that is down still has its old replica when it returns.
+    for (origin, down) in [(10_000_003, false), (20_000_003, true)] {
+        cluster.put(3, "e", "deleted", "v").await;
+        cluster.reads(1, "e", "deleted", "v").await;
+        if down {
+            cluster.crash(3);
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        }
+        cluster.set_members(1, "e", &[1, 2]).await.unwrap();
+        settled(&cluster, 1, "e").await;
+        cluster.call(1, "e", Op::Write { mutation: Mutation::delete("deleted") }).await.unwrap();
+        cluster.set_members(1, "e", &[1, 2, 3]).await.unwrap();
+        if down {
+            cluster.run(3);
+        }
+        assert_eq!(settled(&cluster, 1, "e").await.members.len(), 3);
+        assert_eq!(cluster.nodes[&3].eventual.replicas_of(info.id)[0].origin, Some(NodeId(origin)));
+        assert_eq!(cluster.get(3, "e", "deleted").await, Ok(None));
+        cluster.put(3, "e", "k", &origin.to_string()).await;
+        cluster.reads(2, "e", "k", &origin.to_string()).await;
+    }
+    cluster.admin(1, Admin::SwitchMode { name: name("e"), to: Mode::Strong, without: Vec::new() }).await.unwrap();
+    assert_eq!(settled(&cluster, 1, "e").await.mode, Mode::Strong);
+    cluster.reads(3, "e", "k", "20000003").await;
 }
 
 #[tokio::test(start_paused = true)]

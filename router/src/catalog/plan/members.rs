@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_engine_eventual::{Change, Frontier};
-use duet_proto::{Error, Mode, NamespaceName, NodeId};
+use duet_proto::{Error, Level, Mode, NamespaceName, NodeId, limits};
 
 use super::{Goal, Plan, changing, copy, counters, find, invalid, protect};
 use crate::catalog::{Electorate, Entry, Key, NamespaceRecord, NamespaceState, View};
@@ -87,14 +87,7 @@ pub(super) fn set_members(
 ) -> Result<Plan, Error> {
     let copies = target(&entry.record).copies;
     check_enough(copies, &nodes)?;
-    if let Some(node) = nodes.iter().find(|node| entry.record.left.contains(node)) {
-        let why = format!(
-            "node {node} was a member of {name} before and cannot become one again, because the other members \
-             may have deleted part of its history. Use another node, or register this one as a new node (duet \
-             node add)"
-        );
-        return Err(invalid(why));
-    }
+
     retarget(view, name, entry, Electorate { nodes, copies })
 }
 
@@ -148,14 +141,40 @@ fn retarget(
     }
     let mut record = copy(entry);
     record.version += 1;
+    for node in to.nodes.iter().filter(|node| entry.record.left.contains(node)) {
+        readmit(view, name, &mut record, *node)?;
+    }
     if to.nodes.iter().any(|node| !record.members.contains(node)) {
         let Electorate { nodes, copies } = to;
         record.state = NamespaceState::Filling { to: nodes, copies, before, filled: Vec::new() };
     } else {
         put_in_force(&mut record, before, to);
     }
+    if view.cluster_level().level >= Level::PLACEMENT {
+        // A node whose copy is called off may keep that copy, while the members forget tombstones without it.
+        let dropped = &entry.record.involved() - &record.involved();
+        leave(&mut record, dropped);
+    }
     let next = counters(view)?;
     Ok(plan.replace(Key::Next, Some(next), &next.record).replace(Key::Namespace(name.clone()), Some(entry), &record))
+}
+
+/// Gives a former member a new origin. With the old one, it would continue its own writes from the copy of another member.
+/// A third member that lacks some of the writes before that point would not notice the gap.
+fn readmit(view: &View, name: &NamespaceName, record: &mut NamespaceRecord, node: NodeId) -> Result<(), Error> {
+    let refuse = |remedy: &str| Err(invalid(format!("node {node} was a member of {name} before; {remedy}")));
+    if view.cluster_level().level < Level::PLACEMENT {
+        return refuse("it can return once the cluster has feature level 4");
+    }
+    if record.involved().contains(&node) {
+        return refuse("it can return once the current change of members is complete");
+    }
+    if record.returns.values().sum::<u32>() >= limits::RETURNS {
+        return refuse(&format!("after {} returns, switch the namespace to strong and back first", limits::RETURNS));
+    }
+    record.left.retain(|left| *left != node);
+    *record.returns.entry(node).or_default() += 1;
+    Ok(())
 }
 
 /// Makes `to` the current members and copies. The previous ones join `before`, because they may

@@ -200,6 +200,8 @@ async fn from_strong(
         failpoint("switch.retired");
         return Ok(Pace::Settled);
     }
+    // A member that has left and returned since then must not begin with the old data.
+    let follows = follows && record.starts(inner.config.me);
     let mut state = sealed(inner, record, id.epoch)?;
     planted_bug!(inner, OpenBeforeSeal, state = inner.strong.state(record.id, id.epoch)?);
     if follows && let Some(state) = state {

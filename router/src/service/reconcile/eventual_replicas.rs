@@ -5,14 +5,13 @@ use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, revision};
 use tokio::time::Instant;
 
 use super::{AT_ONCE, EngineError, Pace, Track, execute};
-use crate::service::direct_reports::DirectReport;
 use crate::{
     catalog::{
         Entry, Held, NamespaceRecord, NamespaceState, StepRecord, Switch, View,
         plan::{self, MembershipReport, ReplicaReport, ReportTime},
     },
     failpoint::failpoint,
-    service::RouterState,
+    service::{RouterState, direct_reports::DirectReport},
 };
 
 /// The revision of everything that a namespace has before its first strong epoch.
@@ -37,6 +36,11 @@ pub(super) async fn reconcile(
         create(inner, name, record).await?;
         return Ok(Pace::Soon);
     };
+    if replica.origin.is_some_and(|origin| origin < record.origin(inner.config.me)) {
+        // This node has left and returned without noticing. The members may have forgotten tombstones without it.
+        super::remove_replicas(inner, record.id).await?;
+        return Ok(Pace::Now);
+    }
     if replica.failed.is_some() {
         // A failed replica takes no part in a switch, but this node can still end an attempt that
         // takes too long.
@@ -115,7 +119,7 @@ async fn update_fence(
 && short_attempt(inner, record).is_none_or(|base| inner.direct_reports.are_fenced(record, base))
     {
         failpoint("switch.converging");
-        inner.eventual.converge(id, record.fence_generation, base.iter().copied().collect()).await?;
+        inner.eventual.converge(id, record.fence_generation, record.origins(base)).await?;
         changed = true;
     }
     if !changed {

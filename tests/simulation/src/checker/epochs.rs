@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{Epoch, Mode, NodeId, Stamp, Token};
+use duet_proto::{Epoch, Mode, NodeId, Stamp, Token, origin};
 
 use super::{
     History, Key, Operation, Step, Value, Verdict,
@@ -57,12 +57,15 @@ impl Epochs {
 
     /// Returns whether a write may be missing from later epochs until its member has returned.
     fn owed(&self, stamp: Stamp) -> bool {
-        self.ended.get(&stamp.epoch).is_some_and(|ended| ended.alone && ended.apart.contains(&stamp.node))
+        self.ended
+            .get(&stamp.epoch)
+            .is_some_and(|ended| ended.alone && ended.apart.contains(&origin::node(stamp.node)))
     }
 
     /// Returns whether an operator has given up a write.
     fn given_up(&self, stamp: Stamp) -> bool {
-        self.owed(stamp) && self.ended.get(&stamp.epoch).is_some_and(|ended| ended.forgotten.contains(&stamp.node))
+        self.owed(stamp)
+            && self.ended.get(&stamp.epoch).is_some_and(|ended| ended.forgotten.contains(&origin::node(stamp.node)))
     }
 }
 
@@ -238,7 +241,9 @@ impl Chronicle {
         }
         for told in &self.told {
             let strong = epochs.mode(told.epoch) == Mode::Strong;
-            let apart = |stamp: Stamp| epochs.ended.get(&stamp.epoch).is_some_and(|e| e.apart.contains(&stamp.node));
+            let apart = |stamp: Stamp| {
+                epochs.ended.get(&stamp.epoch).is_some_and(|e| e.apart.contains(&origin::node(stamp.node)))
+            };
             let bound = strong || told.operation.stamp.is_some_and(|stamp| !apart(stamp));
             let reads_only = told.operation.stamp.is_none();
             let over = |later: Epoch| !(strong && reads_only) || epochs.mode(later) == Mode::Strong;

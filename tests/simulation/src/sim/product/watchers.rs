@@ -61,8 +61,8 @@ impl Known {
             Event::Restarted => {
                 self.restarts += 1;
                 let leavers = self.leavers.lock();
-                self.entries.retain(|_, (stamp, _)| !leavers.contains(&stamp.node));
-                self.deleted.retain(|_, stamp| !leavers.contains(&stamp.node));
+                self.entries.retain(|_, (stamp, _)| !leavers.contains(&duet_proto::origin::node(stamp.node)));
+                self.deleted.retain(|_, stamp| !leavers.contains(&duet_proto::origin::node(stamp.node)));
                 self.again = Some(Entries::new());
             }
             Event::Present(entry) => {
