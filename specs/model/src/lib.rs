@@ -15,7 +15,7 @@
 //!
 //! A single model would be too large to explore and to understand. Each of the five models covers
 //! one topic. Its introduction says what it leaves out, and why that loses nothing. [`settings`]
-//! has the bounds.
+//! has the bounds. A further model, [`voters`], covers the catalog's own group.
 //!
 //! **Rules can be removed.** Every rule of `specs/switch-rules.md` is a [`Rule`](rules::Rule), and
 //! the models ask for it where the protocol depends on it. For each rule there is a counterexample
@@ -47,3 +47,4 @@ pub mod settings;
 pub mod to_eventual;
 pub mod to_strong;
 pub mod token;
+pub mod voters;

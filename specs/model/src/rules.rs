@@ -15,7 +15,7 @@ macro_rules! rules {
             pub const FOR_SPEED: &[Rule] = &[Rule::RestartAtOnce, Rule::BeginWhenReachable];
 
             /// Returns the number in `specs/switch-rules.md`. The rules before the numbered ones
-            /// have the number 0.
+            /// have the number 0, and those of `specs/catalog.md` have 12.
             #[must_use]
             pub fn number(self) -> u8 {
                 match self { $(Rule::$rule => $number,)* }
@@ -129,6 +129,14 @@ rules! {
     WritesGoOn = 11;
     /// No fence is set while a necessary member is unreachable.
     BeginWhenReachable = 11;
+    /// Only nodes that were admitted are chosen as voters of the catalog.
+    VotersAdmitted = 12;
+    /// A leader proposes new voters only while a majority of them answers.
+    VotersAnswer = 12;
+    /// A node is removed only after it has lost its vote.
+    DemoteBeforeRemoval = 12;
+    /// A leader reads the catalog in its own term before it changes the voters.
+    ViewOfTerm = 12;
 }
 
 /// The rules that apply.

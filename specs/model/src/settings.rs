@@ -1,15 +1,17 @@
 //! The settings that are explored, and the counterexample of each rule.
 
-use std::fmt::Debug;
-use std::hash::Hash;
+use std::{fmt::Debug, hash::Hash};
 
-use crate::explore::{self, Protocol, Verdict};
-use crate::late::{self, Late};
-use crate::retry::{self, Retry};
-use crate::rules::{Rule, Rules};
-use crate::to_eventual::{self, ToEventual};
-use crate::to_strong;
-use crate::token::{self, Token};
+use crate::{
+    explore::{self, Protocol, Verdict},
+    late::{self, Late},
+    retry::{self, Retry},
+    rules::{Rule, Rules},
+    to_eventual::{self, ToEventual},
+    to_strong,
+    token::{self, Token},
+    voters,
+};
 
 /// A model with its bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub enum Setting {
     Retry,
     /// Tokens and cursors.
     Token,
+    /// The voters of the catalog.
+    Voters,
 }
 
 /// The bounds of an exploration.
@@ -58,6 +62,7 @@ impl Setting {
         Setting::Late,
         Setting::Retry,
         Setting::Token,
+        Setting::Voters,
     ];
 
     /// Explores the setting with these rules.
@@ -97,6 +102,7 @@ impl Setting {
             Setting::Late => question.of(&Late { writes: of(2, 3), proposals: of(2, 3), rules }),
             Setting::Retry => question.of(&Retry { tries: of(3, 4), rules }),
             Setting::Token => question.of(&Token { rules }),
+            Setting::Voters => question.of(&voters::Voters { nodes: of(4, 6), rules }),
         }
     }
 }
@@ -188,4 +194,8 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::ShowsAll, Setting::Token, token::OWN),
     (Rule::CursorOfEpoch, Setting::Token, token::ONE_EPOCH),
     (Rule::WritesGoOn, Setting::OneCopy, to_strong::GO_ON),
+    (Rule::VotersAdmitted, Setting::Voters, voters::FINISH),
+    (Rule::VotersAnswer, Setting::Voters, voters::QUORUM),
+    (Rule::DemoteBeforeRemoval, Setting::Voters, voters::QUORUM),
+    (Rule::ViewOfTerm, Setting::Voters, voters::NO_VOTE),
 ];

@@ -1,9 +1,11 @@
 //! With all rules every property holds. Without any one of them, some property breaks.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use duet_model::explore::Verdict;
-use duet_model::rules::{Rule, Rules};
-use duet_model::settings::{COUNTEREXAMPLES, Setting, Size};
+use duet_model::{
+    explore::Verdict,
+    rules::{Rule, Rules},
+    settings::{COUNTEREXAMPLES, Setting, Size},
+};
 
 fn holds(setting: Setting, rules: Rules) {
     match setting.check(Size::Small, rules, 2) {
@@ -20,8 +22,8 @@ fn breaks(setting: Setting) {
         let timeline =
             timeline.unwrap_or_else(|| panic!("{setting:?} without {rule:?}: {property:?} does not break"));
         assert!(
-            include_str!("../../switch-rules.md").contains(&timeline),
-            "specs/switch-rules.md does not tell this of {rule:?} (`cargo run -p duet-model -- timelines`):\n{timeline}"
+            concat!(include_str!("../../switch-rules.md"), include_str!("../../catalog.md")).contains(&timeline),
+            "specs/ does not tell this of {rule:?} (`cargo run -p duet-model -- timelines`):\n{timeline}"
         );
     }
 }
@@ -56,6 +58,7 @@ settings! {
     late: Late;
     retry: Retry;
     token: Token;
+    voters: Voters;
 }
 
 #[test]
@@ -64,7 +67,7 @@ fn every_rule_has_its_counterexample_or_is_for_speed() {
         let shown = COUNTEREXAMPLES.iter().any(|(other, ..)| other == rule);
         assert_ne!(shown, Rule::FOR_SPEED.contains(rule), "{rule:?}");
     }
-    for number in 0..=11 {
+    for number in 0..=12 {
         assert!(COUNTEREXAMPLES.iter().any(|(rule, ..)| rule.number() == number), "rule {number}");
     }
 }
