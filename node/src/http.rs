@@ -5,6 +5,7 @@
 //! - `/readyz` answers 200 while the node serves: it has applied the catalog, and either the catalog
 //!   has a leader or the node has a replica of an eventual namespace. If it fails, a load balancer may
 //!   leave the node out. A restart would not help.
+//! - `/readyz/connected` also needs the catalog's leader if the node has an eventual namespace.
 //! - `/metrics` returns the metrics in the OpenMetrics text format.
 //!
 //! The server has no encryption, so the configuration allows loopback addresses only.
@@ -27,6 +28,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Node, stop: impl Future<O
     let routes = Router::new()
         .route("/healthz", get(async |State(node): State<Node>| probe(node.healthy())))
         .route("/readyz", get(async |State(node): State<Node>| probe(node.ready())))
+        .route("/readyz/connected", get(async |State(node): State<Node>| probe(node.connected())))
         .route("/metrics", get(metrics))
         .with_state(node);
     if let Err(error) = axum::serve(listener, routes).with_graceful_shutdown(stop).await {

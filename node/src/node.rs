@@ -339,6 +339,17 @@ impl Node {
         }
     }
 
+    /// Checks that the node is [ready](Node::ready), and on the side of the majority, whichever namespaces it has. A disruption
+    /// budget must not count a node that is cut off.
+    ///
+    /// # Errors
+    /// The missing condition.
+    pub fn connected(&self) -> Result<(), String> {
+        self.ready()?;
+        let leader = self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).and_then(|group| group.leader);
+        leader.map(drop).ok_or_else(|| "the node does not reach a majority of the cluster".into())
+    }
+
     /// Checks that the disk answers, the store accepts writes and all tasks run.
     ///
     /// # Errors

@@ -10,13 +10,18 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The part of an answer that is read, in bytes.
 const ANSWER_BYTES: u64 = 4096;
 
-/// Asks a node whether it is `healthy` or `ready`.
+/// Asks a node whether it is `healthy`, `ready` or `connected`.
 ///
 /// # Errors
 /// The reason why it is not, or why it gave no answer.
 pub fn probe(address: Option<SocketAddr>, state: &str) -> Result<(), String> {
     let address = address.ok_or("`http` is off, so the node cannot be asked")?;
-    let answer = get(address, if state == "ready" { "/readyz" } else { "/healthz" });
+    let path = match state {
+        "ready" => "/readyz",
+        "connected" => "/readyz/connected",
+        _ => "/healthz",
+    };
+    let answer = get(address, path);
     let answer = answer.map_err(|error| format!("no answer from the `http` address {address}: {error}"))?;
     match answer.split(' ').nth(1) {
         Some("200") => Ok(()),

@@ -153,6 +153,11 @@ spec:
     start: 1
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
+  # A rolling update would take a second pod while one is down. packaging/kubernetes/restart obeys the disruption budget.
+  updateStrategy:
+    type: OnDelete
+    # Removes the default that an earlier installation has.
+    rollingUpdate: null
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -241,7 +246,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             exec:
-              command: [duetd, --probe, ready]
+              command: [duetd, --probe, connected]
             periodSeconds: 5
             timeoutSeconds: 8
           resources:

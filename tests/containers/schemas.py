@@ -17,7 +17,9 @@ for name, schema in definitions.items():
     for one in schema.get("x-kubernetes-group-version-kind", []):
         kinds[f"{one['group']}/{one['version']}".lstrip("/"), one["kind"]] = name
 
-documents = [document for document in yaml.safe_load_all(sys.stdin) if document]
+# Kubernetes takes null for an absent field.
+text = json.dumps([document for document in yaml.safe_load_all(sys.stdin) if document])
+documents = json.loads(text, object_hook=lambda fields: {name: value for name, value in fields.items() if value is not None})
 assert documents, "there is no manifest"
 for document in documents:
     name = kinds[document["apiVersion"], document["kind"]]

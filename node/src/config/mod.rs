@@ -260,9 +260,11 @@ pub fn command(version: String) -> Command {
             "Check the configuration and the certificates, and exit without starting the node",
         ))
         .arg(switch("print-config", "Print a configuration file that describes every key, and exit"))
-        .arg(Arg::new("probe").long("probe").value_name("STATE").value_parser(["healthy", "ready"]).help(
-            "Ask the running node at its `http` address, and exit with 0 if it has this state, otherwise with 1",
-        ));
+        .arg(
+            Arg::new("probe").long("probe").value_name("STATE").value_parser(["healthy", "ready", "connected"]).help(
+                "Ask the running node at its `http` address, and exit with 0 if it has this state, otherwise with 1",
+            ),
+        );
     layers::flags(command)
 }
 

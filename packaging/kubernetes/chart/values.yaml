@@ -9,8 +9,11 @@ image:
 cluster: duet
 clusterDomain: cluster.local
 
-# The id of the node in each pod. A new cluster begins with 1, 2 and 3. `duet node add` prints each further id.
-nodes: [1, 2, 3]
+# The id of the node in each pod. `duet node add` prints each new id. If the list is empty, a running cluster keeps its nodes,
+# and a new one begins with 1, 2 and 3. `helm template` sees no cluster, so give it the list.
+nodes: []
+# The id of a node that was removed with `duet node remove`, so that the last pod may go.
+removed: 0
 
 storage:
   size: 10Gi

@@ -37,6 +37,14 @@ fn the_pods_of_the_manifests_survive_new_addresses() -> Result<()> {
 }
 
 #[test]
+fn the_pods_keep_their_majority_with_the_controllers_of_kubernetes() -> Result<()> {
+    let [server, kubectl] = [installed("kube-apiserver")?, installed("kubectl")?].map(|path| path.with_file_name(""));
+    let path = format!("PATH=\"$PROGRAMS:{}:{}:$PATH\"", server.display(), kubectl.display());
+    let isolated = "unshare --net --pid --fork --kill-child";
+    sh(&format!("{path} {isolated} {PYTHON} tests/containers/controllers.py")).map(drop)
+}
+
+#[test]
 fn the_plain_manifests_are_those_of_the_chart() -> Result<()> {
     sh("\"$HELM\" lint --strict --kube-version 1.31.0 packaging/kubernetes/chart")?;
     let plain = fs::read_to_string(root().join("packaging/kubernetes/duet.yaml"))?;
@@ -65,6 +73,8 @@ fn sh(script: &str) -> Result<String> {
     let programs = binary("duetd")?.with_file_name("");
     let mut command = Command::new("sh");
     command.args(["-c", script]).current_dir(root()).env("ROOT", root()).env("PROGRAMS", programs);
+    // The scripts must not ask the Kubernetes of the developer.
+    command.env("KUBECONFIG", "/dev/null");
     let output = command.env("HELM", installed("helm").unwrap_or_else(|_| "helm".into())).output()?;
     let [text, messages] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     ensure!(output.status.success(), "{text}{messages}");

@@ -39,3 +39,26 @@ env:
       fieldRef:
         fieldPath: metadata.namespace
 {{- end }}
+
+{{/* The id of the node in each pod, as JSON. It fails if the values would take a node of the running cluster. */}}
+{{- define "duet.nodes" -}}
+{{- $files := (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data | default dict }}
+{{- $running := list }}
+{{- range $at := until (len $files) }}
+{{- $running = get $files (printf "%d.toml" (add1 $at)) | regexFind "[0-9]+" | int | append $running }}
+{{- end }}
+{{- $nodes := .Values.nodes | default $running | default (list 1 2 3) }}
+{{- if or (not (kindIs "slice" $nodes)) (lt (len (uniq $nodes)) (max 3 (len $nodes))) }}
+{{- fail "nodes must be a list of at least three different ids, such as [1, 2, 3]" }}
+{{- end }}
+{{- range $at, $id := $running }}
+{{- if ge $at (len $nodes) }}
+{{- if ne $id (int $.Values.removed) }}
+{{- fail (printf "the cluster has the nodes %v; to drop the last pod, remove its node with `duet node remove`, and set `removed` to its id" $running) }}
+{{- end }}
+{{- else if lt (int (index $nodes $at)) $id }}
+{{- fail (printf "the cluster has the nodes %v; pod %d cannot become an earlier node" $running (add1 $at)) }}
+{{- end }}
+{{- end }}
+{{- toJson $nodes }}
+{{- end }}

@@ -1,7 +1,5 @@
 {{- $labels := include "duet.labels" (dict "root" . "component" "node") }}
-{{- if or (not (kindIs "slice" .Values.nodes)) (lt (len (uniq .Values.nodes)) (max 3 (len .Values.nodes))) }}
-{{- fail "nodes must be a list of at least three different ids, such as [1, 2, 3]" }}
-{{- end -}}
+{{- $nodes := include "duet.nodes" . | fromJsonArray -}}
 # Each pod has a file of its own, so that a pod can become another node without a restart of the others.
 apiVersion: v1
 kind: ConfigMap
@@ -9,13 +7,13 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- $labels | nindent 4 }}
 data:
-  {{- range $at, $id := .Values.nodes }}
+  {{- range $at, $id := $nodes }}
   {{ add1 $at }}.toml: |
     node_id = {{ int $id }}
     founders = [
       {{- range $pod := list 1 2 3 }}
       {{- if or (le (int $id) 3) (ne $pod (int (add1 $at))) }}
-      { id = {{ ternary $pod (int (index $.Values.nodes (sub $pod 1))) (le (int $id) 3) }}, address = "{{ $.Release.Name }}-{{ $pod }}.{{ $.Release.Name }}:7400" },
+      { id = {{ ternary $pod (int (index $nodes (sub $pod 1))) (le (int $id) 3) }}, address = "{{ $.Release.Name }}-{{ $pod }}.{{ $.Release.Name }}:7400" },
       {{- end }}
       {{- end }}
     ]
@@ -57,11 +55,16 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}
-  replicas: {{ len .Values.nodes }}
+  replicas: {{ len $nodes }}
   ordinals:
     start: 1
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
+  # A rolling update would take a second pod while one is down. packaging/kubernetes/restart obeys the disruption budget.
+  updateStrategy:
+    type: OnDelete
+    # Removes the default that an earlier installation has.
+    rollingUpdate: null
   minReadySeconds: 10
   selector:
     matchLabels: {{- $labels | nindent 6 }}
@@ -134,7 +137,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             exec:
-              command: [duetd, --probe, ready]
+              command: [duetd, --probe, connected]
             periodSeconds: 5
             timeoutSeconds: 8
           resources: {{- toYaml .Values.resources | nindent 12 }}

@@ -191,7 +191,11 @@ async fn a_node_that_starts_alone_takes_eventual_writes_and_refuses_strong_ones(
         put_soon(&mut cluster.direct(node).await?, &format!("together/{node}"), "x").await?;
         expected.insert(format!("together/{node}"), "x".into());
     }
-    (1..=3).try_for_each(|node| cluster.kill(node))?;
+    cluster.wait_http(3, "/readyz/connected", 200)?;
+    (1..=2).try_for_each(|node| cluster.kill(node))?;
+    cluster.wait_http(3, "/readyz/connected", 503)?;
+    cluster.wait_http(3, "/readyz", 200)?;
+    cluster.kill(3)?;
 
     // Each node in turn starts without its peers.
     for node in [1, 2] {
