@@ -3,6 +3,7 @@
 mod bench;
 mod formats;
 mod ns;
+mod placement;
 mod teams;
 mod typed;
 
@@ -23,7 +24,8 @@ use rustls_pki_types::ServerName;
 pub(crate) use self::{
     bench::Bench,
     formats::{ExportFormat, ImportFormat},
-    ns::{Node, Ns, Switch, Verify},
+    ns::{Ns, Switch, Verify},
+    placement::{Balance, Node, Place},
     teams::{
         Audit, DefaultQuota, Grant, Limit, Limits, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole,
     },
@@ -85,6 +87,9 @@ pub(crate) struct Globals {
     /// Let reads of eventual namespaces see what earlier commands with this file wrote and read
     #[arg(long, global = true, env = "DUET_SESSION", value_name = "FILE")]
     pub(crate) session: Option<PathBuf>,
+    /// Zone of this client; eventual requests and local reads prefer members there
+    #[arg(long, global = true, env = "DUET_ZONE", value_name = "ZONE")]
+    pub(crate) zone: Option<String>,
     /// Output format
     #[arg(short, long, global = true, env = "DUET_OUTPUT", default_value = "table", value_name = "FORMAT")]
     pub(crate) output: Output,
@@ -168,9 +173,11 @@ pub(crate) enum Command {
     Role(UserRole),
     /// Show, follow or verify the audit log: changes of the cluster, and refusals
     Audit(Audit),
-    /// Manage the nodes of the cluster: list, add, remove
+    /// Manage the nodes of the cluster: list, add, drain, replace, remove, stoppable
     #[command(subcommand)]
     Node(Node),
+    /// Show, hold or resume the moves of replicas and leaders; the exit code is 5 if some are blocked
+    Balance(Balance),
     /// Show the state of all nodes and replicas; the exit code is 5 if there is a problem
     Status,
     /// Show, raise or hold the cluster's feature level, which lets nodes use what a new release

@@ -27,7 +27,10 @@ pub(crate) fn builder(globals: &Globals) -> Result<Builder, Failure> {
         Failure::failed(error.to_string()).context(file.display())
     })?;
     let endpoints = globals.endpoints.iter().map(|endpoint| endpoint.trim()).filter(|endpoint| !endpoint.is_empty());
-    Ok(Client::builder().endpoints(endpoints).tls(tls).timeout(globals.timeout).session(!globals.no_session))
+    let zone = duet_client::Zone::from_label(globals.zone.as_deref().unwrap_or_default())
+        .map_err(|error| Failure::usage(format!("--zone: {error}")))?;
+    let builder = zone.into_iter().fold(Client::builder(), Builder::zone);
+    Ok(builder.endpoints(endpoints).tls(tls).timeout(globals.timeout).session(!globals.no_session))
 }
 
 /// A handle on a namespace. With `local`, any member of a strong namespace may answer.

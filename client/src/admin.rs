@@ -197,7 +197,11 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn add_node(&self, address: impl Into<String>) -> Result<NodeInfo, ClientError> {
-        match self.ask(proto::Admin::AddNode { address: address.into() }).await? {
+        self.node(proto::Admin::AddNode { address: address.into() }).await
+    }
+
+    pub(crate) async fn node(&self, request: proto::Admin) -> Result<NodeInfo, ClientError> {
+        match self.ask(request).await? {
             NodeAnswer { response: Response::Node(info), .. } => Ok(info),
             other => Err(unexpected(&other)),
         }

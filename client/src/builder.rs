@@ -2,7 +2,7 @@
 
 use std::{env, ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
-use duet_proto::{NodeId, readable::parse_span};
+use duet_proto::{NodeId, Zone, readable::parse_span};
 use duet_transport::{Limits, Network, Part, Tls, Udp};
 
 use crate::{Client, ClientError, LocalNode, Options, client::Shared};
@@ -15,6 +15,7 @@ pub struct Builder {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) transport: Limits,
     pub(crate) seed: Option<u64>,
+    pub(crate) zone: Option<Zone>,
     pub(crate) options: Options,
     pub(crate) local: Option<(NodeId, Arc<dyn LocalNode>)>,
 }
@@ -27,6 +28,7 @@ impl Default for Builder {
             network: Arc::new(Udp),
             transport: Limits::default(),
             seed: None,
+            zone: None,
             options: Options::default(),
             local: None,
         }
@@ -43,6 +45,7 @@ impl Builder {
     /// | `DUET_CACERT` | the file with the certificate of the cluster's authority |
     /// | `DUET_CERT`, `DUET_KEY` | the files with the client's certificate and private key |
     /// | `DUET_TIMEOUT` | the time for one request, such as `500ms` or `5s`; optional |
+    /// | `DUET_ZONE` | the [zone](Builder::zone) of the client; optional |
     /// | `DUET_NO_SESSION` | `1` switches sessions off; optional |
     ///
     /// # Errors
@@ -79,6 +82,8 @@ impl Builder {
             let timeout = parse_span(&time).map_err(|why| wrong(format!("DUET_TIMEOUT: {why}")))?;
             builder = builder.timeout(timeout);
         }
+        builder.zone = Zone::from_label(&text("DUET_ZONE").unwrap_or_default())
+            .map_err(|why| wrong(format!("DUET_ZONE: {why}")))?;
         let no_session = text("DUET_NO_SESSION").unwrap_or_default().to_lowercase();
         Ok(builder.session(["", "0", "n", "no", "f", "false", "off"].contains(&no_session.as_str())))
     }
@@ -117,6 +122,13 @@ impl Builder {
     #[must_use]
     pub fn session(mut self, session: bool) -> Builder {
         self.options.call.session = session;
+        self
+    }
+
+    /// Sets the zone in which the client runs. Eventual requests and local reads then prefer a member in that zone.
+    #[must_use]
+    pub fn zone(mut self, zone: Zone) -> Builder {
+        self.zone = Some(zone);
         self
     }
 

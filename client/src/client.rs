@@ -5,7 +5,10 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst},
+        atomic::{
+            AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::Duration,
 };
@@ -32,6 +35,7 @@ use crate::{
     request::{NodeAnswer, RequestPolicy, RequestRun},
     retry::{backoff, short_pause},
     state::SharedNamespace,
+    zone::OwnZone,
 };
 
 /// The time for fetching the topology on behalf of another request.
@@ -281,6 +285,7 @@ pub(crate) struct Shared {
     /// The position at which this client begins among equal members. It is random, so that clients
     /// spread over the members and each one stays with its own.
     pub(crate) rotation: usize,
+    pub(crate) zone: Option<OwnZone>,
     pub(crate) session: SessionId,
     /// One permit for each request in flight.
     pub(crate) permits: Semaphore,
@@ -296,7 +301,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Checks the settings of a builder. This sends nothing.
     pub(crate) fn new(builder: Builder) -> Result<Shared, ClientError> {
-        let Builder { endpoints, tls, network, transport, seed, options, local } = builder;
+        let Builder { endpoints, tls, network, transport, seed, options, local, zone } = builder;
         options.check()?;
         let wrong = |why: &str| ClientError::Configuration { why: why.into() };
         if endpoints.is_empty() && local.is_none() {
@@ -314,6 +319,7 @@ impl Shared {
         let connector = Connector::with(tls, network, transport, seed);
         let session = SessionId(u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()));
         Ok(Shared {
+            zone: zone.map(OwnZone::new),
             local: local.as_ref().map(|(_, node)| node.clone()),
             pool: Arc::new(Pool::new(connector, &endpoints, local)),
             session,
@@ -440,10 +446,21 @@ impl Shared {
     }
 
     pub(crate) async fn fetch_topology(&self, policy: RequestPolicy<'_>) -> Result<Arc<Topology>, ClientError> {
-        let topology = match self.run(policy, Request::Topology).await? {
-            NodeAnswer { response: Response::Topology(topology), .. } => Arc::new(topology),
+        let (topology, from) = match self.run(policy, Request::Topology).await? {
+            NodeAnswer { response: Response::Topology(topology), from } => (Arc::new(topology), from.node),
             other => return Err(unexpected(&other)),
         };
+        // Earlier releases know no zones. The client then has no preference.
+        let briefly = RequestPolicy {
+            favourite: Some(from),
+            deadline: policy.deadline.min(deadline(TOPOLOGY_TIMEOUT)),
+            ..policy
+        };
+        if let Some(zone) = &self.zone
+            && let Ok(NodeAnswer { response: Response::Nodes(nodes), .. }) = self.run(briefly, Request::Nodes).await
+        {
+            zone.learn(&nodes);
+        }
         self.fetches.fetch_add(1, SeqCst);
         let mut latest = self.topology.lock();
         // A node may have an older view than the one that was asked before.

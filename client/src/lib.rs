@@ -111,6 +111,7 @@ mod lease;
 mod lock;
 mod namespace;
 mod options;
+mod placement;
 mod plan;
 mod pool;
 mod request;
@@ -127,6 +128,7 @@ mod typed;
 mod unsettled;
 mod watch;
 mod within;
+mod zone;
 
 pub use admin::{Admin, NewNamespace};
 pub use batch::Batch;
@@ -134,16 +136,17 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use duet_proto::{
-    ActionResult, Amount, Answered, Attributes, BaseInfo, BatchResult, Boot, Build, Certificate, CertificateEnd,
-    CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Consistency, Cursor, DefaultQuota,
-    Denial, Digest, Element, ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry,
-    Grant, Grantee, GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState,
-    LateWrite, LeaseId, Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, NamedRightsTable,
-    NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeId, NodeInfo,
-    NodeStatus, PasswordHash, Pattern, Phase, QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded,
-    Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault, RightsTable, Role, Safeguards,
-    ScanLimit, Stamp, Storage, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult,
-    Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, audit, limits,
+    ActionResult, Amount, Answered, Attributes, Balance, BaseInfo, BatchResult, BlockedMove, Boot, Build,
+    Certificate, CertificateEnd, CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName,
+    Consistency, Cursor, DefaultQuota, Denial, Digest, Element, ElementChange, Entry, Epoch, Error, EventualCounters,
+    EventualStatus, Expect, Expiry, Grant, Grantee, GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange,
+    KeyRange, Kind, LateState, LateWrite, LeaseId, Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode,
+    Move, NamedRightsTable, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild,
+    NodeFacts, NodeId, NodeInfo, NodePhase, NodeShare, NodeStatus, PasswordHash, Pattern, Phase, Placement,
+    QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention, Revisions,
+    Right, RightsChange, RightsFault, RightsTable, Role, Safeguards, ScanLimit, Site, Stamp, Storage, SwitchInfo,
+    SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User,
+    WhenFull, Whoami, Zone, audit, limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};

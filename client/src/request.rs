@@ -295,7 +295,11 @@ impl<'a> RequestRun<'a> {
             return Some(Err(Error::Unsupported { mode, why }.into()));
         }
         let for_leader = self.policy.prefers_leader;
-        let best = |state: &mut NamespaceState| if for_leader { state.leader } else { state.last_answered };
+        let near = |state: &mut NamespaceState| {
+            self.shared.zone.as_ref()?.member(self.shared, state, !self.tried.is_empty(), now)
+        };
+        let best =
+            |state: &mut NamespaceState| if for_leader { state.leader } else { near(state).or(state.last_answered) };
         let best = || self.policy.namespace.and_then(|namespace| namespace.with(best));
         let favourite = self.policy.favourite.or_else(best);
         // The usual case: the best member is known, and connected, and answers.

@@ -1,8 +1,7 @@
 //! The state that a client keeps of each namespace: its leader and members, the latest epoch and
 //! position that the session has seen, and the session's own writes.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Try};
 use parking_lot::Mutex;
@@ -118,6 +117,8 @@ pub(crate) struct NamespaceState {
     pub(crate) members: Vec<NodeId>,
     /// The member that answered last. If any member can answer, this one is asked again.
     pub(crate) last_answered: Option<NodeId>,
+    /// Until then, the members in the client's zone are not preferred.
+    pub(crate) any_zone_until: Option<tokio::time::Instant>,
     /// The session's view of the namespace in eventual mode.
     pub(crate) seen: SeenTokens,
     pub(crate) sequences: SequenceWindow,

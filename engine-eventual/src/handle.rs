@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    Base, EngineConfig, Frontier, Members, Order, Start,
+    Base, EngineConfig, Frontier, MachineGossip, Members, Order, Start,
     core::unsupported,
     gossip::{NodeGossip, ReplicaGossip},
     rows::beyond,
@@ -277,8 +277,8 @@ pub(crate) struct Board {
     pub(crate) counts: Counts,
     alive: Mutex<BTreeMap<NodeId, NodeGossip>>,
     own_state: Mutex<BTreeMap<NamespaceId, ReplicaGossip>>,
-    /// The peers of each driver.
-    peers: Mutex<BTreeMap<usize, BTreeSet<NodeId>>>,
+    pub(crate) machine: Mutex<Option<MachineGossip>>,
+    peers: Mutex<BTreeSet<NodeId>>,
 }
 
 /// Counters that the drivers do not update.
@@ -315,8 +315,8 @@ impl Board {
         self.own_state.lock()
     }
 
-    /// Returns the peers for gossip, as each driver knows them.
-    pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<usize, BTreeSet<NodeId>>> {
+    /// Returns the peers for gossip.
+    pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.peers.lock()
     }
 }
@@ -597,8 +597,8 @@ impl Handle {
     /// driver.
     #[must_use]
     pub fn replicas_of(&self, namespace: NamespaceId) -> Vec<EventualReplicaInfo> {
-        let epochs = EpochId { namespace, epoch: Epoch(0) }..=EpochId { namespace, epoch: Epoch(u32::MAX) };
-        let windows: Vec<_> = self.board.windows().range(epochs).map(|(_, window)| window.clone()).collect();
+        let windows: Vec<_> =
+            self.board.windows().range(EpochId::all_of(namespace)).map(|(_, window)| window.clone()).collect();
         windows.iter().map(|window| window.info()).collect()
     }
 
@@ -614,6 +614,18 @@ impl Handle {
     #[must_use]
     pub fn alive(&self) -> BTreeMap<NodeId, NodeGossip> {
         self.board.alive().clone()
+    }
+
+    /// Returns whether gossip takes a node for alive, and what the node has told of itself.
+    #[must_use]
+    pub fn heard_of(&self, node: NodeId) -> (bool, Option<MachineGossip>) {
+        self.board.alive().get(&node).map(|known| (known.alive, known.machine.clone())).unwrap_or_default()
+    }
+
+    /// Sets the nodes with which this one gossips, and what it tells of itself.
+    pub fn set_gossip(&self, peers: BTreeSet<NodeId>, machine: MachineGossip) {
+        *self.board.peers() = peers;
+        *self.board.machine.lock() = Some(machine);
     }
 
     /// Returns the metrics. Does not wait for the driver.

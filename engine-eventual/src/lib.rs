@@ -70,14 +70,15 @@ mod scrub;
 mod stash;
 mod window;
 
-pub use self::core::{
-    Base, Clock, Cx, Effects, Input, Order, Persisting, Refused, Replica, Start, Status, Ticket, Unpersisted,
-};
 pub use config::Config;
 pub use driver::{EngineConfig, EventualEngine, PeerLink, Sorter};
 pub use frontier::Frontier;
-pub use gossip::{GossipConfig, NodeGossip, ReplicaGossip};
+pub use gossip::{GossipConfig, MachineGossip, NodeGossip, ReplicaGossip};
 pub use handle::{EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Handle, Metrics, Standing};
 pub use members::{Change, Members};
 pub use message::{Envelope, Message, MessageError};
 pub use planted::Planted;
+
+pub use self::core::{
+    Base, Clock, Cx, Effects, Input, Order, Persisting, Refused, Replica, Start, Status, Ticket, Unpersisted,
+};

@@ -97,6 +97,24 @@ pub enum GroupError {
     Stopped,
 }
 
+/// The members that a group should have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// The members with a vote.
+    pub voters: BTreeSet<NodeId>,
+    /// The members that only follow the log.
+    pub learners: BTreeSet<NodeId>,
+    /// The term in which the members were chosen, if the choice rests on the group's own log. It holds only in that term, and
+    /// waits until a majority of the new voters has that log, which proves that they have run since.
+    pub term: Option<u64>,
+}
+
+impl From<BTreeSet<NodeId>> for Membership {
+    fn from(voters: BTreeSet<NodeId>) -> Membership {
+        Membership { voters, ..Membership::default() }
+    }
+}
+
 /// The progress of a change of members. Each call of [`Handle::set_members`] takes the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembersChange {
@@ -214,7 +232,7 @@ pub(crate) enum Command {
     Propose { id: EpochId, command: Proposal, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
     Create { spec: GroupSpec, reply: oneshot::Sender<Result<(), GroupError>> },
     Remove { id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>> },
-    SetMembers { id: EpochId, voters: BTreeSet<NodeId>, reply: oneshot::Sender<Result<MembersChange, GroupError>> },
+    SetMembers { id: EpochId, target: Membership, reply: oneshot::Sender<Result<MembersChange, GroupError>> },
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     Transfer { id: EpochId, to: NodeId, reply: oneshot::Sender<Result<(), GroupError>> },
     Subscribe { namespace: NamespaceId, wake: mpsc::Sender<()> },
@@ -387,7 +405,15 @@ impl Handle {
         epoch: Epoch,
         voters: BTreeSet<NodeId>,
     ) -> Result<MembersChange, GroupError> {
-        self.ask(namespace, |reply| Command::SetMembers { id: EpochId { namespace, epoch }, voters, reply }).await
+        self.set_membership(EpochId { namespace, epoch }, voters.into()).await
+    }
+
+    /// Like [`Handle::set_members`], for a group that keeps learners.
+    ///
+    /// # Errors
+    /// Also if the term is over.
+    pub async fn set_membership(&self, id: EpochId, target: Membership) -> Result<MembersChange, GroupError> {
+        self.ask(id.namespace, |reply| Command::SetMembers { id, target, reply }).await
     }
 
     /// Takes the changes of the catalog after a position, without the audit log, and returns them with their position. After
@@ -446,9 +472,8 @@ impl Handle {
     /// Returns the groups of a namespace, sorted by epoch. Does not wait for the driver.
     #[must_use]
     pub fn groups_of(&self, namespace: NamespaceId) -> Vec<GroupInfo> {
-        let epochs = EpochId { namespace, epoch: Epoch(0) }..=EpochId { namespace, epoch: Epoch(u32::MAX) };
         let board = self.board.lock();
-        board.groups.range(epochs).map(|(_, group)| group.clone()).collect()
+        board.groups.range(EpochId::all_of(namespace)).map(|(_, group)| group.clone()).collect()
     }
 
     /// Returns a group. Does not wait for the driver.

@@ -53,7 +53,9 @@ pub mod snapshot;
 
 pub use config::{Config, Offload};
 pub use driver::{PeerLink, Sorter, StrongEngine};
-pub use handle::{Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Metrics, Past, Recall};
+pub use handle::{
+    Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Membership, Metrics, Past, Recall,
+};
 pub use journal::{ChangedRecords, Journal};
 pub use machine::PastPage;
 pub use planted::Planted;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use duet_client::BoxFuture;
 use duet_console::Session;
-use duet_front::{Caller, Denied, Host, Protocol, Stream, Users};
+use duet_front::{Caller, Denied, Protocol, Stream, Users};
 use duet_http::{Service, User};
 use duet_proto::{Guest, NamespaceName, PasswordHash, Role, Who};
 use duet_transport::Tls;
@@ -34,8 +34,11 @@ pub struct Api {
 impl Api {
     /// Returns the API. Only a simulation gives it a seed.
     #[must_use]
-    pub fn new(host: Arc<dyn Host>, users: Arc<Users>, tls: Tls, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
-        Arc::new(Api { clients: UserClients::new(host, users, tls, seed), roles })
+    pub fn new(node: &crate::Node, users: Arc<Users>, tls: Tls, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
+        Arc::new(Api {
+            clients: UserClients::new(node.host(), users, tls, node.config().site.zone.clone(), seed),
+            roles,
+        })
     }
 
     /// Returns the API for one connection.

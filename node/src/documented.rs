@@ -27,7 +27,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Busy, Drivers, Durable, Metrics, Seen, Teams},
+    metrics::{Busy, Drivers, Durable, Metrics, Placement, Seen, Teams},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -107,6 +107,7 @@ fn text() -> String {
     metrics.collect(Certificates::new(&tls(), clock.clone()));
     metrics.collect(ClockMetrics(clock));
     metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
+    metrics.collect(Placement(duet_router::Metrics::default));
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });
@@ -134,7 +135,12 @@ fn text() -> String {
     };
     let word =
         ReplicaGossip { epoch: Epoch(1), mode: Mode::Eventual, frontier: 0, digest: Digest::default(), lag_ms: 1 };
-    let word = NodeGossip { alive: true, boot: Boot(1), namespaces: BTreeMap::from([(NamespaceId(1), word)]) };
+    let word = NodeGossip {
+        alive: true,
+        machine: None,
+        boot: Boot(1),
+        namespaces: BTreeMap::from([(NamespaceId(1), word)]),
+    };
     let catalog = [NamespaceInfo {
         id: NamespaceId(1),
         name: orders.clone(),

@@ -20,7 +20,7 @@ use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
     NodeStatus, Operation, Process,
 };
-use duet_router::{Router, View};
+use duet_router::{Router, Sensors, View};
 use duet_store::{
     Committer, DiskGuard, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, stored_size,
 };
@@ -41,7 +41,7 @@ use crate::{
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
-    metrics::{Busy, CountedRequest, Drivers, Durable, Metrics, Seen, Teams},
+    metrics::{Busy, CountedRequest, Drivers, Durable, Metrics, Placement, Seen, Teams},
     quic, scrub,
     service::{Forwarder, Service},
     settings::{self, Settings},
@@ -157,6 +157,27 @@ impl WeakNode {
     }
 }
 
+impl Sensors for WeakNode {
+    fn connected(&self) -> Vec<NodeId> {
+        self.inner.upgrade().map(|node| node.endpoint.peers().connected()).unwrap_or_default()
+    }
+
+    fn free(&self) -> u64 {
+        self.inner.upgrade().map_or(0, |node| node.disk.free().saturating_sub(node.disk.reserve()))
+    }
+
+    fn is_sick(&self) -> bool {
+        !self.upgrade().is_ok_and(|node| node.sickness().is_none() && !node.inner.stopping.load(Ordering::Relaxed))
+    }
+
+    fn requests(&self) -> Vec<(NamespaceName, u64)> {
+        let Some(node) = self.inner.upgrade() else { return Vec::new() };
+        let view = node.router.view();
+        let answered = node.metrics.requests.summary(|name| view.namespace(name).is_some());
+        answered.into_iter().map(|answered| (answered.namespace, answered.took.iter().sum())).collect()
+    }
+}
+
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("node", &self.inner.config.node).field("boot", &self.inner.boot).finish()
@@ -225,13 +246,13 @@ impl Node {
             link,
             follow_peers(endpoint.peers().clone()),
         );
-        let peers = endpoint.peers().clone();
-        peers.refuse_superseded(router.superseded_starts());
-        router.set_connected(move || peers.connected());
+        endpoint.peers().refuse_superseded(router.superseded_starts());
         let mut metrics = Metrics::new(VERSION, COMMIT, config.node.0, config.cluster.as_str());
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
+        let of_moves = router.clone();
+        metrics.collect(Placement(move || of_moves.metrics()));
         let of_teams = router.clone();
         metrics.collect(Teams(move || (of_teams.gate().counts(), of_teams.usage(None), of_teams.last_storage())));
         let engines = (strong.clone(), eventual.clone());
@@ -264,7 +285,8 @@ impl Node {
                 config,
             }),
         };
-        let forwarder = Forwarder::new(node.downgrade(), tls, network, seed)?;
+        node.inner.router.set_sensors(node.downgrade());
+        let forwarder = Forwarder::new(node.downgrade(), tls, network, seed, node.config().site.zone.clone())?;
         node.inner.forwarder.get_or_init(|| forwarder);
         let engines = async move {
             join(strong_pumps, eventual_pumps).await;

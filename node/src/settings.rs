@@ -9,8 +9,7 @@ use duet_router::{Config as Router, Founder};
 use duet_store::{Start, Store};
 use duet_transport::{Config as Endpoint, Disk, Identity, Limits, Network, TimeSource, Tls};
 
-use crate::config::Resolved;
-use crate::memory::Budget;
+use crate::{config::Resolved, memory::Budget};
 
 /// A bug in an engine or in the router that the simulation must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,6 +207,8 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         start,
         address: config.advertise.clone(),
         founders: config.founders.iter().map(|(id, address)| Founder { id: *id, address: address.clone() }).collect(),
+        site: config.site.clone(),
+        dead_after: config.timing.dead_after,
         value_max: config.limits.value_bytes,
         build,
         process,

@@ -14,7 +14,7 @@ use duet_client::{BoxFuture, Client, LocalNode};
 use duet_console::Session;
 use duet_front::{Call, Caller, Host, Origin, Route, Users};
 use duet_gate::{Charge, ClientContext, Gate};
-use duet_proto::{LocalNamespace, NamespaceName, NodeId, PasswordHash, Request, Requester, Response, Who};
+use duet_proto::{LocalNamespace, NamespaceName, NodeId, PasswordHash, Request, Requester, Response, Who, Zone};
 use duet_transport::Tls;
 use parking_lot::Mutex;
 
@@ -27,6 +27,7 @@ pub(crate) struct UserClients {
     users: Arc<Users>,
     /// A client needs certificates. That of a user opens no connection with them.
     tls: Tls,
+    zone: Option<Zone>,
     /// The latest is first.
     kept: Mutex<VecDeque<(Who, IpAddr, Arc<Session>)>>,
     /// In a simulation, the seed of the next client.
@@ -34,8 +35,14 @@ pub(crate) struct UserClients {
 }
 
 impl UserClients {
-    pub(crate) fn new(host: Arc<dyn Host>, users: Arc<Users>, tls: Tls, seed: Option<u64>) -> UserClients {
-        UserClients { host, users, tls, kept: Mutex::default(), seed: seed.map(AtomicU64::new) }
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        users: Arc<Users>,
+        tls: Tls,
+        zone: Option<Zone>,
+        seed: Option<u64>,
+    ) -> UserClients {
+        UserClients { host, users, tls, zone, kept: Mutex::default(), seed: seed.map(AtomicU64::new) }
     }
 
     pub(crate) async fn hash(&self, password: String) -> Option<PasswordHash> {
@@ -62,6 +69,7 @@ impl UserClients {
                 let client = host.gate().context(Requester { who: who.clone(), address: Some(address) });
                 let connection = Arc::new(UserConnection { host: host.clone(), client, to: host.id() });
                 let builder = Client::builder().within(host.id(), connection).tls(self.tls.clone());
+                let builder = self.zone.iter().fold(builder, |builder, zone| builder.zone(zone.clone()));
                 let builder =
                     self.seed.iter().fold(builder, |builder, seed| builder.seed(seed.fetch_add(1, Relaxed)));
                 Arc::new(Session::new(builder.build().ok()?))

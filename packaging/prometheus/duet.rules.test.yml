@@ -100,6 +100,21 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: DuetMovesBlocked
+    interval: 1m
+    input_series:
+      - series: 'duet_placement_blocked{job="duet", instance="a:7401"}'
+        values: '2+0x40 0+0x10'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetMovesBlocked", alertstate="firing"}'
+        eval_time: 35m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetMovesBlocked", alertstate="firing", severity="warning", job="duet"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetMovesBlocked", alertstate="firing"}'
+        eval_time: 45m
+        exp_samples: []
+
   # A fifth of the packets from a to node 2 is lost for half an hour.
   - name: DuetPacketsLost
     interval: 1m

@@ -25,7 +25,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node can reach node {{ $labels.peer }}"
-          description: "The node is down or disconnected. `duet status` shows its address and its replicas. If it is lost, move its replicas to other nodes with `duet ns set-members`, and remove it with `duet node remove`."
+          description: "The node is down or disconnected. `duet status` shows its address and its replicas. If it is lost, run `duet node replace`, or `duet node drain` and `duet node remove`."
 
       - alert: DuetNodeNotReady
         expr: duet_ready == 0
@@ -44,6 +44,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no connection to some of the running nodes"
           description: "It is connected to {{ $value }} nodes, but more are running. `duet status` names the links. Check that UDP passes both ways between the nodes: firewalls, security groups and routes. Until then, a further failure can stop strong namespaces, and eventual ones exchange their writes late."
+
+      - alert: DuetMovesBlocked
+        expr: max by (job) (duet_placement_blocked) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} replicas cannot leave a dead or drained node"
+          description: "The cluster cannot complete a repair or a drain by itself. `duet balance` names each obstacle, and the command that removes it."
 
       - alert: DuetPacketsLost
         expr: avg_over_time(duet_peer_loss_ratio[10m]) > 0.05

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange};
+use crate::{DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone};
 
 /// A request for administration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,6 +209,46 @@ pub enum Admin {
     SetDefaultQuota(Box<DefaultQuota>),
     /// Returns all default quotas.
     ShowDefaultQuotas,
+    /// Returns the plan and the progress of the placement driver.
+    ShowBalance,
+    /// Holds or resumes the placement driver.
+    HoldBalance {
+        /// Whether no further move begins.
+        hold: bool,
+    },
+    /// Returns the rules by which a namespace is placed.
+    ShowPlacement {
+        /// The namespace.
+        name: NamespaceName,
+    },
+    /// Hands the members of a namespace over to the placement driver, or fixes them.
+    SetAutomatic {
+        /// The namespace.
+        name: NamespaceName,
+        /// Whether the driver chooses the members.
+        automatic: bool,
+    },
+    /// Sets the zone in which the leader of a namespace should be.
+    SetLeaderZone {
+        /// The namespace.
+        name: NamespaceName,
+        /// The zone, or `None` for any.
+        zone: Option<Zone>,
+    },
+    /// Moves all replicas and leaders away from a node, or lets it serve again.
+    DrainNode {
+        /// The node.
+        node: NodeId,
+        /// Whether it is drained.
+        drain: bool,
+    },
+    /// Assigns an id to a new node that gets the replicas of another one, which is then removed.
+    ReplaceNode {
+        /// The old node.
+        node: NodeId,
+        /// The address of the new node, or `None` for that of the old one.
+        address: Option<String>,
+    },
 }
 
 impl Admin {
@@ -222,6 +262,10 @@ impl Admin {
             | Admin::SetLevel { .. }
             | Admin::SetDefaultQuota(_)
             | Admin::ShowDefaultQuotas
+            | Admin::ShowBalance
+            | Admin::HoldBalance { .. }
+            | Admin::DrainNode { .. }
+            | Admin::ReplaceNode { .. }
             | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
                 name.as_ref()
@@ -244,6 +288,9 @@ impl Admin {
             | Admin::SetRecording { name, .. }
             | Admin::ShowTerms { name }
             | Admin::Recount { name }
+            | Admin::ShowPlacement { name }
+            | Admin::SetAutomatic { name, .. }
+            | Admin::SetLeaderZone { name, .. }
             | Admin::SetPinned { name, .. }
             | Admin::SetRestoring { name, .. }
             | Admin::RaiseRevision { name, .. }
@@ -270,6 +317,8 @@ impl Admin {
                 | Admin::ListComparing { .. }
                 | Admin::ShowDefaultQuotas
                 | Admin::NoteBackup { .. }
+                | Admin::ShowBalance
+                | Admin::ShowPlacement { .. }
         )
     }
 
@@ -296,7 +345,23 @@ impl Admin {
             | Admin::SetDiskQuota { .. }
             | Admin::SetDefaultQuota(_)
             | Admin::ShowDefaultQuotas => 4,
+            _ if self.is_placement() => 4,
             _ => 1,
         }
+    }
+
+    /// Returns whether the request needs [`Level::PLACEMENT`](crate::Level::PLACEMENT).
+    #[must_use]
+    pub fn is_placement(&self) -> bool {
+        matches!(
+            self,
+            Admin::ShowBalance
+                | Admin::HoldBalance { .. }
+                | Admin::ShowPlacement { .. }
+                | Admin::SetAutomatic { .. }
+                | Admin::SetLeaderZone { .. }
+                | Admin::DrainNode { .. }
+                | Admin::ReplaceNode { .. }
+        )
     }
 }

@@ -71,6 +71,14 @@ pub struct EpochId {
     pub epoch: Epoch,
 }
 
+impl EpochId {
+    /// Returns the ids of all epochs of a namespace.
+    #[must_use]
+    pub fn all_of(namespace: NamespaceId) -> std::ops::RangeInclusive<EpochId> {
+        EpochId { namespace, epoch: Epoch(0) }..=EpochId { namespace, epoch: Epoch(u32::MAX) }
+    }
+}
+
 impl fmt::Display for EpochId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.epoch)
@@ -167,6 +175,21 @@ name! {
 name! {
     /// The name of a cluster. Every certificate of the cluster contains it.
     ClusterName, "cluster name", limits::CLUSTER_NAME
+}
+
+name! {
+    /// The name of a zone: a rack or a data centre, whose nodes may fail together.
+    Zone, "zone name", limits::ZONE_NAME
+}
+
+impl Zone {
+    /// Reads a zone as people and labels write it: the case does not matter, and an empty text is no zone.
+    ///
+    /// # Errors
+    /// If the text is no name.
+    pub fn from_label(text: &str) -> Result<Option<Zone>, InvalidName> {
+        Some(text.trim()).filter(|text| !text.is_empty()).map(|text| Zone::new(text.to_lowercase())).transpose()
+    }
 }
 
 impl NamespaceName {

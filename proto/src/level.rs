@@ -41,7 +41,7 @@ impl Level {
     pub const DISTANT_SITES: Level = Level::ABORTS;
     /// The same level, for quotas of disk space, and default quotas.
     pub const DISK_QUOTAS: Level = Level::ABORTS;
-    /// The same level, for members that return to an eventual namespace.
+    /// The same level, for the placement driver, learners of the catalog, and members that return.
     pub const PLACEMENT: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;

@@ -28,6 +28,7 @@ mod link;
 mod op;
 mod operation;
 pub mod origin;
+mod placement;
 mod planted;
 mod policy;
 pub mod portion;
@@ -57,13 +58,14 @@ pub use digest::{Digest, Summary, fnv64a};
 pub use error::{Class, Error, QuorumView, Resource};
 pub use hlc::{ClockFault, Hlc, HlcState};
 pub use ids::{
-    Boot, ClusterName, DiskId, Epoch, EpochId, InvalidName, NamespaceId, NamespaceName, NodeId, Process, Role,
+    Boot, ClusterName, DiskId, Epoch, EpochId, InvalidName, NamespaceId, NamespaceName, NodeId, Process, Role, Zone,
 };
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use link::{Flow, FlowMeter, FrameSink, RoundTrips};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
 pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
+pub use placement::{Balance, BlockedMove, Move, NodeFacts, NodePhase, NodeShare, Placement, Site};
 pub use planted::WayInBug;
 pub use policy::{
     Amount, DefaultQuota, Hidden, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards,

@@ -26,6 +26,8 @@ pub const RANGE_BYTES: usize = 32 << 20;
 pub const NAMESPACE_NAME: usize = 128;
 /// The longest name of a cluster, in bytes.
 pub const CLUSTER_NAME: usize = 64;
+/// The longest name of a zone, in bytes.
+pub const ZONE_NAME: usize = 64;
 
 /// Entries in one page of a scan.
 pub const SCAN_ENTRIES: u32 = 10_000;

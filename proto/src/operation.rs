@@ -46,6 +46,8 @@ pub enum Query {
     Storage(Option<NamespaceName>),
     /// The reasons for which the node turns requests away.
     Problems,
+    /// All nodes, as the node sees them.
+    Nodes,
 }
 
 /// A condition that a client has put on an operation on data.
@@ -124,6 +126,7 @@ impl TryFrom<Request> for Operation {
             Request::Peers => Operation::Query(Query::Peers),
             Request::Storage { namespace } => Operation::Query(Query::Storage(namespace)),
             Request::Problems => Operation::Query(Query::Problems),
+            Request::Nodes => Operation::Query(Query::Nodes),
             Request::Whoami => Operation::Query(Query::Whoami),
             Request::EtcdUrls { namespace } => Operation::Query(Query::EtcdUrls(namespace)),
             Request::Term { namespace } => Operation::Query(Query::Term(namespace)),
@@ -155,6 +158,7 @@ impl From<Operation> for Request {
             Operation::Query(Query::Peers) => Request::Peers,
             Operation::Query(Query::Storage(namespace)) => Request::Storage { namespace },
             Operation::Query(Query::Problems) => Request::Problems,
+            Operation::Query(Query::Nodes) => Request::Nodes,
             Operation::Query(Query::Whoami) => Request::Whoami,
             Operation::Query(Query::EtcdUrls(namespace)) => Request::EtcdUrls { namespace },
             Operation::Query(Query::Term(namespace)) => Request::Term { namespace },

@@ -76,6 +76,8 @@ pub enum Request {
     },
     /// Returns the reasons for which the node that answers turns requests away. For any role. From protocol version 4 on.
     Problems,
+    /// Returns all nodes as the one that answers sees them. For any role. From protocol version 4 on.
+    Nodes,
 }
 
 impl Request {
@@ -122,7 +124,7 @@ impl Request {
             | Request::IdentifiedAdmin { .. }
             | Request::Whoami
             | Request::Usage { .. } => 3,
-            Request::Storage { .. } | Request::Problems => 4,
+            Request::Storage { .. } | Request::Problems | Request::Nodes => 4,
         }
     }
 
@@ -149,6 +151,8 @@ impl Request {
             Request::Storage { .. } | Request::Admin(Admin::SetDiskQuota { .. }) => "quotas of disk space",
             Request::Admin(Admin::SetDefaultQuota(_) | Admin::ShowDefaultQuotas) => "default quotas",
             Request::Problems => "the problems of a node",
+            Request::Nodes => "zones",
+            Request::Admin(admin) if admin.is_placement() => "moves of replicas",
             Request::Admin(admin) if admin.version() > 3 => "pins and other safeguards",
             Request::Admin(admin) if admin.version() > 2 => "rights and quotas",
             Request::Whoami | Request::Usage { .. } => "rights and quotas",

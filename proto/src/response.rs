@@ -4,10 +4,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, DefaultQuota, Epoch, Error, ItemPage, LateWrite,
-    LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeId, NodeStatus, PeerStatus,
-    RecentClient, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage,
-    Whoami,
+    Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, DefaultQuota, Epoch, Error, ItemPage,
+    LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeFacts, NodeId,
+    NodeStatus, PeerStatus, Placement, RecentClient, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token,
+    Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -73,6 +73,12 @@ pub enum Response {
     Problems(Vec<String>),
     /// To `SetDefaultQuota` and `ShowDefaultQuotas`.
     DefaultQuotas(Vec<DefaultQuota>),
+    /// To `Nodes`.
+    Nodes(Vec<NodeFacts>),
+    /// To `ShowBalance`.
+    Balance(Box<Balance>),
+    /// To `ShowPlacement`, `SetAutomatic` and `SetLeaderZone`.
+    Placement(Placement),
 }
 
 /// The answer to an operation on a namespace.

@@ -9,8 +9,9 @@
 //!    └───────────────────────────► reconcile: local replicas := view ─────┘
 //! ```
 //!
-//! The crate has two parts. [`catalog`] is pure: the entries, the [`View`] and the plans that
-//! change them. `service` acts: it routes requests, carries out plans and moves replicas. `planted`
+//! The crate has three parts. [`catalog`] is pure: the entries, the [`View`] and the plans that
+//! change them. `placement` is pure, too: it decides where replicas and leaders belong.
+//! `service` acts: it routes requests, carries out plans and moves replicas. `planted`
 //! and `failpoint` serve only tests.
 //!
 //! The catalog is stored as ordinary keys of the system namespace, and every node of the cluster
@@ -33,17 +34,18 @@
 //! coordinator: each node moves its own replica and reports in the namespace's entry, and the last
 //! missing report completes the step (`catalog/plan/members.rs`, `catalog/plan/switch.rs`).
 //!
-//! The crate opens no socket, decodes no frame of a client and does not track which peers are
-//! alive. The engines know neither the catalog nor each other.
+//! The crate opens no socket and decodes no frame of a client.
+//! The engines know neither the catalog nor each other.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod catalog;
 mod failpoint;
+mod placement;
 mod planted;
 mod service;
 
 pub use catalog::{Entry, NamespaceState, Secret, View};
 pub use duet_gate::Planted as GatePlanted;
 pub use planted::Planted;
-pub use service::{Config, Founder, Metrics, PeerLink, Router};
+pub use service::{Config, Founder, Metrics, PeerLink, Router, Sensors};

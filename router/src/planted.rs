@@ -52,6 +52,14 @@ pub enum Planted {
     RulesOfEarlierLevel,
     /// Compares the quota of disk space with the present values only.
     HistoryNotCounted,
+    /// Lets the placement driver give up the writes of a dead member.
+    DeadMembersForgotten,
+    /// Lets the placement driver move members that an operator has chosen.
+    FixedMembersMove,
+    /// Removes a node before it has lost its vote in the catalog, whether or not the others are a majority.
+    RemovedWithVote,
+    /// Lets a node that has left an eventual namespace and returned keep its old replica.
+    ReturnsWithOldReplica,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -1,4 +1,4 @@
-//! `duet ns` and `duet node`.
+//! `duet ns`.
 
 use std::time::Duration;
 
@@ -76,7 +76,9 @@ pub(crate) enum Ns {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Change the members of a namespace
+    /// Let the cluster choose the members, or prefer a zone for the leader; without options, show these rules
+    Place(super::Place),
+    /// Choose the members of a namespace; the cluster no longer moves them by itself
     #[command(visible_alias = "set-members")]
     Members {
         /// Name of the namespace
@@ -114,22 +116,6 @@ pub(crate) enum Ns {
         name: NamespaceName,
         /// Number of members, from 1 to all
         copies: u32,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Node {
-    /// List all nodes
-    List,
-    /// Register a new node and print its id
-    Add {
-        /// HOST:PORT at which clients and other nodes will reach the new node
-        address: String,
-    },
-    /// Remove a node that is no longer a member of any namespace
-    Remove {
-        /// Id of the node
-        node: NodeId,
     },
 }
 

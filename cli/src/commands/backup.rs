@@ -69,6 +69,8 @@ pub(super) struct Kept {
     pub(super) closed: bool,
     #[serde(default)]
     pub(super) pinned: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) leader_zone: Option<duet_client::Zone>,
     /// The revision of a strong namespace when its last record was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) revision: Option<u64>,
@@ -168,6 +170,7 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
     let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
     let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
     let history = setting(verb, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
+    let placement = setting(verb, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
     let revision = match info.mode {
         Mode::Strong => setting(verb, &info.name, "revision", revision(&namespace)).await?,
         Mode::Eventual => None,
@@ -185,6 +188,7 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         leased: done.leased,
         closed: false,
         pinned: false,
+        leader_zone: placement.leader_zone,
         revision,
     })
 }

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backup;
+mod balance;
 mod bench;
 mod cas;
 mod completion;
@@ -100,7 +101,8 @@ pub(crate) async fn with_cluster(
         Command::Export(verb) => export::run(client, &verb, printer).await,
         Command::Backup(verb) => backup::run(client, &verb, printer).await,
         Command::Restore(verb) => restore::run(client, &verb, printer).await,
-        Command::Node(verb) => node::run(client, verb, printer).await,
+        Command::Node(verb) => return node::run(client, verb, printer).await,
+        Command::Balance(verb) => return balance::run(client, &verb, printer).await,
         Command::Grant(verb) => rights::grant(client, *verb, printer).await,
         Command::Revoke(verb) => rights::revoke(client, verb, printer).await,
         Command::Whoami => rights::whoami(client, printer).await,

@@ -1,18 +1,30 @@
-//! `duet node`: lists, adds and removes nodes.
+//! `duet node`: lists, adds, drains, replaces and removes nodes.
 
-use duet_client::Client;
+use std::time::Duration;
+
+use duet_client::{Client, Error, NodeId, Role};
 use duet_proto::{Class, NodeInfo};
+use duet_report::{
+    balance::{obstacles, standstill},
+    collect,
+    text::some_of,
+};
 use serde_json::json;
 
+use super::continuity::is_unsupported;
 use crate::{
     args::Node,
-    failure::Failure,
-    output::{Printer, table},
+    failure::{Exit, Failure},
+    output::{Printer, counted, say, table},
+    prompt::agree,
 };
 
+/// The time in which the other nodes notice that one has crashed.
+const NOTICE_TIME: Duration = Duration::from_secs(15);
+
 /// Runs the command.
-pub(crate) async fn run(client: &Client, verb: Node, printer: Printer) -> Result<(), Failure> {
-    match verb {
+pub(crate) async fn run(client: &Client, verb: Node, printer: Printer) -> Result<Exit, Failure> {
+    let done = match verb {
         Node::List => {
             let topology = client.topology().await?;
             let list = &topology.nodes;
@@ -34,5 +46,87 @@ pub(crate) async fn run(client: &Client, verb: Node, printer: Printer) -> Result
             }
             printer.answer(&json!({ "removed": node }), String::new)
         }
+        Node::Drain { node, cancel, no_wait } => {
+            client.admin().drain_node(node, !cancel).await?;
+            if !cancel && !no_wait {
+                return await_drain(client, node, printer).await;
+            }
+            printer.answer(&json!({ "node": node, "draining": !cancel }), String::new)
+        }
+        Node::Replace { node, address } => {
+            let admin = client.admin().timeout(client.options().timeout.max(NOTICE_TIME));
+            let new = admin.replace_node(node, address).await?;
+            say(format!(
+                "start node {} at {} with an empty data directory; duet balance shows how it takes over",
+                new.id, new.address
+            ));
+            printer.answer(&new, || new.id.to_string())
+        }
+        Node::Stoppable { node } => return stoppable(client, node, printer).await,
+        Node::Forget { node, yes } => forget(client, node, yes, printer).await,
+    };
+    done.map(|()| Exit::Done)
+}
+
+async fn await_drain(client: &Client, node: NodeId, printer: Printer) -> Result<Exit, Failure> {
+    let balance = super::balance::wait(client, |balance| {
+        balance.running.retain(|running| running.from.contains(&node));
+        balance.planned.retain(|planned| planned.from.contains(&node));
+        balance.blocked.retain(|blocked| blocked.node == node);
+    })
+    .await?;
+    let left = balance.nodes.iter().find(|share| share.node.id == node).map_or(0, |share| share.replicas);
+    printer.answer(
+        &json!({ "node": node, "draining": true, "replicas": left, "blocked": balance.blocked }),
+        || {
+            if left == 0 {
+                return format!("node {node} has no replicas; stop it, or remove it: duet node remove {node}");
+            }
+            let reasons =
+                obstacles(&balance.blocked).into_iter().chain(standstill(&balance)).map(|why| format!("✗ {why}\n"));
+            format!(
+                "{}node {node} still has {}; the drain continues when it can, until: duet node drain {node} --cancel",
+                String::from_iter(reasons),
+                counted(left, "replica")
+            )
+        },
+    )?;
+    Ok(if left == 0 { Exit::Done } else { Exit::Unhealthy })
+}
+
+async fn stoppable(client: &Client, node: NodeId, printer: Printer) -> Result<Exit, Failure> {
+    // Other clients may not see all namespaces.
+    match client.whoami().await {
+        Ok(me) if me.certificate != Role::Admin => {
+            return Err(Error::Unauthorized { needed: Role::Admin, has: me.certificate }.into());
+        }
+        Err(error) if !is_unsupported(&error) => return Err(error.into()),
+        _ => {}
     }
+    let verdict = collect::stoppable(client, node).await?;
+    printer.answer(&verdict, || verdict.render())?;
+    Ok(if verdict.stoppable { Exit::Done } else { Exit::Unhealthy })
+}
+
+async fn forget(client: &Client, node: NodeId, yes: bool, printer: Printer) -> Result<(), Failure> {
+    let balance = client.admin().balance().await?;
+    if balance.nodes.iter().all(|share| share.node.id != node) {
+        return Err(Error::NodeNotFound { node }.into());
+    }
+    let waiting = balance.blocked.iter().filter(|blocked| blocked.node == node && blocked.awaits_writes);
+    let names = Vec::from_iter(waiting.map(|blocked| &blocked.namespace));
+    if !names.is_empty() && !yes {
+        say(format!(
+            "This gives up all writes to {} that only node {node} has, although they were acknowledged.",
+            some_of(&names)
+        ));
+        agree("Is its disk lost for good?")?;
+    }
+    for name in &names {
+        client.admin().forget(name.as_str(), node).await.map_err(|error| Failure::from(error).context(name))?;
+    }
+    printer.answer(&json!({ "forgotten": node, "namespaces": names }), || match names.is_empty() {
+        true => format!("no move waits for writes of node {node}; there is nothing to forget"),
+        false => format!("the writes of node {node} are no longer awaited in {}", some_of(&names)),
+    })
 }

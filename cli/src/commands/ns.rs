@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
 use duet_proto::{
-    KeyRange, LateState, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Retention, Safeguards,
+    KeyRange, LateState, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Request, Response, Retention,
+    Safeguards,
 };
 use duet_report::{
     collect::report,
@@ -33,6 +34,7 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
     let admin = client.admin();
     let done = match verb {
         Ns::Create { name, mode, replicas, members, copies, history } => {
+            super::balance::warn_of_drains(client, &members).await;
             let new = NewNamespace { mode, replicas, members, copies };
             let info = admin.create_namespace(name.as_str(), new).await?;
             if let Some(History(keep)) = history {
@@ -56,20 +58,25 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
             };
             printer.answer(&json!({ "namespace": name, "history": history }), || text)
         }
+        Ns::Place(verb) => super::balance::place(client, &verb, printer).await,
         Ns::Pin { name } => pin(client, &name, true, printer).await,
         Ns::Unpin { name } => pin(client, &name, false, printer).await,
         Ns::Quota(verb) => terms::quota(client, &verb, printer).await,
         Ns::DefaultQuota(verb) => terms::default_quota(client, &verb, printer).await,
         Ns::Record(verb) => terms::record(client, &verb, printer).await,
         Ns::List => {
-            let list = admin.namespaces().await?;
+            let mut list = admin.namespaces().await?;
+            find_leaders(client, &mut list).await;
             printer.answer(&json!({ "namespaces": list }), || namespace_table(&list))
         }
         Ns::Show { name, late } => return show(client, &name, late, printer).await,
         Ns::Switch(verb) => return switch::run(client, &verb, printer).await,
         Ns::Verify(verb) => return verify::run(client, &verb, printer).await,
         Ns::Forget { name, node, yes } => return switch::forget(client, &name, node, yes, printer).await,
-        Ns::Members { name, members } => brief(&admin.set_members(name.as_str(), members).await?, printer),
+        Ns::Members { name, members } => {
+            super::balance::warn_of_drains(client, &members).await;
+            brief(&admin.set_members(name.as_str(), members).await?, printer)
+        }
         Ns::SetCopies { name, copies } => brief(&admin.set_copies(name.as_str(), copies).await?, printer),
         Ns::Delete { name, yes } => {
             if !yes {
@@ -82,6 +89,23 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
         }
     };
     done.map(|()| Exit::Done)
+}
+
+/// Asks the members for the leaders that the answering node does not know, because it is no member.
+async fn find_leaders(client: &Client, list: &mut [NamespaceInfo]) {
+    let unknown = list.iter_mut().filter(|info| info.mode == Mode::Strong && info.leader.is_none());
+    let mut unknown = BTreeMap::from_iter(unknown.map(|info| (info.id, info)));
+    let members = std::collections::BTreeSet::from_iter(unknown.values().flat_map(|info| info.members.clone()));
+    let mut answers =
+        stream::FuturesUnordered::from_iter(members.into_iter().map(|node| client.ask(node, Request::Topology)));
+    while !unknown.is_empty()
+        && let Some(answer) = answers.next().await
+    {
+        let Ok(Response::Topology(topology)) = answer else { continue };
+        for known in topology.namespaces.iter().filter(|known| known.leader.is_some()) {
+            unknown.remove(&known.id).into_iter().for_each(|info| info.leader = known.leader);
+        }
+    }
 }
 
 async fn pin(client: &Client, name: &NamespaceName, pinned: bool, printer: Printer) -> Result<(), Failure> {
@@ -143,7 +167,8 @@ struct LateWrites {
 }
 
 async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printer) -> Result<Exit, Failure> {
-    let switches = client.admin().switch(name.as_str()).await?;
+    let mut switches = client.admin().switch(name.as_str()).await?;
+    find_leaders(client, std::slice::from_mut(&mut switches.namespace)).await;
     let info = &switches.namespace;
     let late = if late { Some(late_writes(client, &switches).await) } else { None };
     let report = report(client).await?;

@@ -142,6 +142,9 @@ impl Restorer<'_> {
         self.records_and_terms(kept).await?;
         self.disk_quota(kept).await?;
         if self.has_safeguards && (is_empty || was_interrupted) {
+            if kept.leader_zone.is_some() {
+                admin.set_leader_zone(name.as_str(), kept.leader_zone.clone()).await?;
+            }
             if kept.pinned && mode == kept.mode {
                 admin.set_pinned(name.as_str(), true).await?;
             }

@@ -9,7 +9,7 @@ use duet_client::{Client, ClientError, SwitchInfo, Topology};
 use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId, NodeStatus, Phase, Request, Response};
 use futures::{StreamExt, future::join_all, stream};
 
-use crate::{plan::Plan, status::Report};
+use crate::{plan::Plan, status::Report, stoppable::Stoppable};
 
 /// The number of namespaces whose switches are requested at the same time.
 const SIDE_BY_SIDE: usize = 16;
@@ -26,6 +26,7 @@ pub async fn settled(client: &Client) -> Result<Report, ClientError> {
     for _ in 1..LOOKS {
         if !report.following()
             && !report.connecting()
+            && !report.moving()
             && report.differences().is_empty()
             && report.still_behind(&behind).is_empty()
         {
@@ -65,13 +66,19 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
             async move { (node, client.ask(node, request).await) }
         }))
     };
-    let (links, problems) = tokio::join!(ask(Request::Peers), ask(Request::Problems));
+    let (links, problems, nodes) = tokio::join!(ask(Request::Peers), ask(Request::Problems), ask(Request::Nodes));
+    let nodes = nodes
+        .into_iter()
+        .filter_map(|(_, answer)| if let Ok(Response::Nodes(nodes)) = answer { Some(nodes) } else { None });
+    // A node that is cut off takes all others for silent.
+    let nodes = nodes.max_by_key(|nodes| nodes.iter().filter(|node| node.silent_ms.is_none()).count());
     let links = links.into_iter().filter_map(|(node, answer)| match answer {
         Ok(Response::Peers(peers)) => Some((node, peers)),
         _ => None,
     });
     let mut report = Report::new(&topology, &answers);
     report.add_links(&links.collect());
+    report.add_nodes(&nodes.unwrap_or_default());
     report.add_usage(&usage?, &storage?);
     for (node, answer) in problems {
         if let Ok(Response::Problems(problems)) = answer {
@@ -105,6 +112,23 @@ pub async fn answers(
         answers.entry(node.id).or_insert_with(why);
     }
     Ok((topology, answers))
+}
+
+/// Returns whether a node may be stopped now. Under load a member is behind for moments, so it looks again before it refuses.
+pub async fn stoppable(client: &Client, node: NodeId) -> Result<Stoppable, ClientError> {
+    let mut looks = 0;
+    loop {
+        let (topology, answers) = answers(client).await?;
+        if topology.nodes.iter().all(|known| known.id != node) {
+            return Err(duet_proto::Error::NodeNotFound { node }.into());
+        }
+        let verdict = Stoppable::new(node, &topology, &answers);
+        looks += 1;
+        if verdict.stoppable || looks == LOOKS {
+            return Ok(verdict);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Predicts a switch from the present state of the members.

@@ -11,6 +11,7 @@
 
 #![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
 
+pub mod balance;
 pub mod collect;
 pub mod costs;
 pub mod past;
@@ -18,6 +19,7 @@ pub mod plan;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
 pub mod status;
+pub mod stoppable;
 mod table;
 pub mod text;
 pub mod traffic;

@@ -10,22 +10,24 @@ mod certificates;
 mod eventual;
 mod links;
 mod quotas;
+mod zones;
 
 use std::collections::BTreeMap;
 
 use duet_client::{SwitchInfo, UpgradeInfo};
 use duet_proto::{
     Answered, EventualStatus, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceStatus, NodeId, NodeInfo,
-    NodeStatus, Phase, QuorumHealth, Quota, Topology,
+    NodeStatus, Phase, QuorumHealth, Quota, Topology, Zone,
     readable::{count, size, span},
 };
 use serde::Serialize;
 
+pub(crate) use self::behind::is_far;
 pub use self::{
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},
+    zones::ZoneRow,
 };
-
 use crate::{
     past::{self, Owed},
     table,
@@ -42,6 +44,7 @@ pub struct Report {
     pub notes: Vec<String>,
     pub nodes: Vec<NodeRow>,
     pub namespaces: Vec<NamespaceRow>,
+    pub zones: Vec<ZoneRow>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
@@ -72,6 +75,9 @@ pub struct NodeRow {
     pub disk_free: Option<u64>,
     pub disk_full: Option<bool>,
     pub connected: Vec<NodeId>,
+    pub zone: Option<Zone>,
+    /// For how long the other nodes have not heard it.
+    pub silent_ms: Option<u64>,
     /// The requests that it has answered since its start. `duet top` shows their rates.
     #[serde(skip)]
     pub answered: Vec<Answered>,
@@ -195,6 +201,7 @@ impl Report {
             notes,
             nodes,
             namespaces,
+            zones: Vec::new(),
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,
@@ -264,11 +271,24 @@ impl Report {
             .any(|row| row.epoch > 1 && (row.quorum == QuorumHealth::Lost || row.members.iter().any(behind)))
     }
 
+    /// Whether a leader or a replica may have moved between the answers of two nodes.
+    pub(crate) fn moving(&self) -> bool {
+        let leads =
+            |member: &MemberRow| member.replica.as_ref().is_some_and(|replica| replica.role == GroupRole::Leader);
+        self.namespaces.iter().filter(|row| !self.healthy && row.members.iter().all(|member| member.reachable)).any(
+            |row| {
+                row.mode == Mode::Strong && !row.members.iter().any(leads)
+                    || row.members.iter().any(|member| member.replica.is_none())
+            },
+        )
+    }
+
     /// The report as tables and lines.
     #[must_use]
     pub fn render(&self) -> String {
+        let zone = if self.zones.is_empty() { "" } else { "ZONE" };
         let mut text = table(
-            &["NODE", "ADDRESS", "STATE", "VERSION", ">STARTS", ">UPTIME", ">DISK FREE", "CONNECTED"],
+            &["NODE", "ADDRESS", "STATE", "VERSION", ">STARTS", ">UPTIME", ">DISK FREE", "CONNECTED", zone],
             self.nodes.iter().map(|n| {
                 let state = match (n.reachable, n.disk_full) {
                     (false, _) => "✗ unreachable",
@@ -284,6 +304,7 @@ impl Report {
                     n.uptime_ms.map_or_else(dash, span),
                     n.disk_free.map_or_else(dash, size),
                     if n.reachable { list(&n.connected) } else { dash() },
+                    n.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
                 ]
             }),
         );
@@ -363,6 +384,8 @@ fn node_row(node: &NodeInfo, answer: Option<&Result<NodeStatus, String>>, proble
         disk_free: None,
         disk_full: None,
         connected: Vec::new(),
+        zone: None,
+        silent_ms: None,
         answered: Vec::new(),
         certificate_ends: None,
     };
@@ -462,7 +485,7 @@ fn namespace_row(
             let silent = if silent.is_empty() {
                 "not every voter answers".into()
             } else {
-                format!("{silent} does not answer its leader")
+                format!("{silent} {} not answer its leader", if silent.starts_with("nodes") { "do" } else { "does" })
             };
             problems.push(format!("namespace {}: {silent}", info.name));
         }
@@ -584,11 +607,11 @@ fn odds(
     })
 }
 
-fn dash() -> String {
+pub(crate) fn dash() -> String {
     "–".into()
 }
 
-fn list(nodes: &[NodeId]) -> String {
+pub(crate) fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 

@@ -85,6 +85,12 @@ pub fn shorten(bytes: &[u8], width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
+/// Lists the first five names, and counts the others.
+pub fn some_of(names: &[impl ToString]) -> String {
+    let first = Vec::from_iter(names.iter().take(5).map(ToString::to_string)).join(", ");
+    if names.len() > 5 { format!("{first} and {} more", names.len() - 5) } else { first }
+}
+
 /// A key in a message. It is shortened only if the message is written.
 pub struct Named(pub Bytes);
 

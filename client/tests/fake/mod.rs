@@ -283,6 +283,7 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 | Request::Usage { .. }
                 | Request::Storage { .. }
                 | Request::Problems
+                | Request::Nodes
                 | Request::Status
                 | Request::Upgrade
                 | Request::Certificates

@@ -75,6 +75,14 @@ impl Replica {
         self.roles.sessions.set_silent(silent);
     }
 
+    /// Begins a session with a member, and reports to it, whatever its own reports have said.
+    pub fn repair_with(&mut self, member: NodeId) {
+        if self.state.meta.fence.is_none() {
+            self.roles.sessions.want([member]);
+            self.report_soon();
+        }
+    }
+
     /// Returns the origin with which the replica stamps its writes.
     #[must_use]
     pub fn origin(&self) -> NodeId {

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Body, EpochId, Flow, FrameSink, NodeId, origin,
+    Body, EpochId, Flow, FrameSink, NamespaceId, NodeId, origin,
     row::{self, Slot},
 };
 use duet_store::{DiskFull, prefetch_soon};
@@ -23,7 +23,7 @@ use super::{
     Driver, LocalReplica, ReplicaState,
     wire::{self, Outbox},
 };
-use crate::{Envelope, Message, Metrics};
+use crate::{Envelope, Message, Metrics, ReplicaGossip};
 
 /// The time between two beats to a peer that gets no other frames.
 const BEAT: Duration = Duration::from_secs(1);
@@ -32,6 +32,8 @@ const SILENCE: Duration = Duration::from_millis(1500);
 /// After this much silence, a peer no longer counts as active.
 const ABSENCE: Duration = Duration::from_millis(3500);
 
+/// If gossip tells of different digests for this long, the members begin a session.
+const DIFFERENCE: Duration = Duration::from_secs(15);
 /// If a frame has at least `MANY_MESSAGES` messages, those that can wait do so `CROWDED_FACTOR`
 /// times as long.
 const MANY_MESSAGES: usize = 8;
@@ -50,6 +52,8 @@ pub(super) struct Peers {
     /// computed.
     stale: bool,
     heard: BTreeMap<NodeId, Instant>,
+    /// Since when gossip tells another digest than the own one, for each replica and member.
+    differing: BTreeMap<(EpochId, NodeId), Instant>,
     /// When any driver last sent a frame to each node.
     sent: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
     next_beat: Instant,
@@ -64,6 +68,7 @@ impl Peers {
             silent: BTreeSet::new(),
             stale: false,
             heard: BTreeMap::new(),
+            differing: BTreeMap::new(),
             sent,
             next_beat: now,
         }
@@ -228,6 +233,30 @@ impl Driver {
         }
     }
 
+    /// Begins anti-entropy with the members whose digests have differed for long. Their reports may be stuck behind writes.
+    fn repair_differences(&mut self, own: &BTreeMap<NamespaceId, ReplicaGossip>, now: Instant) {
+        let (nodes, before) = (self.board.alive(), std::mem::take(&mut self.peers.differing));
+        for (id, local) in &mut self.replicas {
+            let (ReplicaState::Running(running), Some(own)) = (&mut local.state, own.get(&id.namespace)) else {
+                continue;
+            };
+            let differs = |member: &NodeId| {
+                let node = nodes.get(&origin::node(*member)).filter(|node| node.alive);
+                node.and_then(|node| node.namespaces.get(&id.namespace))
+                    .is_some_and(|other| other.epoch == own.epoch && other.digest != own.digest)
+            };
+            for member in Vec::from_iter(running.replica.members().nodes.iter().copied().filter(differs)) {
+                let since = before.get(&(*id, member)).copied().unwrap_or(now);
+                if now - since < DIFFERENCE {
+                    self.peers.differing.insert((*id, member), since);
+                } else {
+                    running.replica.repair_with(member);
+                    self.ready.insert(*id);
+                }
+            }
+        }
+    }
+
     /// Sends a beat to the peers that got no frame recently.
     pub(super) fn send_beats(&mut self, now: Instant) {
         if now < self.peers.next_beat || self.peers.next_beat().is_none() {
@@ -242,7 +271,6 @@ impl Driver {
             });
             self.peers.known =
                 running.flat_map(|members| members.everyone()).map(origin::node).filter(|node| *node != me).collect();
-            self.board.peers().insert(self.share.driver, self.peers.known.clone());
         }
         for node in &self.peers.known {
             let sent = self.peers.sent().get(node).copied();
@@ -254,9 +282,11 @@ impl Driver {
         let open = |local: &LocalReplica| matches!(&local.state, ReplicaState::Running(running) if running.is_open());
         self.metrics.open = self.replicas.values().filter(|local| open(local)).count() as u64;
         if self.config.gossip.is_some() {
+            let state = self.gossip_state();
+            self.repair_differences(&state, now);
             let mut own = self.board.own_state();
             own.retain(|id, _| !self.share.holds(Some(*id)));
-            own.extend(self.gossip_state());
+            own.extend(state);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Liveness of nodes and state of their namespaces, spread by `chitchat` over a lane of the
 //! transport.
 //!
-//! Gossip is only informative. An operator reads it, the router uses it to find a reachable member,
-//! and the engine uses it to choose which member to ask first. Correctness never depends on it. If
-//! its task dies, it is restarted, and a metric counts that.
+//! The placement driver and `duet status` learn from it which nodes are silent, and where there is room. The engine learns
+//! which member to ask first, and whose digests differ. Correctness never depends on it. If its task dies, it is restarted,
+//! and a metric counts that.
 
 mod state;
 mod task;
@@ -13,7 +13,7 @@ mod wire;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{Boot, Digest, Epoch, Mode, NamespaceId};
+use duet_proto::{Boot, Digest, Epoch, Mode, NamespaceId, Zone};
 
 pub(crate) use self::{state::hash, task::run};
 
@@ -41,6 +41,8 @@ pub struct NodeGossip {
     pub alive: bool,
     /// The start of the node that reported the namespaces.
     pub boot: Boot,
+    /// Its place and use. Builds below feature level 4 do not tell them.
+    pub machine: Option<MachineGossip>,
     /// The namespaces of which the node has a replica.
     pub namespaces: BTreeMap<NamespaceId, ReplicaGossip>,
 }
@@ -58,4 +60,15 @@ pub struct ReplicaGossip {
     pub digest: Digest,
     /// The age of the replica's oldest own write that some member may still lack, in milliseconds.
     pub lag_ms: u64,
+}
+
+/// The place and the use of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MachineGossip {
+    /// Its zone.
+    pub zone: Option<Zone>,
+    /// The free bytes on its disk beyond the reserve.
+    pub free: u64,
+    /// Its requests per second.
+    pub load: u64,
 }

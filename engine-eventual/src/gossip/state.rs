@@ -1,12 +1,12 @@
 //! The format of the gossiped state: one key per namespace, `ns.ID`. Its value has the epoch, mode,
-//! hash of the frontier, digest and lag, separated by spaces.
+//! hash of the frontier, digest and lag, separated by spaces. The key `machine` has free space, load and zone.
 
 use std::collections::BTreeMap;
 
 use chitchat::NodeState;
 use duet_proto::{Digest, Epoch, Mode, NamespaceId};
 
-use super::ReplicaGossip;
+use super::{MachineGossip, ReplicaGossip};
 use crate::Frontier;
 
 /// The largest number of namespaces in a node's state; the others are left out. Each takes about
@@ -16,6 +16,7 @@ const MAX_NAMESPACES: usize = 2048;
 const PER_ROUND: usize = 256;
 
 const PREFIX: &str = "ns.";
+const MACHINE: &str = "machine";
 
 /// Returns a hash of a frontier that is the same on all nodes.
 pub(crate) fn hash(frontier: &Frontier) -> u64 {
@@ -48,6 +49,21 @@ impl ReplicaGossip {
             lag_ms: parts.next()?.parse().ok()?,
         };
         parts.next().is_none().then_some(replica)
+    }
+}
+
+impl MachineGossip {
+    pub(super) fn publish(&self, state: &mut NodeState) {
+        state.set(
+            MACHINE,
+            format!("{} {} {}", self.free, self.load, self.zone.as_ref().map_or("", |zone| zone.as_str())),
+        );
+    }
+
+    pub(super) fn parse(state: &NodeState) -> Option<MachineGossip> {
+        let mut parts = state.get(MACHINE)?.split(' ');
+        let (free, load) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        Some(MachineGossip { free, load, zone: parts.next()?.parse().ok() })
     }
 }
 

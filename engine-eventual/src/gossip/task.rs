@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::{
-    GossipConfig, NodeGossip,
+    GossipConfig, MachineGossip, NodeGossip,
     state::{Published, parse_state},
     wire::{Lane, address, any_peer},
 };
@@ -83,9 +83,10 @@ async fn run_until_failure(gossip: &ChitchatHandle, config: &GossipConfig, board
             _ = &mut ended => return,
             () = tokio::time::sleep(config.interval) => {}
         }
-        let replicas = board.own_state().clone();
+        let (replicas, machine) = (board.own_state().clone(), board.machine.lock().clone());
         let nodes = gossip.with_chitchat(|chitchat| {
             published.publish(chitchat.self_node_state(), &replicas);
+            machine.iter().for_each(|machine| machine.publish(chitchat.self_node_state()));
             known.refresh(chitchat)
         });
         *board.alive() = nodes.await;
@@ -118,6 +119,7 @@ impl Known {
                     alive: false,
                     boot: Boot(generation / RUNS_PER_BOOT),
                     namespaces: parse_state(state),
+                    machine: MachineGossip::parse(state),
                 };
                 *known = (generation, version, node_state);
             }

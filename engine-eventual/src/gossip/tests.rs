@@ -55,7 +55,7 @@ impl Net {
                 }
             }
         });
-        board.peers().insert(0, self.nodes.iter().copied().filter(|other| *other != node).collect());
+        board.peers().extend(self.nodes.iter().filter(|other| **other != node));
         let config = GossipConfig { interval: Duration::from_millis(100), ..GossipConfig::new("test") };
         let task = tokio::spawn(run(config, (node, Boot(boot)), out, inbox, board.clone()));
         Node { board, task, inlet }
@@ -95,6 +95,11 @@ async fn all_nodes_learn_about_each_other_and_about_failures() {
         .await;
     nodes[0].board.own_state().remove(&NamespaceId(5));
     until("an end", || has_heard(&nodes[1], 1, |w| w.namespaces.keys().eq([&NamespaceId(6)]))).await;
+    for zone in ["paris".parse().ok(), None] {
+        let machine = Some(super::MachineGossip { zone, free: 9, load: 7 });
+        nodes[0].board.machine.lock().clone_from(&machine);
+        until("zone, space and load", || has_heard(&nodes[1], 1, |w| w.machine == machine)).await;
+    }
     net.stop(4, &nodes[3]);
     until("a death", || nodes[..3].iter().all(|n| has_heard(n, 4, |w| !w.alive))).await;
     let again = net.start(4, 2);

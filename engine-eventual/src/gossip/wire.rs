@@ -5,7 +5,6 @@
 //! according to its certificate.
 
 use std::{
-    collections::BTreeSet,
     net::{Ipv6Addr, SocketAddr},
     sync::Arc,
 };
@@ -72,7 +71,7 @@ struct LaneSocket {
 
 impl LaneSocket {
     fn any_peer(&mut self) -> Option<NodeId> {
-        let peers: BTreeSet<NodeId> = self.board.peers().values().flatten().copied().collect();
+        let peers = self.board.peers();
         let after = peers.range(NodeId(self.last.0.saturating_add(1))..).next();
         let next = *after.or(peers.first())?;
         self.last = next;

@@ -283,8 +283,8 @@ fn change_members(raw: &mut RawNode<Log>, data: &[u8], batch: &mut Batch) -> Res
         .map_err(|_| Fault("a change of members in the log cannot be read".into()))?;
     let conf = raw.apply_conf_change(&change)?;
     let raft = &mut raw.raft;
-    if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() {
-        // This replica was elected before it learned that it is no longer a member. raft-rs assumes
+    if raft.state == StateRole::Leader && !raft.promotable() {
+        // This replica was elected before it learned that it is no longer a voter. raft-rs assumes
         // that a leader is one.
         let term = raft.term;
         raft.become_follower(term, 0);

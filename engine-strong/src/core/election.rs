@@ -51,13 +51,16 @@ impl ElectionTimer {
     /// Replaces the timeout that Raft drew from its own generator. Raft draws whenever its term,
     /// role or leader changes.
     pub(super) fn update(&mut self, raw: &mut RawNode<Log>, config: &Config) {
-        let raft = &mut raw.raft;
-        let now = (raft.term, raft.state, raft.leader_id);
+        let now = (raw.raft.term, raw.raft.state, raw.raft.leader_id);
         if now != self.set_for {
             self.set_for = now;
-            let ticks = self.rng.random_range(config.election.clone()) as usize;
-            raft.set_randomized_election_timeout(ticks);
+            self.draw(raw, config);
         }
+    }
+
+    /// Sets a new timeout.
+    pub(super) fn draw(&mut self, raw: &mut RawNode<Log>, config: &Config) {
+        raw.raft.set_randomized_election_timeout(self.rng.random_range(config.election.clone()) as usize);
     }
 }
 

@@ -358,6 +358,7 @@ impl Group {
         self.check_all = true;
         if !self.asleep && !self.applier.is_installing() {
             self.election.tick(&mut self.raw, cx.config, margin);
+            self.seek_leader(cx);
         }
         if !candidate(before) && candidate(self.raw.raft.state) {
             cx.metrics.elections += 1;

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Consistency, DataRequest, Epoch, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
+    Consistency, DataRequest, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
     NamespaceStatus, NodeId, Op, planted_bug, readable::size,
 };
 use duet_store::{Batch, DiskFull, Store, StoreError};
@@ -353,7 +353,10 @@ impl Host {
         let (mut nodes, mut joining) = (BTreeSet::new(), false);
         for slot in self.groups.values() {
             if let Slot::Running(group) = slot {
-                nodes.extend(members::all(group.conf()));
+                // The catalog has many learners, and they need not hear each other.
+                let is_learner = |node: NodeId| group.conf().learners.contains(&node.0.into());
+                let only_voters = group.id.namespace == NamespaceId::SYSTEM && is_learner(self.config.node);
+                nodes.extend(members::all(group.conf()).filter(|node| !(only_voters && is_learner(*node))));
                 joining |= group.conf().voters.is_empty();
             }
         }
@@ -639,8 +642,8 @@ impl Host {
         match command {
             Command::Create { spec, reply } => self.create(spec, reply, now),
             Command::Remove { id, keep_data, reply } => self.remove(id, keep_data, reply),
-            Command::SetMembers { id, voters, reply } => {
-                let result = self.administer(id, now, |group, cx| group.set_members(&voters, cx));
+            Command::SetMembers { id, target, reply } => {
+                let result = self.administer(id, now, |group, cx| group.set_members(&target, cx));
                 let _ = reply.send(result);
             }
             Command::Campaign { id, reply } => {
@@ -678,8 +681,7 @@ impl Host {
 
     fn create(&mut self, spec: GroupSpec, reply: oneshot::Sender<Result<(), GroupError>>, now: Instant) {
         let id = spec.id();
-        let existing =
-            self.groups.range(EpochId { epoch: Epoch(0), ..id }..=EpochId { epoch: Epoch(u32::MAX), ..id }).next();
+        let existing = self.groups.range(EpochId::all_of(id.namespace)).next();
         match existing {
             Some((_, Slot::Removing)) => {
                 let why = "an earlier replica is being removed".to_owned();

@@ -12,7 +12,7 @@ use raft::{
 };
 
 use super::group::raft_message;
-use crate::{GroupError, MembersChange, log::Log};
+use crate::{GroupError, MembersChange, Membership, log::Log};
 
 /// A learner that lacks at most this many entries has caught up.
 const CAUGHT_UP: u64 = 256;
@@ -25,8 +25,12 @@ pub(super) fn all(conf: &ConfState) -> impl Iterator<Item = NodeId> + '_ {
 
 /// Proposes the next step from the current members towards `target`, as the leader. New members
 /// first follow as learners. When they have caught up, one joint change makes them voters and
-/// removes the members that leave.
-pub(super) fn change_towards(raw: &mut RawNode<Log>, target: &BTreeSet<NodeId>) -> Result<MembersChange, GroupError> {
+/// removes the members that leave. That change needs a majority of the new voters, so it waits until they answer.
+pub(super) fn change_towards(
+    raw: &mut RawNode<Log>,
+    wanted: &Membership,
+    answers: impl Fn(NodeId) -> bool,
+) -> Result<MembersChange, GroupError> {
     let conf = &raw.store().conf;
     if raw.raft.has_pending_conf() {
         return Ok(MembersChange::Underway);
@@ -37,10 +41,10 @@ pub(super) fn change_towards(raw: &mut RawNode<Log>, target: &BTreeSet<NodeId>) 
     }
     let voters: BTreeSet<NodeId> = conf.voters.iter().map(|id| NodeId(*id as u32)).collect();
     let learners: BTreeSet<NodeId> = conf.learners.iter().map(|id| NodeId(*id as u32)).collect();
-    if voters == *target && learners.is_empty() {
+    if voters == wanted.voters && learners == wanted.learners {
         return Ok(MembersChange::Done);
     }
-    let (me, mut target) = (NodeId(raw.raft.id as u32), target.clone());
+    let (me, mut target) = (NodeId(raw.raft.id as u32), wanted.voters.clone());
     if !target.contains(&me) {
         // A leader that leaves first hands over to a member that stays.
         if let Some(successor) = successor(raw, |node| target.contains(&node)) {
@@ -50,17 +54,30 @@ pub(super) fn change_towards(raw: &mut RawNode<Log>, target: &BTreeSet<NodeId>) 
         target.insert(me);
     }
     let new: Vec<NodeId> = target.difference(&voters).copied().collect();
-    let unknown: Vec<NodeId> = new.iter().copied().filter(|node| !learners.contains(node)).collect();
+    let unknown: Vec<NodeId> = new
+        .iter()
+        .chain(&wanted.learners)
+        .copied()
+        .filter(|node| !learners.contains(node) && !voters.contains(node))
+        .collect();
     if !unknown.is_empty() {
         return propose(raw, unknown.into_iter().map(|node| single(node, ConfChangeType::AddLearnerNode)).collect());
     }
-    if !new.iter().all(|node| has_caught_up(raw, *node)) {
+        let is_current = |node: NodeId| {
+        raw.raft.prs().get(u64::from(node.0)).is_some_and(|progress| progress.matched >= raw.raft.raft_log.committed)
+    };
+    let answering = target.iter().filter(|node| answers(**node) && (wanted.term.is_none() || is_current(**node))).count();
+    if answering <= target.len() / 2 || !new.iter().all(|node| has_caught_up(raw, *node)) {
         return Ok(MembersChange::Underway);
     }
-    let gone = voters.union(&learners).copied().filter(|node| !target.contains(node));
-    let changes = new.iter().map(|node| single(*node, ConfChangeType::AddNode));
-    let changes = changes.chain(gone.map(|node| single(node, ConfChangeType::RemoveNode)));
-    propose(raw, changes.collect())
+    let change = |node: &NodeId| match (target.contains(node), wanted.learners.contains(node)) {
+        (true, _) => learners.contains(node).then(|| single(*node, ConfChangeType::AddNode)),
+        (false, true) => voters.contains(node).then(|| single(*node, ConfChangeType::AddLearnerNode)),
+        (false, false) => Some(single(*node, ConfChangeType::RemoveNode)),
+    };
+    // The learners come first, so that the group has a voter after each single change.
+    let changes = Vec::from_iter(learners.iter().chain(&voters).filter_map(change));
+    if changes.is_empty() { Ok(MembersChange::Underway) } else { propose(raw, changes) }
 }
 
 /// Proposes a configuration. An empty list of changes leaves a joint configuration.

@@ -12,6 +12,8 @@ use self::Unset::{Absent, Default, Refused};
 pub(super) enum Kind {
     /// The name of a cluster.
     Cluster,
+    /// The name of a zone, or an empty text.
+    Zone,
     /// A file or folder.
     Path,
     /// An IP address and a port to bind.
@@ -91,7 +93,7 @@ impl Key {
             Kind::Namespaces(name) => format!("{name}=NAMESPACE,…"),
             Kind::Listeners => "IP:PORT=NAMESPACE,…".into(),
             Kind::Path => "PATH".into(),
-            Kind::Cluster => "NAME".into(),
+            Kind::Cluster | Kind::Zone => "NAME".into(),
             Kind::Directives => "LEVEL".into(),
             Kind::Users => "USER,…".into(),
         }
@@ -106,7 +108,7 @@ impl Key {
             }
             Kind::Number { unit, min, max } => format!("{min} to {max} {unit}"),
             Kind::Choice(words) => words.join(" or "),
-            Kind::Cluster => "1 to 64 characters of a-z, 0-9, '.', '_' and '-'".into(),
+            Kind::Cluster | Kind::Zone => "1 to 64 characters of a-z, 0-9, '.', '_' and '-'".into(),
             Kind::Path => "a path, relative to the directory of the configuration file".into(),
             Kind::Socket => "IP:PORT".into(),
             Kind::Loopback => "loopback IP:PORT, or off".into(),
@@ -192,6 +194,18 @@ pub(super) const KEYS: &[Key] = &[
          (systemctl edit duetd)",
     ),
     key(
+        "zone",
+        Kind::Zone,
+        Absent("paris"),
+        "Rack or data centre of this node. The members of a namespace spread over zones; see docs/placement.md",
+    ),
+    key(
+        "tie_breaker",
+        Kind::Choice(&["on", "off"]),
+        Default("off"),
+        "Only complete majorities: hand leadership away, and send clients to other members",
+    ),
+    key(
         "http",
         Kind::Loopback,
         Default("127.0.0.1:7401"),
@@ -201,7 +215,7 @@ pub(super) const KEYS: &[Key] = &[
         "gossip",
         Kind::Choice(&["on", "off"]),
         Default("on"),
-        "Exchange health and replication lag with other nodes, for metrics; replication does not depend on it",
+        "Exchange health, free space and load with other nodes, for placement and metrics; replication does not depend on it",
     ),
     key(
         "threads",
@@ -417,6 +431,12 @@ pub(super) const KEYS: &[Key] = &[
         number("ms", 50, 10_000),
         Default("500"),
         "Time between two gossip messages; see `gossip`",
+    ),
+    key(
+        "timing.dead_after_s",
+        number("s", 5, 31_536_000),
+        Default("1800"),
+        "Time of silence after which a node counts as dead, and other nodes get its replicas",
     ),
     key(
         "timing.request_ms",

@@ -27,7 +27,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Role};
+use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Role, Site, Zone};
 
 pub use self::{
     example::{Documented, documented, example},
@@ -47,6 +47,8 @@ pub struct Resolved {
     pub listen: SocketAddr,
     /// The address at which others reach it.
     pub advertise: String,
+    /// Its zone, and whether it is a tie-breaker.
+    pub site: Site,
     /// The data directory. The simulation does not use it.
     pub data_dir: PathBuf,
     /// The address of `/healthz`, `/readyz` and `/metrics`.
@@ -145,6 +147,8 @@ pub struct Timing {
     pub clock_drift_ms: u64,
     /// How long a read of an eventual namespace waits for writes that its session has seen.
     pub token_wait: Duration,
+    /// The time of silence after which a node counts as dead.
+    pub dead_after: Duration,
     /// The longest timeout that a request can have.
     pub request: Duration,
     /// The greatest age of a connection.
@@ -171,6 +175,7 @@ impl Resolved {
             cluster,
             listen,
             advertise: listen.to_string(),
+            site: Site::default(),
             data_dir: PathBuf::new(),
             http: None,
             tls: TlsFiles::default(),
@@ -300,6 +305,10 @@ impl Reader<'_> {
                 bytes: self.number("audit.file_bytes"),
                 count: self.number("audit.files") as u32,
             }),
+            site: Site {
+                zone: self.text("zone").ok().and_then(|text| Zone::from_label(text).ok()?),
+                tie_breaker: self.text("tie_breaker")? == "on",
+            },
             data_dir: path("data_dir")?,
             http: self.socket("http")?,
             tls: TlsFiles {
@@ -467,6 +476,7 @@ impl Reader<'_> {
             no_quorum: ms("timing.no_quorum_ms"),
             clock_drift_ms: self.number("timing.clock_drift_ms"),
             token_wait: ms("timing.token_wait_ms"),
+            dead_after: Duration::from_secs(self.number("timing.dead_after_s")),
             request: ms("timing.request_ms"),
             connection_age: Duration::from_secs(self.number("timing.connection_age_s")),
             scrub: Some(self.number("timing.scrub_s")).filter(|s| *s > 0).map(Duration::from_secs),

@@ -6,7 +6,7 @@ use std::{
     ops::Range,
 };
 
-use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, check_address, limits};
+use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Zone, check_address, limits};
 use toml::{
     Spanned,
     de::{DeString, DeValue},
@@ -68,8 +68,10 @@ pub(super) fn from_text(key: &Key, text: &str) -> Read {
 /// Reads a value that is not a list.
 fn one(kind: Kind, text: &str) -> Result<Value, String> {
     match kind {
-        _ if text.is_empty() => Err("the value is empty".into()),
+        // Kubernetes sets an empty variable for a missing label.
+        _ if text.is_empty() && !matches!(kind, Kind::Zone) => Err("the value is empty".into()),
         Kind::Cluster => ClusterName::new(text).map(Value::Cluster).map_err(|error| error.to_string()),
+        Kind::Zone => Zone::from_label(text).map(|_| Value::Text(text.to_owned())).map_err(|error| error.to_string()),
         Kind::Path | Kind::Users => Ok(Value::Text(text.to_owned())),
         Kind::Address => address(text).map(|()| Value::Text(text.to_owned())),
         Kind::Directives => directives(text).map(|()| Value::Text(text.to_owned())),

@@ -8,6 +8,7 @@ mod busy;
 mod durable;
 mod eventual;
 mod gossip;
+mod placement;
 mod requests;
 mod switch;
 mod teams;
@@ -18,6 +19,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+pub(crate) use busy::{Busy, Drivers};
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
@@ -26,23 +28,23 @@ use duet_proto::{
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_transport::Stats;
+pub(crate) use durable::Durable;
+use eventual::Convergence;
+use gossip::Gossip;
 use parking_lot::Mutex;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text},
     metrics::{counter::Counter, family::Family, gauge::Gauge, info::Info},
     registry::Registry,
 };
-use tokio::time::Instant;
-
-pub(crate) use busy::{Busy, Drivers};
-pub(crate) use durable::Durable;
-use eventual::Convergence;
-use gossip::Gossip;
 use requests::Asked;
 pub(crate) use requests::Requests;
 use switch::Switches;
 pub(crate) use teams::Teams;
+use tokio::time::Instant;
 use transport::Transport;
+
+pub(crate) use self::placement::Placement;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Replica {

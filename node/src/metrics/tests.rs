@@ -44,7 +44,12 @@ fn namespace(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 fn shown(metrics: &Metrics, status: &NodeStatus) -> String {
     let word =
         ReplicaGossip { epoch: Epoch(1), mode: Mode::Eventual, frontier: 0, digest: Digest::default(), lag_ms: 2500 };
-    let word = NodeGossip { alive: true, boot: Boot(1), namespaces: BTreeMap::from([(NamespaceId(1), word)]) };
+    let word = NodeGossip {
+        machine: None,
+        alive: true,
+        boot: Boot(1),
+        namespaces: BTreeMap::from([(NamespaceId(1), word)]),
+    };
     let seen = Seen {
         sizes: &BTreeMap::new(),
         ready: true,

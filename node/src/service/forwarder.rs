@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, ClientError, LocalNode};
-use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response};
+use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response, Zone};
 use duet_transport::{Network, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,11 +33,13 @@ impl Forwarder {
         tls: Tls,
         network: Arc<dyn Network>,
         seed: Option<u64>,
+        zone: Option<Zone>,
     ) -> Result<Forwarder, ClientError> {
         let id = node.id();
         // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
         let builder =
             Client::builder().within(id, Arc::new(InProcess(node))).tls(tls).network(network).session(false);
+        let builder = zone.into_iter().fold(builder, |builder, zone| builder.zone(zone));
         let client = seed.into_iter().fold(builder, |builder, seed| builder.seed(seed)).build()?;
         Ok(Forwarder { node: id, client, failed_read: Mutex::default() })
     }

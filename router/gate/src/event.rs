@@ -133,7 +133,20 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::SetRecording { recording, .. } => {
             ("set recording", format!("{:?}, when full {:?}", recording.requests, recording.when_full).to_lowercase())
         }
+        Admin::HoldBalance { hold } => (if *hold { "hold balance" } else { "resume balance" }, String::new()),
+        Admin::SetAutomatic { automatic, .. } => {
+            ("set placement", if *automatic { "automatic" } else { "fixed" }.into())
+        }
+        Admin::SetLeaderZone { zone, .. } => {
+            ("set leader zone", zone.as_ref().map_or("(any)".into(), ToString::to_string))
+        }
+        Admin::DrainNode { node, drain } => (if *drain { "drain node" } else { "cancel drain" }, node.to_string()),
+        Admin::ReplaceNode { node, address } => {
+            ("replace node", format!("{node}, at {}", address.as_deref().unwrap_or("the same address")))
+        }
         Admin::ListNamespaces
+        | Admin::ShowBalance
+        | Admin::ShowPlacement { .. }
         | Admin::ShowDefaultQuotas
         | Admin::ShowNamespace { .. }
         | Admin::ShowSwitch { .. }

@@ -146,6 +146,12 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::AddNode { .. }
         | Admin::RemoveNode { .. }
         | Admin::SetLevel { .. }
+        | Admin::ShowBalance
+        | Admin::HoldBalance { .. }
+        | Admin::SetAutomatic { .. }
+        | Admin::SetLeaderZone { .. }
+        | Admin::DrainNode { .. }
+        | Admin::ReplaceNode { .. }
         | Admin::ChangeRights { name: None, .. }
         | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
         Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,
@@ -153,6 +159,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         Admin::ShowNamespace { name }
         | Admin::ShowSwitch { name }
         | Admin::ShowHistory { name }
+        | Admin::ShowPlacement { name }
         | Admin::ShowSafeguards { name }
         | Admin::ShowTerms { name } => AdminNeed::Any(name),
         Admin::ChangeRights { name: Some(name), change } => match &**change {

@@ -10,13 +10,15 @@
 
 pub(crate) mod plan;
 mod records;
+mod trailing;
 mod view;
 
 pub(crate) use self::view::{namespace_info, phase};
 pub use self::{
     records::{
-        Base, BuildRecord, ClusterLevel, Counters, Electorate, EntryError, Held, Key, LastRevision, NamespaceRecord,
-        NamespaceState, NodeRecord, NodeState, Secret, StepRecord, Switch, decode, encode,
+        Base, BuildRecord, ClusterLevel, Counters, Electorate, EntryError, Extension, Held, Key, LastRevision,
+        NamespaceRecord, NamespaceState, NodePlacement, NodeRecord, NodeState, Secret, StepRecord, Switch, decode,
+        encode,
     },
     view::{Entry, View},
 };

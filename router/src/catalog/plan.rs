@@ -7,6 +7,8 @@
 
 pub(crate) mod level;
 mod members;
+pub(crate) mod nodes;
+pub(crate) mod placement;
 mod safeguards;
 mod switch;
 mod teams;
@@ -14,20 +16,17 @@ mod teams;
 use std::collections::BTreeSet;
 
 use duet_proto::{
-    Admin, Boot, Change, Compare, DiskId, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
-    NamespacePolicy, NodeId, Op, Resource, Retention, Stamp, check_address, limits, revision,
+    Admin, Change, Compare, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
+    NamespacePolicy, NodeId, NodePhase, Op, Resource, Retention, Stamp, limits, revision,
 };
-pub(crate) use members::{MembershipReport, report_membership, waits_for_others};
-use serde::{Deserialize, Serialize};
+pub(crate) use members::{MAX_EARLIER, MembershipReport, report_membership, waits_for_others};
+pub(crate) use nodes::{Registration, Started, another_disk, register};
+use serde::Serialize;
 pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_delivered, other_mode};
 
 use super::Secret;
-use crate::catalog::{
-    Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, NodeRecord, NodeState, View, encode,
-};
+use crate::catalog::{Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, View, encode};
 
-/// Replicas of a new namespace by default, if there are enough nodes.
-const DEFAULT_REPLICAS: usize = 3;
 /// Namespaces that one transaction changes, at most.
 const NAMESPACES_AT_ONCE: usize = 110;
 const _: () = assert!(9 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
@@ -63,6 +62,10 @@ pub(crate) enum Goal {
     DefaultQuotas,
     /// The safeguards of the namespace.
     Safeguards(NamespaceName),
+    /// The rules by which the namespace is placed.
+    Placement(NamespaceName),
+    /// A confirmation, once the node is removed.
+    Removed(NodeId),
     /// A confirmation, once the namespace is deleted.
     Gone(NamespaceName, NamespaceId),
     /// A confirmation.
@@ -103,6 +106,12 @@ impl Plan {
         self.compare(key.clone(), entry.map(|entry| entry.stamp)).put(key, record)
     }
 
+    /// Makes the plan exclude all others that place replicas or take nodes out of service.
+    fn exclusive(self, view: &View) -> Result<Plan, Error> {
+        let next = counters(view)?;
+        Ok(self.replace(Key::Next, Some(next), &next.record))
+    }
+
     /// Notes the revision with which a strong epoch ends.
     pub(crate) fn note_revision(self, namespace: NamespaceId, revision: u64) -> Plan {
         self.put(Key::Revision(namespace), &LastRevision { revision })
@@ -120,14 +129,27 @@ impl Plan {
 }
 
 /// Plans a request of an administrator. Some requests change nothing. `wall_ms` is the time in
-/// milliseconds since 1970.
-pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Error> {
+/// milliseconds since 1970, and the nodes in `away` do not answer.
+pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) -> Result<Plan, Error> {
+    if admin.is_placement() {
+        level::needs(view, Level::PLACEMENT, "moves of replicas")?;
+    }
     match admin {
         Admin::CreateNamespace { name, mode, replicas, members, copies } => {
-            create(view, name, *mode, *replicas, members, *copies)
+            create(view, name, *mode, *replicas, members, *copies, away)
         }
         Admin::DeleteNamespace { name } => delete(view, name),
-        Admin::SetMembers { name, members } => set_members(view, name, members),
+        Admin::SetMembers { name, members } => placement::fix_members(view, name, members),
+        Admin::SetAutomatic { name, automatic } => {
+            placement::change(view, name, |rules| rules.automatic = *automatic)
+        }
+        Admin::SetLeaderZone { name, zone } => {
+            placement::change(view, name, |rules| rules.leader_zone.clone_from(zone))
+        }
+        Admin::ShowPlacement { name } => find(view, name).map(|_| Plan::new(Goal::Placement(name.clone()))),
+        Admin::HoldBalance { hold } => placement::hold(view, *hold),
+        Admin::DrainNode { node, drain } => nodes::drain(view, *node, *drain),
+        Admin::ReplaceNode { node, address } => nodes::replace(view, *node, address.as_deref(), away),
         Admin::SetCopies { name, copies } => members::set_copies(view, name, *copies),
         Admin::SwitchMode { name, to, without } => {
             safeguards::unless_pinned(switch::request(view, name, *to, without)?, view, name)
@@ -142,8 +164,8 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::SetHistory { name, history } => set_history(view, name, *history),
         Admin::Compact { name, revision } => compact(view, name, *revision),
         Admin::ShowHistory { name } => Ok(Plan::new(Goal::History(find(view, name)?.record.id))),
-        Admin::AddNode { address } => add_node(view, address),
-        Admin::RemoveNode { node } => remove_node(view, *node),
+        Admin::AddNode { address } => nodes::add(view, address, None),
+        Admin::RemoveNode { node } => nodes::request_removal(view, *node, away),
         Admin::ChangeRights { name, change } => teams::change_rights(view, name.as_ref(), change),
         Admin::SetQuota { name, quota } => {
             teams::change_terms(view, name, |terms| NamespacePolicy { quota: **quota, ..terms })
@@ -156,6 +178,7 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64) -> Result<Plan, Err
         Admin::ShowDefaultQuotas => Ok(Plan::new(Goal::DefaultQuotas)),
         Admin::ShowTerms { name } => Ok(Plan::new(Goal::Policy(find(view, name)?.record.id))),
         Admin::ListNamespaces
+        | Admin::ShowBalance
         | Admin::ListLate { .. }
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
@@ -213,6 +236,7 @@ fn create(
     replicas: Option<u32>,
     members: &[NodeId],
     copies: u32,
+    away: &[NodeId],
 ) -> Result<Plan, Error> {
     match view.namespace(name) {
         Some(entry) if matches!(entry.record.state, NamespaceState::Deleting { .. }) => {
@@ -228,6 +252,7 @@ fn create(
     }
     let next = counters(view)?;
     check(Resource::Namespaces, user_namespaces(view) + 1, limits::NAMESPACES)?;
+    let automatic = members.is_empty() && view.cluster_level().level >= Level::PLACEMENT;
     let members = match (replicas, members) {
         (Some(n), named) if !named.is_empty() && n as usize != named.len() => {
             return Err(invalid(format!(
@@ -235,12 +260,13 @@ fn create(
                 named.len()
             )));
         }
-        (replicas, []) => choose_members(view, replicas, &[])?,
+        (replicas, []) => placement::choose_members(view, replicas, away)?,
         (_, named) => checked_members(view, named)?,
     };
     // Strong namespaces use the value after a switch.
     members::check_copies(copies, &members)?;
-    let record = NamespaceRecord::new(next.record.namespace, mode, members, copies);
+    let mut record = NamespaceRecord::new(next.record.namespace, mode, members, copies);
+    record.extension.placement.automatic = automatic;
     let after = Counters { namespace: NamespaceId(record.id.0 + 1), ..*next.record };
     let plan = Plan::new(Goal::Namespace(name.clone()));
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);
@@ -255,33 +281,6 @@ fn create(
         None => plan,
     };
     Ok(if counts || reached > 0 { plan.note_revision(record.id, reached) } else { plan })
-}
-
-/// Chooses the nodes with the fewest replicas, and among those the lowest ids. Nodes that are `away` come last, and
-/// nodes that have never started are not considered. If founders are still starting, the request must wait for
-/// them: otherwise a namespace that is created early would have fewer replicas.
-pub(crate) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]) -> Result<Vec<NodeId>, Error> {
-    let started = |node: &NodeId| view.nodes.get(node).is_some_and(|entry| entry.record.boot > Boot(0));
-    let mut nodes: Vec<_> = view.replicas().into_iter().filter(|(node, _)| started(node)).collect();
-    nodes.sort_by_key(|(node, count)| (away.contains(node), *count, *node));
-    let founders = view.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
-    let starting = founders.iter().filter(|node| !view.nodes.contains_key(*node)).count();
-    let wanted = replicas.map_or(DEFAULT_REPLICAS.min(nodes.len() + starting), |n| n as usize);
-    check(Resource::Members, wanted, limits::MEMBERS)?;
-    if wanted == 0 {
-        return Err(invalid("a namespace needs at least 1 replica".into()));
-    }
-    if wanted > nodes.len() && wanted <= nodes.len() + starting {
-        let why = format!(
-            "{wanted} replicas are requested, but {starting} of the founders have not started yet; start them, \
-             or request fewer replicas"
-        );
-        return Err(changing(&NamespaceName::system(), &why));
-    }
-    if wanted > nodes.len() {
-        return Err(invalid(format!("{wanted} replicas are requested, but only {} nodes have started", nodes.len())));
-    }
-    Ok(nodes[..wanted].iter().map(|(node, _)| *node).collect::<BTreeSet<_>>().into_iter().collect())
 }
 
 fn delete(view: &View, name: &NamespaceName) -> Result<Plan, Error> {
@@ -302,9 +301,12 @@ fn delete(view: &View, name: &NamespaceName) -> Result<Plan, Error> {
     }
 }
 
-fn set_members(view: &View, name: &NamespaceName, members: &[NodeId]) -> Result<Plan, Error> {
-    protect(name)?;
-    let entry = find(view, name)?;
+fn set_members(
+    view: &View,
+    name: &NamespaceName,
+    entry: &Entry<NamespaceRecord>,
+    members: &[NodeId],
+) -> Result<Plan, Error> {
     let to = checked_members(view, members)?;
     if let Some((node, _)) = entry.record.owed.iter().find(|(node, _)| !to.contains(node)) {
         return Err(invalid(owes(name, *node)));
@@ -331,155 +333,7 @@ fn set_members(view: &View, name: &NamespaceName, members: &[NodeId]) -> Result<
         return Ok(plan);
     }
     record.version += 1;
-    let next = counters(view)?;
-    Ok(plan.replace(Key::Next, Some(next), &next.record).replace(Key::Namespace(name.clone()), Some(entry), &record))
-}
-
-fn add_node(view: &View, address: &str) -> Result<Plan, Error> {
-    check_address(address).map_err(|error| invalid(error.to_string()))?;
-    match view.active().find(|(_, entry)| entry.record.address == address) {
-        // The id was given out and never used. The request is probably a retry.
-        Some((node, entry)) if entry.record.boot == Boot(0) => return Ok(Plan::new(Goal::Node(node))),
-        Some((node, _)) => {
-            let why = format!(
-                "node {node} already has the address {address}; if that node is lost, remove it first: duet \
-                 node remove {node}"
-            );
-            return Err(invalid(why));
-        }
-        None => {}
-    }
-    check(Resource::Nodes, view.active().count() + 1, limits::NODES)?;
-    let (next, system) = (counters(view)?, find(view, &NamespaceName::system())?);
-    let node = next.record.node;
-    let after = Counters { node: NodeId(node.0 + 1), ..*next.record };
-    let record = NodeRecord::new(address.into());
-    let members = system.record.members.iter().copied().chain([node]).collect();
-    Ok(Plan::new(Goal::Node(node))
-        .replace(Key::Next, Some(next), &after)
-        .replace(Key::Node(node), None, &record)
-        .replace(Key::Namespace(NamespaceName::system()), Some(system), &NamespaceRecord { members, ..copy(system) }))
-}
-
-fn remove_node(view: &View, node: NodeId) -> Result<Plan, Error> {
-    let entry = view.nodes.get(&node);
-    // A founder that was lost before it registered itself is still a member.
-    let founds = view.namespace(&NamespaceName::system()).is_some_and(|system| system.record.members.contains(&node));
-    let lost = || founds.then(|| NodeRecord::new(String::new())).ok_or(Error::NodeNotFound { node });
-    let record = entry.map_or_else(lost, |entry| Ok(NodeRecord::clone(&entry.record)))?;
-    if record.state == NodeState::Removed {
-        return Ok(Plan::new(Goal::Done));
-    }
-    let users = view.namespaces.iter().filter(|(name, _)| !name.is_system());
-    let (deleting, held): (Vec<_>, Vec<_>) = users
-        .filter(|(_, entry)| entry.record.involved().contains(&node))
-        .partition(|(_, entry)| is_deleted_on(entry, node));
-    if let Some((first, entry)) = held.first() {
-        let mut some = held.iter().take(5).map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-        if held.len() > 5 {
-            some += &format!(" and {} more", held.len() - 5);
-        }
-        let why = members::why_kept(first, &entry.record, node);
-        return Err(invalid(format!("node {node} is still needed by {some}: {why}")));
-    }
-    let owed = |entry: &&Entry<NamespaceRecord>| entry.record.owed.iter().any(|(owed, _)| *owed == node);
-    if let Some((name, _)) = view.namespaces.iter().find(|(_, entry)| owed(entry)) {
-        return Err(invalid(owes(name, node)));
-    }
-    let (next, system) = (counters(view)?, find(view, &NamespaceName::system())?);
-    let voters: Vec<_> = system.record.members.iter().copied().filter(|voter| *voter != node).collect();
-    if voters.is_empty() {
-        return Err(invalid(format!("node {node} is the last node of the cluster and cannot be removed")));
-    }
-    if !deleting.is_empty() {
-        // The removed node never returns, so its replicas count as deleted. One transaction may not
-        // suffice for all namespaces.
-        let some = deleting.into_iter().take(NAMESPACES_AT_ONCE);
-        return Ok(
-            some.fold(Plan::new(Goal::Again), |plan, (name, entry)| mark_deleted(plan, view, name, entry, node))
-        );
-    }
-    let record = NodeRecord { state: NodeState::Removed, ..record };
-    Ok(Plan::new(Goal::Done)
-        .replace(Key::Next, Some(next), &next.record)
-        .replace(Key::Node(node), entry, &record)
-        .replace(
-            Key::Namespace(NamespaceName::system()),
-            Some(system),
-            &NamespaceRecord { members: voters, ..copy(system) },
-        ))
-}
-
-/// A start of a node, as it is registered in the catalog.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
-    /// The address for peers and clients.
-    pub(crate) address: String,
-    /// The boot counter.
-    pub(crate) boot: Boot,
-    /// The disk.
-    pub(crate) disk: DiskId,
-}
-
-/// The state of a node's registration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Registration {
-    /// The start is registered.
-    Done,
-    /// This plan registers the start.
-    Due(Plan),
-    /// The view has no entry of this node yet.
-    Unknown,
-    /// The node may not take part, for this reason.
-    Refused(String),
-}
-
-/// Plans the registration of a node's start. The first founder also writes the catalog's own
-/// entries.
-pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[NodeId]) -> Registration {
-    let (entry, boot) = (view.nodes.get(&node), start.boot);
-    match entry.map(|entry| &*entry.record) {
-        Some(NodeRecord { state: NodeState::Removed, .. }) => {
-            let why = "this node was removed from the cluster; to join again, register a new node (duet node add) \
-                       and use its id";
-            return Registration::Refused(why.into());
-        }
-        Some(record) if record.boot > Boot(0) && record.disk != start.disk => {
-            return Registration::Refused(another_disk(node));
-        }
-        Some(record) if record.boot > boot => {
-            let why = format!(
-                "the data directory is an old copy: the cluster has seen start {} of this node, but this is \
-                 start {boot}",
-                record.boot
-            );
-            return Registration::Refused(why);
-        }
-        Some(record) if record.boot == boot && record.address == start.address => return Registration::Done,
-        None if !founders.contains(&node) => return Registration::Unknown,
-        _ => {}
-    }
-    let record = NodeRecord { address: start.address.clone(), boot, disk: start.disk, state: NodeState::Active };
-    let plan = Plan::new(Goal::Done).replace(Key::Node(node), entry, &record);
-    let name = NamespaceName::system();
-    if view.namespace(&name).is_none() {
-        let next = Counters {
-            node: NodeId(founders.iter().map(|node| node.0).max().unwrap_or_default() + 1),
-            namespace: NamespaceId::FIRST_USER,
-        };
-        let system = system_record(founders);
-        return Registration::Due(plan.replace(Key::Next, None, &next).replace(Key::Namespace(name), None, &system));
-    }
-    Registration::Due(plan)
-}
-
-/// Explains why a node with another disk may not use its previous id.
-pub(crate) fn another_disk(node: NodeId) -> String {
-    format!(
-        "the data directory is not the one that node {node} used before, so acknowledged writes could be lost. \
-         Remove the node (duet node remove {node}), register a new one (duet node add), and start it with the \
-         new id"
-    )
+    Ok(plan.exclusive(view)?.replace(Key::Namespace(name.clone()), Some(entry), &record))
 }
 
 /// Plans the report of a group's leader that the group has the members `to`.
@@ -586,7 +440,10 @@ fn checked_members(view: &View, members: &[NodeId]) -> Result<Vec<NodeId>, Error
     if distinct.is_empty() || distinct.len() < members.len() {
         return Err(invalid("list at least one member, and each member only once".into()));
     }
-    match distinct.iter().find(|node| !view.is_active(**node)) {
+    match distinct
+        .iter()
+        .find(|node| !view.is_active(**node) || view.placement_of(**node).phase == NodePhase::Leaving)
+    {
         Some(node) => Err(Error::NodeNotFound { node: *node }),
         None => Ok(distinct.into_iter().collect()),
     }

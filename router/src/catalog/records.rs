@@ -12,6 +12,8 @@
 //! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::RightsTable); that of the cluster has the catalog's id |
 //! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::NamespacePolicy) |
 //! | `g/` and the name of a namespace | [`Safeguards`](duet_proto::Safeguards) |
+//! | `p/` and the node's id, ten digits | [`NodePlacement`] |
+//! | `p/held` | nothing; the key exists while an operator holds the placement driver |
 //! | `k/secret` | [`Secret`] |
 //! | `u/level` | [`ClusterLevel`] |
 //! | `u/` and the node's id, ten digits | [`BuildRecord`] |
@@ -29,10 +31,12 @@ use bytes::Bytes;
 use duet_engine_eventual::{Frontier, Members};
 use duet_engine_strong::Answers;
 use duet_proto::{
-    BaseInfo, Boot, Build, DiskId, Epoch, Level, Mode, NamespaceId, NamespaceName, NodeId, Process, SwitchPast,
-    origin,
+    BaseInfo, Boot, Build, DiskId, Epoch, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase, Placement,
+    Process, Site, SwitchPast, origin,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::trailing;
 
 const VERSION: u8 = 2;
 
@@ -74,6 +78,15 @@ pub enum NodeState {
     Active,
     /// The node was removed.
     Removed,
+}
+
+/// The place and the phase of a node. A node with the defaults needs no entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodePlacement {
+    /// The place, as the node has reported it.
+    pub site: Site,
+    /// The phase, as an operator has set it.
+    pub phase: NodePhase,
 }
 
 /// The feature level of the cluster.
@@ -168,15 +181,24 @@ pub struct NamespaceRecord {
     pub fence_generation: u64,
     /// The latest switches, in order.
     pub history: Vec<SwitchPast>,
-    /// How often each node has returned in this eventual epoch, which gives its [`origin`]. An entry without any return ends
-    /// before this field, so that builds below feature level 4 can read it.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "if_present")]
-    pub returns: BTreeMap<NodeId, u32>,
+    /// The fields of feature level 4. If they have their defaults, the entry ends before them, and earlier builds can read it.
+    #[serde(skip_serializing_if = "Extension::is_default", with = "trailing")]
+    pub extension: Extension,
 }
 
-/// Reads a field before which an entry may end.
-fn if_present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(rest: D) -> Result<T, D::Error> {
-    Ok(T::deserialize(rest).unwrap_or_default())
+/// The fields that a namespace has from feature level 4 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extension {
+    /// How often each node has returned in this eventual epoch, which gives its [`origin`].
+    pub returns: BTreeMap<NodeId, u32>,
+    /// The rules for its members and its leader.
+    pub placement: Placement,
+}
+
+impl Extension {
+    fn is_default(&self) -> bool {
+        *self == Extension::default()
+    }
 }
 
 /// The data with which an epoch began. Every member of the base set had it.
@@ -328,7 +350,7 @@ impl NamespaceRecord {
             owed: Vec::new(),
             fence_generation: 0,
             history: Vec::new(),
-            returns: BTreeMap::new(),
+            extension: Extension::default(),
         }
     }
 
@@ -353,6 +375,15 @@ impl NamespaceRecord {
         };
         let before = self.before().iter().flat_map(|electorate| &electorate.nodes);
         self.members.iter().chain(to).chain(also).chain(before).copied().collect()
+    }
+
+    /// Returns the members that the current change leads to, or the current ones.
+    #[must_use]
+    pub fn target(&self) -> &[NodeId] {
+        match &self.state {
+            NamespaceState::Moving { to, .. } | NamespaceState::Filling { to, .. } => to,
+            _ => &self.members,
+        }
     }
 
     /// Returns the earlier sets of members whose writes some current member may lack.
@@ -409,7 +440,7 @@ impl NamespaceRecord {
     /// Returns the id under which a node stamps its writes in this eventual epoch.
     #[must_use]
     pub fn origin(&self, node: NodeId) -> NodeId {
-        origin::of(node, self.returns.get(&node).copied().unwrap_or(0))
+        origin::of(node, self.extension.returns.get(&node).copied().unwrap_or(0))
     }
 
     /// Returns the origins of these nodes.
@@ -429,7 +460,7 @@ impl NamespaceRecord {
     /// Returns whether `node` begins the epoch with its data, rather than with an empty replica.
     #[must_use]
     pub fn starts(&self, node: NodeId) -> bool {
-        self.initial.contains(&node) && !self.left.contains(&node) && !self.returns.contains_key(&node)
+        self.initial.contains(&node) && !self.left.contains(&node) && !self.extension.returns.contains_key(&node)
     }
 
     /// Returns the member that campaigns first, so that the leaders of many namespaces are spread
@@ -473,6 +504,10 @@ pub enum Key {
     DiskQuota(NamespaceId),
     /// `q/defaults`.
     DefaultQuotas,
+    /// `p/…`.
+    Placement(NodeId),
+    /// `p/held`.
+    BalanceHeld,
 }
 
 impl Key {
@@ -491,6 +526,8 @@ impl Key {
             Key::Safeguards(name) => format!("g/{name}").into(),
             Key::DiskQuota(namespace) => format!("b/{:020}", namespace.0).into(),
             Key::DefaultQuotas => Bytes::from_static(b"q/defaults"),
+            Key::Placement(node) => format!("p/{node:010}").into(),
+            Key::BalanceHeld => Bytes::from_static(b"p/held"),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -513,6 +550,8 @@ impl Key {
             ("q/", "defaults") => Key::DefaultQuotas,
             ("q/", id) => Key::Policy(id.parse().ok()?),
             ("g/", name) => Key::Safeguards(name.parse().ok()?),
+            ("p/", "held") => Key::BalanceHeld,
+            ("p/", id) => Key::Placement(id.parse().ok()?),
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),
@@ -609,7 +648,7 @@ mod tests {
                 owed: vec![(NodeId(n), Epoch(n))],
                 fence_generation: id,
                 history: Vec::new(),
-                returns: BTreeMap::new(),
+                extension: Extension::default(),
             },
         )
     }
@@ -622,7 +661,11 @@ mod tests {
 
         #[test]
         fn returns_follow_the_bytes_of_earlier_releases(old in records(), node in any::<u32>()) {
-            let new = NamespaceRecord { returns: [(NodeId(node), 2)].into(), ..old.clone() };
+            let mut new = old.clone();
+            new.extension.returns.insert(NodeId(node), 2);
+            for cut in encode(&old).len() + 1..encode(&new).len() {
+                prop_assert!(decode::<NamespaceRecord>(&encode(&new)[..cut]).is_err());
+            }
             prop_assert!(encode(&new).starts_with(&encode(&old)));
             prop_assert_eq!(decode::<NamespaceRecord>(&encode(&new)), Ok(new));
         }

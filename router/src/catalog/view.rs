@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
     DefaultQuota, History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo,
-    Phase, RightsTable, Safeguards, Stamp,
+    NodePhase, Phase, RightsTable, Safeguards, Stamp,
 };
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
@@ -15,7 +15,7 @@ use super::{
     Secret,
     records::{
         self, BuildRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord, NamespaceState,
-        NodeRecord, NodeState,
+        NodePlacement, NodeRecord, NodeState,
     },
 };
 
@@ -55,6 +55,10 @@ pub struct View {
     pub level: Option<Entry<ClusterLevel>>,
     /// The builds that nodes run.
     pub builds: OrdMap<NodeId, Entry<BuildRecord>>,
+    /// The places and phases of nodes.
+    pub placements: OrdMap<NodeId, Entry<NodePlacement>>,
+    /// Whether an operator holds the placement driver.
+    pub balance_held: bool,
     /// The rights tables. The table of the cluster has the id of the catalog's namespace.
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
@@ -129,6 +133,10 @@ impl View {
                 self.disk_quotas.insert(namespace, entry);
             }),
             Key::DefaultQuotas => read(stamp, bytes).map(|entry| self.default_quotas = Some(entry)),
+            Key::Placement(node) => read(stamp, bytes).map(|entry| {
+                self.placements.insert(node, entry);
+            }),
+            Key::BalanceHeld => read::<()>(stamp, bytes).map(|_| self.balance_held = true),
             Key::Secret => read(stamp, bytes).map(|entry| self.secret = Some(entry)),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
             Key::Build(node) => read(stamp, bytes).map(|entry| {
@@ -175,6 +183,10 @@ impl View {
                 self.disk_quotas.remove(namespace);
             }
             Key::DefaultQuotas => self.default_quotas = None,
+            Key::Placement(node) => {
+                self.placements.remove(node);
+            }
+            Key::BalanceHeld => self.balance_held = false,
             Key::Secret => self.secret = None,
             Key::Level => self.level = None,
             Key::Build(node) => {
@@ -269,6 +281,29 @@ impl View {
     #[must_use]
     pub fn is_active(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|entry| entry.record.state == NodeState::Active)
+    }
+
+    /// Returns the nodes of the cluster that have started at least once.
+    pub fn started(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.active().filter(|(_, entry)| entry.record.boot.0 > 0).map(|(node, _)| node)
+    }
+
+    /// Returns the place and the phase of a node. If its successor was removed, a replaced node counts as draining.
+    #[must_use]
+    pub fn placement_of(&self, node: NodeId) -> NodePlacement {
+        let mut placement =
+            self.placements.get(&node).map(|entry| NodePlacement::clone(&entry.record)).unwrap_or_default();
+        if matches!(placement.phase, NodePhase::ReplacedBy(successor) if !self.is_active(successor)) {
+            placement.phase = NodePhase::Draining;
+        }
+        placement
+    }
+
+    /// Returns the node that replaces this one, once it has started.
+    #[must_use]
+    pub fn successor(&self, node: NodeId) -> Option<NodeId> {
+        let NodePhase::ReplacedBy(successor) = self.placement_of(node).phase else { return None };
+        self.started().find(|started| *started == successor)
     }
 
     /// Returns how many replicas each node has or should have, without those of the catalog.

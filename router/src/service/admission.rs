@@ -26,8 +26,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-
-use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, frame};
+use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, frame, limits};
 use duet_store::{Founders, founders_batch};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -40,6 +39,7 @@ use super::{
     RouterState,
     direct_reports::DirectReport,
     reconcile::{LATER, SOON, execute},
+    survey,
     system_group::refuse,
 };
 use crate::catalog::plan::{self, Plan, Registration, Started};
@@ -79,6 +79,8 @@ enum Message {
     Load(Vec<(u32, u64)>),
     /// The sender's state in a short attempt to switch. From feature level 4 on.
     Report(Box<DirectReport>),
+    /// A message of the placement driver. From feature level 4 on.
+    Survey(survey::Message),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -180,10 +182,12 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
     let (start, mut due) = (inner.started(), Instant::now());
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
+    let mut surveys = FuturesUnordered::new();
     loop {
         let (from, message) = tokio::select! {
             biased;
             Some(_) = registering.next() => continue,
+            Some(()) = surveys.next() => continue,
             message = link.incoming.recv() => match message {
                 Some(message) => message,
                 None => return disconnected(inner),
@@ -210,6 +214,10 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
+            Ok(Message::Survey(message)) if surveys.len() < limits::NODES => {
+                surveys.push(survey::receive(inner, from, message));
+                continue;
+            }
             Ok(Message::Report(report)) => {
                 inner.direct_reports.note(from, *report);
                 continue;
@@ -224,6 +232,11 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
 /// Returns the message with a report for another member.
 pub(super) fn encode_report(report: DirectReport) -> Bytes {
     frame::encode(&Message::Report(Box::new(report)))
+}
+
+/// Returns the bytes of a message of the placement driver.
+pub(super) fn encode_survey(message: survey::Message) -> Bytes {
+    frame::encode(&Message::Survey(message))
 }
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as

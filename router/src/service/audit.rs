@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duet_gate::{describe, escaped, lines};
 use duet_proto::{
-    Admin, Error, Level, Mutation, Op, Requester,
+    Admin, Error, Level, Mutation, NamespaceName, Op, Requester,
     audit::{self, AuditEvent},
     planted_bug,
 };
@@ -16,14 +16,14 @@ use crate::catalog::{Key, View, plan::Plan};
 
 /// The pause between two transactions with refusals.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The refusals in one transaction.
-const REFUSALS: usize = 256;
+/// The entries in one transaction.
+pub(super) const ENTRIES_AT_ONCE: usize = 256;
 
 impl RouterState {
     /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
     /// client. Without one, this node takes a step of its own.
     pub(super) fn audited(&self, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
-        let (mut op, view) = (plan.transaction()?, self.view());
+        let (op, view) = (plan.transaction()?, self.view());
         planted_bug!(
             self,
             ChangesWithoutEntry,
@@ -31,11 +31,11 @@ impl RouterState {
                 return Some(op);
             }
         );
-        let Op::Transaction { then, .. } = &mut op else { return Some(op) };
-        if view.cluster_level().level < Level::TEAMS {
+
+        if !exists(&view) {
             return Some(op);
         }
-        let mut event = match asked {
+        let event = match asked {
             Some((requester, admin)) => {
                 let (action, detail) = describe(admin);
                 // The deletion of a cluster's user also changes the rights tables of namespaces.
@@ -47,10 +47,7 @@ impl RouterState {
             }
             None => self.own_step(&view, plan),
         };
-        let mut keys = plan.keys().map(|key| escaped(key));
-        (event.key, event.more_keys) = (keys.next(), keys.map(|key| (key, None)).collect());
-        then.push(Mutation::put(audit::HEAD, lines(&[event])));
-        Some(op)
+        with_entry(plan, event)
     }
 
     fn own_step(&self, view: &View, plan: &Plan) -> AuditEvent {
@@ -64,13 +61,48 @@ impl RouterState {
     }
 }
 
+/// Returns whether the feature level of the cluster has an audit log.
+pub(super) fn exists(view: &View) -> bool {
+    view.cluster_level().level >= Level::TEAMS
+}
+
+/// Returns the entry for a decision of this node.
+pub(super) fn own_event(
+    inner: &RouterState,
+    name: Option<&NamespaceName>,
+    action: &str,
+    detail: String,
+) -> AuditEvent {
+    AuditEvent { detail: Some(detail), ..inner.gate.event(&Requester::node(inner.config.me), name, action) }
+}
+
+/// Executes a plan together with its entry. Returns whether it has changed the catalog.
+pub(super) async fn execute_as(inner: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
+    let Some(op) = with_entry(plan, event) else { return Ok(false) };
+    inner.commit(op, Instant::now() + PLAN_TIMEOUT).await
+}
+
+/// Returns a transaction that only appends entries.
+pub(super) fn entries(events: &[AuditEvent]) -> Op {
+    let then = vec![Mutation::put(audit::HEAD, lines(events))];
+    Op::Transaction { compares: Vec::new(), then, otherwise: Vec::new(), reads: Vec::new() }
+}
+
+fn with_entry(plan: &Plan, mut event: AuditEvent) -> Option<Op> {
+    let (mut op, mut keys) = (plan.transaction()?, plan.keys().map(|key| escaped(key)));
+    (event.key, event.more_keys) = (keys.next(), keys.map(|key| (key, None)).collect());
+    if let Op::Transaction { then, .. } = &mut op {
+        then.push(Mutation::put(audit::HEAD, lines(&[event])));
+    }
+    Some(op)
+}
+
 /// Appends the refusals of this node's gate to the log. Runs until the router ends.
 pub(super) async fn write_refusals(inner: &RouterState) -> Error {
     loop {
-        for events in inner.gate.refusals().await.chunks(REFUSALS) {
-            let then = vec![Mutation::put(audit::HEAD, lines(events))];
-            let op = Op::Transaction { compares: Vec::new(), then, otherwise: Vec::new(), reads: Vec::new() };
-            while inner.view().cluster_level().level >= Level::TEAMS {
+        for events in inner.gate.refusals().await.chunks(ENTRIES_AT_ONCE) {
+            let op = entries(events);
+            while exists(&inner.view()) {
                 let written = inner.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
                 sleep(PAUSE).await;
                 match written {

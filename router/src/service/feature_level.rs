@@ -50,7 +50,7 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         let record = BuildRecord { process, build: inner.config.build.clone(), ready };
         let leads = || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST)?.leader;
         let step = match plan::level::report_build(&view, me, &record) {
-            Some(plan) => Some(plan),
+            Some(plan) => Some(plan::nodes::with_site(plan, &view, me, &inner.config.site)),
             // A process with a copy of this disk may have registered its address before it was
             // refused.
             None if has_other_address(inner, &view) => match plan::register(&view, me, &inner.started(), &[]) {

@@ -25,6 +25,14 @@ pub struct Metrics {
     pub late_brought: u64,
     /// Late writes that the namespace no longer accepted.
     pub late_refused: u64,
+    /// Moves of replicas that the placement driver has begun on this node.
+    pub replica_moves: u64,
+    /// Transfers of leadership that it has asked for.
+    pub leader_moves: u64,
+    /// Replicas that should move but cannot, while the driver runs on this node.
+    pub blocked_moves: u64,
+    /// Nodes that are silent now.
+    pub silent_nodes: u64,
 }
 
 impl Metrics {

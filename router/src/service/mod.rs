@@ -10,6 +10,9 @@
 //! | `reconcile` | makes the local replicas match the catalog |
 //! | `direct_reports` | the reports between distant members during a switch |
 //! | `system_group` | the catalog's own replica on this node |
+//! | `voters` | the members of the catalog's group, and the end of a node's removal |
+//! | `monitor`, `survey` | the facts about nodes and replicas, for the planner |
+//! | `placement_driver`, `tie_breaker` | move replicas and leaders |
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `feature_level` | this node's part in raising the feature level |
 //! | `audit` | the entries of the audit log that the catalog gets |
@@ -27,16 +30,21 @@ mod dispatch;
 mod feature_level;
 mod local_view;
 mod metrics;
+mod monitor;
 mod past;
+mod placement_driver;
 mod reconcile;
 mod reservations;
 mod router;
 mod sessions;
 mod state;
 mod storage;
+mod survey;
 mod switch_status;
 mod system_group;
+mod tie_breaker;
 mod timestamps;
+mod voters;
 mod watch;
 mod write_ids;
 
@@ -50,6 +58,7 @@ use self::timestamps::TimestampRequest;
 pub use self::{
     admission::PeerLink,
     metrics::Metrics,
+    monitor::Sensors,
     router::{Config, Founder, Router},
 };
 
@@ -78,5 +87,9 @@ async fn run(
         error = feature_level::run(&inner) => error,
         error = timestamps::serve(&inner, requests) => error,
         error = audit::write_refusals(&inner) => error,
+        error = monitor::run(&inner) => error,
+        error = voters::run(&inner) => error,
+        error = placement_driver::run(&inner) => error,
+        error = tie_breaker::run(&inner) => error,
     }
 }

@@ -139,9 +139,9 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
                 (id, track, result)
             });
         }
-        let pause = if system_group::update_voters(inner).await { LATER } else { SOON };
+
         let has_room = steps.len() < MAX_STEPS;
-        let wake = queue.next().filter(|_| has_room).map_or(now + pause, |at| at.min(now + pause));
+        let wake = queue.next().filter(|_| has_room).map_or(now + LATER, |at| at.min(now + LATER));
         tokio::select! {
             biased;
             () = inner.work.notified() => {}

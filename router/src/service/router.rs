@@ -1,15 +1,14 @@
 //! The public interface of the router: requests by namespace name, administration, and status.
 
-use crate::catalog::Secret;
-use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, DiskId, Error, Level, NamespaceId,
-    NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeInfo, Process, Requester, Response, RoundTrips,
-    Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
+    NamespaceInfo, NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response,
+    RoundTrips, Site, Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -17,8 +16,8 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Metrics, PeerLink, RouterState};
-use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
+use super::{Metrics, PeerLink, RouterState, Sensors, monitor, placement_driver, tie_breaker};
+use crate::catalog::{Entry, NamespaceRecord, Secret, View, namespace_info, phase, plan};
 
 /// One of the nodes with which the cluster begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +43,10 @@ pub struct Config {
     /// on every node. A node that is not in the list joins the cluster and needs an id from the
     /// catalog (`AddNode`).
     pub founders: Vec<Founder>,
+    /// The place of this node.
+    pub site: Site,
+    /// The time of silence after which the replicas of a node are replaced.
+    pub dead_after: Duration,
     /// The largest value that is accepted, in bytes.
     pub value_max: usize,
     /// The build of this program.
@@ -99,9 +102,15 @@ impl Router {
         (Router { inner }, task)
     }
 
-    /// Tells the router how to find out to which nodes this one is connected. New namespaces avoid the others.
-    pub fn set_connected(&self, connected: impl Fn() -> Vec<NodeId> + Send + Sync + 'static) {
-        let _ = self.inner.connected.set(Box::new(connected));
+    /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
+    pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
+        let _ = self.inner.monitor.sensors.set(Box::new(sensors));
+    }
+
+    /// Returns all nodes that have started, as this one sees them.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeFacts> {
+        monitor::describe(&self.inner, &monitor::nodes(&self.inner, &self.view()))
     }
 
     /// Executes an operation on the data of a namespace. [`NamespaceName::SYSTEM`] can be read like
@@ -142,6 +151,9 @@ impl Router {
         }
         if request.op.is_write() {
             plan::protect(&request.namespace)?;
+        }
+        if self.inner.config.site.tie_breaker {
+            tie_breaker::redirect(&self.inner, request)?;
         }
         self.inner.dispatch(request, constraint, deadline).await
     }
@@ -205,6 +217,9 @@ impl Router {
                 let event = || duet_proto::audit::AuditEvent { detail, ..gate.event(requester, None, action) };
                 gate.note(requester, None, "ok", event);
                 return Ok(Response::Done);
+            }
+            Admin::ShowBalance => {
+                return Ok(Response::Balance(placement_driver::show(&self.inner, deadline).await?.into()));
             }
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
@@ -344,8 +359,8 @@ impl Router {
         let me = self.inner.config.me;
         let why = format!(
             "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
-             earlier copy of its disk, or it has lost writes that it had confirmed. Remove the node (duet node remove {me}), \
-             register a new one (duet node add), and start it with the new id and an empty data directory"
+             earlier copy of its disk, or it has lost writes that it had confirmed. Replace the node (duet node replace {me}), \
+             and start it with the new id and an empty data directory"
         );
         super::system_group::refuse(&self.inner, why).await
     }

@@ -1,10 +1,9 @@
 //! The state of a running router, and its changes of the catalog.
 
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -14,8 +13,8 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy, Refresh};
 use duet_proto::{
-    Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Requester,
-    Response, Try, planted_bug,
+    Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Phase,
+    Requester, Response, Try, planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use parking_lot::Mutex;
@@ -25,16 +24,27 @@ use tokio::{
 };
 
 use super::{
-    Config, Founder, Metrics, direct_reports::DirectReports, local_view::LocalView, reconcile::EngineError,
-    reservations::QuotaReservations, storage::Meters, timestamps::TimestampRequest, write_ids::WriteIds,
+    Config, Founder, Metrics,
+    direct_reports::DirectReports,
+    local_view::LocalView,
+    monitor::{self, Monitor},
+    reconcile::EngineError,
+    reservations::QuotaReservations,
+    storage::Meters,
+    survey::Surveys,
+    timestamps::TimestampRequest,
+    voters,
+    write_ids::WriteIds,
 };
 use crate::catalog::{
-    Key, NodeState, View, namespace_info,
+    Key, NamespaceRecord, NodeState, View, namespace_info, phase,
     plan::{self, Goal, Plan, Started},
 };
 
 /// Pause before a write of unknown outcome is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The time in which a new cluster reaches the feature level of its build.
+const FIRST_LEVELS: Duration = Duration::from_secs(3);
 
 pub(crate) struct RouterState {
     pub(crate) config: Config,
@@ -64,15 +74,12 @@ pub(crate) struct RouterState {
     pub(super) timestamp_requests: mpsc::UnboundedSender<TimestampRequest>,
     /// Held during a change of the catalog. Two changes from one node would only make each other's
     /// compares fail.
-    admin: tokio::sync::Mutex<()>,
+    pub(super) admin: tokio::sync::Mutex<()>,
     /// Held before that by the administrators of namespaces, so that one of the cluster waits for one of them at most.
     tenants: tokio::sync::Mutex<()>,
-    /// Returns the nodes to which this one is connected.
-    pub(super) connected: OnceLock<Connected>,
+    pub(super) monitor: Monitor,
+    pub(super) surveys: Surveys,
 }
-
-/// Returns the nodes to which this one is connected.
-pub(super) type Connected = Box<dyn Fn() -> Vec<NodeId> + Send + Sync>;
 
 impl RouterState {
     pub(super) fn new(
@@ -113,7 +120,8 @@ impl RouterState {
             registered: watch::Sender::new(false),
             level: AtomicU32::new(0),
             admin: tokio::sync::Mutex::default(),
-            connected: OnceLock::new(),
+            monitor: Monitor::default(),
+            surveys: Surveys::new(&link.out),
         }
     }
 
@@ -165,6 +173,7 @@ impl RouterState {
         deadline: Instant,
     ) -> Result<Goal, Error> {
         planted_bug!(self, ChangesByName, id = None);
+        self.await_own_work(admin, deadline).await;
         let turn = async {
             let tenant = if requester.rules_cluster() { None } else { Some(self.tenants.lock().await) };
             (tenant, self.admin.lock().await)
@@ -176,16 +185,19 @@ impl RouterState {
         // request.
         let mut fresh = false;
         loop {
-            let (admin, view) = (self.with_members(admin), self.view());
-            let planned = match admin.namespace() {
+            let view = self.view();
+            let mut planned = match admin.namespace() {
                 Some(name) if id.is_some() && view.id(name) != id => {
                     Err(Error::NamespaceNotFound { name: name.clone() })
                 }
-                _ => plan::plan(&view, &admin, self.clock.now_ms()),
+                _ => plan::plan(&view, admin, self.clock.now_ms(), &monitor::away(self, &view)),
             };
+            if let Admin::RemoveNode { node } = admin {
+                planted_bug!(self, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
+            }
             match planned {
                 Ok(plan) => {
-                    let done = match self.audited(&plan, Some((requester, &admin))) {
+                    let done = match self.audited(&plan, Some((requester, admin))) {
                         Some(op) => self.commit(op, deadline).await?,
                         None => fresh,
                     };
@@ -201,24 +213,30 @@ impl RouterState {
         }
     }
 
-    /// Chooses the members of a new namespace, if the request names none. A node without a connection may be dead, so it is
-    /// chosen last.
-    fn with_members<'a>(&self, admin: &'a Admin) -> Cow<'a, Admin> {
-        let Some(connected) = self.connected.get() else { return Cow::Borrowed(admin) };
-        let Admin::CreateNamespace { replicas, members, .. } = admin else { return Cow::Borrowed(admin) };
-        let (view, connected) = (self.view(), connected());
-        let here = |node: &NodeId| *node == self.config.me || connected.contains(node);
-        let away: Vec<NodeId> = view.nodes.keys().copied().filter(|node| !here(node)).collect();
-        if !members.is_empty() || away.is_empty() {
-            return Cow::Borrowed(admin);
+    /// Lets a request wait for work that the cluster does by itself, for at most half of its time.
+    async fn await_own_work(&self, admin: &Admin, deadline: Instant) {
+        let (now, half) = (Instant::now(), deadline.saturating_duration_since(Instant::now()) / 2);
+        match admin {
+            // Otherwise the first namespace of a new cluster could have fixed members, and ignore zones.
+            Admin::CreateNamespace { members, .. }
+                if members.is_empty() && self.config.build.supports(Level::PLACEMENT) =>
+            {
+                let is_settled = |view: &View| {
+                    view.namespaces.len() > 1
+                        || view.cluster_level().held
+                        || view.cluster_level().level >= Level::PLACEMENT
+                };
+                self.local_view.until(now + half.min(FIRST_LEVELS + 10 * self.catalog_margin()), is_settled).await;
+            }
+            Admin::SwitchMode { name, .. } => {
+                let is_moved =
+                    |record: &NamespaceRecord| record.extension.placement.automatic && phase(record) == Phase::Moving;
+                self.local_view
+                    .until(now + half, |view| !view.namespace(name).is_some_and(|entry| is_moved(&entry.record)))
+                    .await;
+            }
+            _ => {}
         }
-        // The plan reports why there is no choice.
-        let Ok(chosen) = plan::choose_members(&view, *replicas, &away) else { return Cow::Borrowed(admin) };
-        let mut admin = admin.clone();
-        if let Admin::CreateNamespace { members, .. } = &mut admin {
-            *members = chosen;
-        }
-        Cow::Owned(admin)
     }
 
     /// Executes a plan of the reconciler. Returns false if the view was behind.
@@ -287,6 +305,11 @@ impl RouterState {
             Goal::Policy(id) => Ok(Response::Policy(Box::new(view.namespace_policy(id)))),
             Goal::DefaultQuotas => Ok(Response::DefaultQuotas(view.defaults().to_vec())),
             Goal::Safeguards(name) => Ok(Response::Safeguards(view.safeguards_of(&name))),
+            Goal::Placement(name) => view
+                .namespace(&name)
+                .map(|entry| Response::Placement(entry.record.extension.placement.clone()))
+                .ok_or(Error::NamespaceNotFound { name }),
+            Goal::Removed(node) => voters::await_removal(self, node, deadline).await.map(|()| Response::Done),
             Goal::Node(node) => {
                 let found = view.node_infos().into_iter().find(|info| info.id == node);
                 found.map(Response::Node).ok_or(Error::NodeNotFound { node })
@@ -335,6 +358,9 @@ impl RouterState {
                 addresses.push(address.clone());
             }
         }
+        // A node whose successor runs at its address can no longer be reached there.
+        let address = |node: &NodeId| view.nodes.get(node).map(|entry| &entry.record.address);
+        peers.retain(|node, _| view.successor(*node).is_none_or(|successor| address(&successor) != address(node)));
         peers.remove(&self.config.me);
         peers
     }

@@ -116,7 +116,8 @@ impl RouterState {
         self.off_thread(move |strong| read(strong).inspect(|_| drop(turn))).await
     }
 
-    async fn off_thread<T: Send + 'static>(
+    /// Runs long work beside the threads that serve requests, except in a simulation.
+    pub(super) async fn off_thread<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Error> {

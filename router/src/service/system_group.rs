@@ -1,9 +1,7 @@
 //! The catalog's own replica: this node's part in the system group.
 
-use std::collections::BTreeSet;
-
-use duet_engine_strong::{GroupError, GroupSpec, MembersChange};
-use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId};
+use duet_engine_strong::{GroupError, GroupSpec};
+use duet_proto::{Epoch, Error, NamespaceId, NamespaceName};
 use duet_store::{Founders, refusal_batch};
 use tokio::time::{Instant, sleep};
 
@@ -105,28 +103,4 @@ pub(super) async fn campaign_for_catalog(inner: &RouterState, track: &mut Track)
     }
     inner.strong.campaign(NamespaceId::SYSTEM, Epoch::FIRST).await?;
     Ok(false)
-}
-
-/// Makes the nodes of the cluster the voters of the system group, if this node leads it. Nodes that
-/// have never started are left out, because the others would wait for them. Returns whether there
-/// is nothing more to do.
-pub(super) async fn update_voters(inner: &RouterState) -> bool {
-    let view = inner.view();
-    let (Some(group), Some(entry)) =
-        (inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST), view.namespace(&NamespaceName::system()))
-    else {
-        return true;
-    };
-    // Founders without an entry are about to register themselves.
-    let started = |node: &NodeId| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0));
-    let voters: BTreeSet<_> = entry.record.members.iter().copied().filter(started).collect();
-    let done = group.voters == voters && group.learners.is_empty();
-    if done || group.leader != Some(inner.config.me) {
-        return true;
-    }
-    let step = inner.strong.set_members(NamespaceId::SYSTEM, Epoch::FIRST, voters).await;
-    if let Err(error) = &step {
-        tracing::debug!(%error, "cannot change the members of the catalog's group yet");
-    }
-    matches!(step, Ok(MembersChange::Done))
 }

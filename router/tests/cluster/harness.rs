@@ -148,6 +148,8 @@ impl Cluster {
             start: start.clone(),
             address: address(id),
             founders: self.founders.clone(),
+            site: Default::default(),
+            dead_after: Duration::from_secs(1800),
             value_max: limits::VALUE_DEFAULT,
             build: Build::new("test"),
             process: Process { boot: start.boot, word: self.bought },

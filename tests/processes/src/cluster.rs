@@ -93,6 +93,16 @@ struct Process {
     child: Option<Child>,
 }
 
+impl Process {
+    /// Reserves the ports of a node. Also returns its address.
+    fn on(host: Host) -> Result<(Process, SocketAddr)> {
+        let ports = [Port::claim()?, Port::claim()?];
+        let address = SocketAddr::new(host.address, ports[0].number());
+        let http = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), ports[1].number());
+        Ok((Process { host, http, _ports: ports, child: None }, address))
+    }
+}
+
 impl Cluster {
     /// Starts all nodes, and waits until they are ready.
     ///
@@ -124,11 +134,9 @@ impl Cluster {
         fs::write(cluster.path("ca.pem"), cluster.authority.cert())?;
         cluster.certify_client("ops", Role::Admin)?;
         for (id, host) in (1..).zip(layout.hosts) {
-            let ports = [Port::claim()?, Port::claim()?];
-            let address = SocketAddr::new(host.address, ports[0].number());
-            let http = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), ports[1].number());
+            let (process, address) = Process::on(host)?;
             cluster.founders.insert(id, address);
-            cluster.nodes.insert(id, Process { host, http, _ports: ports, child: None });
+            cluster.nodes.insert(id, process);
         }
         for id in cluster.ids() {
             cluster.configure(id)?;
@@ -152,6 +160,19 @@ impl Cluster {
     pub fn replace(&mut self, removed: u32) -> Result<u32> {
         let process = self.nodes.remove(&removed).context("no such node")?;
         let address = self.founders.remove(&removed).context("no founder")?;
+        self.join(process, address)
+    }
+
+    /// Registers and starts a further node. Returns its id.
+    ///
+    /// # Errors
+    /// If the cluster refuses the node, or the node does not become ready.
+    pub fn grow(&mut self, host: Host) -> Result<u32> {
+        let (process, address) = Process::on(host)?;
+        self.join(process, address)
+    }
+
+    fn join(&mut self, process: Process, address: SocketAddr) -> Result<u32> {
         let added = self.duet(None, &["--timeout", "60s", "node", "add", &address.to_string()])?.output()?;
         let id = String::from_utf8_lossy(&added.stdout).trim().parse().with_context(|| format!("{added:?}"))?;
         self.nodes.insert(id, process);

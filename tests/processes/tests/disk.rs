@@ -95,7 +95,7 @@ async fn a_single_node_reaches_its_reserve() -> Result<()> {
 /// itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_namespace_frees_space() -> Result<()> {
-    let disk = Disk::mount(DISK)?;
+    let disk = Disk::mount(DISK + 128)?;
     // RocksDB still writes tables when the disk fills up, and again when the namespace is deleted.
     let reserve = 3 * RESERVE;
     let mut layout = layout(1, &[&disk]);

@@ -21,6 +21,7 @@ mod http;
 mod kubernetes;
 mod packaging;
 mod partitions;
+mod placement;
 mod programs;
 mod refusals;
 mod released;

@@ -116,6 +116,7 @@ async fn show(data: &Path, globals: &Globals, nodes: &mut Playground) -> Result<
 fn admin(globals: &Globals, nodes: &Playground) -> Globals {
     let file = |name: &str| Some(nodes.dir().join(name));
     Globals {
+        zone: None,
         endpoints: nodes.summary().endpoints,
         cacert: file("ca.pem"),
         cert: file("admin.pem"),

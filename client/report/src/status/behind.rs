@@ -85,7 +85,8 @@ fn distance(own: &Position, other: &Position) -> u64 {
     other.iter().map(|(of, at)| at.saturating_sub(own.get(of).copied().unwrap_or(0))).max().unwrap_or(0)
 }
 
-fn is_far(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
+/// Returns whether a replica is far behind another one.
+pub(crate) fn is_far(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
     let (distance, far) =
         (distance(&position(own), &position(other)), if own.eventual.is_some() { MILLIS } else { ENTRIES });
     distance >= far || distance > 0 && own.keys.abs_diff(other.keys) > other.keys / KEYS_PART

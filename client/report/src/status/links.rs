@@ -50,7 +50,7 @@ impl Report {
         }
         for ((node, why), by) in refused {
             self.problems.push(format!(
-                "node {node} is refused by {}: {why}; register a new node in its place (duet node add)",
+                "node {node} is refused by {}: {why}; register a new node in its place (duet node replace {node})",
                 nodes(&by)
             ));
         }

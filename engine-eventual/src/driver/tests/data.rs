@@ -344,3 +344,27 @@ async fn a_damaged_record_is_found_by_a_reader_and_replaced() {
     let unknown = EpochId { namespace: NamespaceId(9), epoch: E1 };
     assert_eq!(cluster.handle(2).scrub(unknown).await, Err(EventualReplicaError::Unknown(unknown)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn digests_that_differ_for_long_start_anti_entropy() {
+        // Each round replaces what the test has put on the board, so no round may coincide with a beat.
+    let gossip = crate::GossipConfig { interval: Duration::from_millis(9973), ..crate::GossipConfig::new("test") };
+    let cluster = Cluster::start(&[1, 2], |config| config.gossip = Some(gossip.clone()));
+    cluster.found(1, &[1, 2], 1).await;
+    cluster.put(1, "k", "v").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let sessions = async || cluster.status(1).await.eventual.unwrap().counters.sessions;
+    let (board, before) = (cluster.handle(1).board, sessions().await);
+    for (seconds, differs, expected) in [(10, true, 0), (20, false, 0), (20, true, 1)] {
+        let mut namespaces = board.own_state().clone();
+        namespaces.values_mut().for_each(|replica| replica.digest.0 ^= u128::from(differs));
+        for _ in 0..1000 * seconds {
+            board.alive().insert(
+                NodeId(2),
+                crate::NodeGossip { alive: true, namespaces: namespaces.clone(), ..Default::default() },
+            );
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(sessions().await - before, expected, "after {seconds} s");
+    }
+}

@@ -1,14 +1,11 @@
 //! Leadership, members, the quorum, and the sleep of idle groups.
 
-use std::collections::BTreeSet;
-
 use duet_proto::{NodeId, QuorumView};
-
 use tokio::time::Instant;
 
 use super::{Group, StepContext, notify_members};
 use crate::{
-    Config, GroupError, MembersChange,
+    Config, GroupError, MembersChange, Membership,
     core::{members, peers::Peers, wire::Item},
 };
 
@@ -20,15 +17,18 @@ impl Group {
     /// Takes the next step towards these members.
     pub(crate) fn set_members(
         &mut self,
-        target: &BTreeSet<NodeId>,
+        target: &Membership,
         cx: &mut StepContext<'_>,
     ) -> Result<MembersChange, GroupError> {
-        if target.is_empty() {
+        if target.voters.is_empty() {
             return Err(GroupError::Invalid { why: "a group needs at least 1 voter".into() });
         }
         self.must_lead()?;
+        if target.term.is_some_and(|term| term != self.raw.raft.term) {
+            return Err(GroupError::Busy { why: "there was an election".into() });
+        }
         self.wake(cx, false);
-        members::change_towards(&mut self.raw, target)
+        members::change_towards(&mut self.raw, target, |node| cx.peers.was_heard(node, cx.now, cx.config.doubt_after))
     }
 
     pub(crate) fn campaign(&mut self, cx: &mut StepContext<'_>) -> Result<(), GroupError> {
@@ -149,6 +149,20 @@ impl Group {
         let Some(leader) = self.leader().filter(|leader| *leader != self.node) else { return };
         if !self.miss_leader(cx) && tell_leader {
             cx.out.push(leader, self.id, &Item::Wake);
+        }
+    }
+
+    /// Lets a learner that hears no leader wake the voters. A voter does that with its campaign, but a learner has none. It
+    /// would wait forever after a short restart, while the group sleeps.
+    pub(super) fn seek_leader(&mut self, cx: &mut StepContext<'_>) {
+        if !self.raw.raft.pass_election_timeout() || !self.conf().learners.contains(&self.raw.raft.id) {
+            return;
+        }
+        let term = self.raw.raft.term;
+        self.raw.raft.become_follower(term, 0);
+        self.election.draw(&mut self.raw, cx.config);
+        for voter in &self.conf().voters {
+            cx.out.push(NodeId(*voter as u32), self.id, &Item::Wake);
         }
     }
 

@@ -21,7 +21,11 @@ impl Script {
     fn join(&mut self, id: u32) {
         self.create(id, &[]);
         let voters: BTreeSet<_> = [1, id].map(NodeId).into();
-        self.command(1, |reply| Command::SetMembers { id: ID, voters, reply });
+        self.command(1, |reply| Command::SetMembers {
+            id: ID,
+            target: crate::Membership { voters, ..Default::default() },
+            reply,
+        });
     }
 
     /// Lets every node take two steps without any delivery.

@@ -19,7 +19,11 @@ impl Script {
         let mut seen = 0;
         for turn in 0..400 {
             let voters = after.clone();
-            self.command(1, |reply| Command::SetMembers { id: ID, voters, reply });
+            self.command(1, |reply| Command::SetMembers {
+                id: ID,
+                target: crate::Membership { voters, ..Default::default() },
+                reply,
+            });
             for id in self.ids().into_iter().filter(|id| *id != 2 || turn % pace == 0) {
                 self.step(id, &mut String::new());
                 while self.persist(id, &mut String::new()) {

@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_engine_eventual::{Change, Frontier};
 use duet_proto::{Error, Level, Mode, NamespaceName, NodeId, limits};
 
-use super::{Goal, Plan, changing, copy, counters, find, invalid, protect};
+use super::{Goal, Plan, changing, copy, find, invalid, protect};
 use crate::catalog::{Electorate, Entry, Key, NamespaceRecord, NamespaceState, View};
 
 /// Earlier sets of members for which a change may wait at the same time.
-const MAX_EARLIER: usize = 8;
+pub(crate) const MAX_EARLIER: usize = 8;
 
 /// The durable state of a replica, as far as changes of the members depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,8 +155,7 @@ fn retarget(
         let dropped = &entry.record.involved() - &record.involved();
         leave(&mut record, dropped);
     }
-    let next = counters(view)?;
-    Ok(plan.replace(Key::Next, Some(next), &next.record).replace(Key::Namespace(name.clone()), Some(entry), &record))
+    Ok(plan.exclusive(view)?.replace(Key::Namespace(name.clone()), Some(entry), &record))
 }
 
 /// Gives a former member a new origin. With the old one, it would continue its own writes from the copy of another member.
@@ -169,11 +168,11 @@ fn readmit(view: &View, name: &NamespaceName, record: &mut NamespaceRecord, node
     if record.involved().contains(&node) {
         return refuse("it can return once the current change of members is complete");
     }
-    if record.returns.values().sum::<u32>() >= limits::RETURNS {
+    if record.extension.returns.values().sum::<u32>() >= limits::RETURNS {
         return refuse(&format!("after {} returns, switch the namespace to strong and back first", limits::RETURNS));
     }
     record.left.retain(|left| *left != node);
-    *record.returns.entry(node).or_default() += 1;
+    *record.extension.returns.entry(node).or_default() += 1;
     Ok(())
 }
 
@@ -333,7 +332,7 @@ pub(super) fn give_up(record: &mut NamespaceRecord, node: NodeId) -> bool {
 /// Explains why a namespace still needs a node, and what an administrator can do about it.
 pub(super) fn why_kept(name: &NamespaceName, record: &NamespaceRecord, node: NodeId) -> String {
     if target(record).nodes.contains(&node) {
-        format!("choose other members for {name} first: duet ns members {name} …")
+        format!("move its replicas first (duet node drain {node}), or choose other members: duet ns members {name} …")
     } else if !record.involved().contains(&node) {
         format!("{name} does not wait for node {node}")
     } else if record.mode == Mode::Strong {

@@ -466,7 +466,7 @@ fn activated(
     record.epoch = Epoch(record.epoch.0 + 1);
     record.initial = record.members.clone();
     record.left = apart;
-    record.returns.clear();
+    record.extension.returns.clear();
     record.base = Some(Base { keep_tombstones: !record.owed.is_empty(), ..base });
     record
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{Epoch, Hlc, InvalidName};
+use duet_proto::{Boot, DiskId, Epoch, Hlc, InvalidName};
 use proptest::prelude::*;
 
-use super::*;
+use super::{placement::choose_members, *};
 use crate::catalog::ClusterLevel;
 
 /// The data of the system group.
@@ -67,7 +67,7 @@ impl Store {
 
     pub(super) fn admin(&mut self, admin: &Admin) -> Result<Goal, Error> {
         loop {
-            let plan = plan(&self.view(), admin, 0)?;
+            let plan = plan(&self.view(), admin, 0, &[])?;
             assert!(self.commit(&plan), "the view is fresh");
             if plan.goal != Goal::Again {
                 return Ok(plan.goal);
@@ -188,7 +188,7 @@ fn steps() -> impl Strategy<Value = Step> {
 
 fn planned(view: &View, step: &Step) -> Option<Plan> {
     match step {
-        Step::Admin(admin) => plan(view, admin, 0).ok(),
+        Step::Admin(admin) => plan(view, admin, 0, &[]).ok(),
         Step::Start(node) => {
             let id = NodeId(*node);
             let boot = view.nodes.get(&id).map_or(1, |entry| entry.record.boot.0 + 1);
@@ -283,7 +283,7 @@ proptest! {
 fn refusals_name_the_fault() {
     let mut store = Store::founded();
     store.admin(&create_on("a", None, &[])).unwrap();
-    let refused = |admin: Admin| plan(&store.view(), &admin, 0).unwrap_err().code();
+    let refused = |admin: Admin| plan(&store.view(), &admin, 0, &[]).unwrap_err().code();
     assert_eq!(refused(create_on("a", None, &[])), "namespace_exists");
     assert_eq!(refused(create_on("_system", None, &[])), "namespace_exists");
     assert_eq!(refused(create_on("b", Some(4), &[])), "invalid_request");
@@ -313,7 +313,7 @@ fn a_namespace_that_comes_early_waits_for_the_founders() {
     let mut store = Store::default();
     (1..=2).for_each(|node| store.register(node, 1));
     let refused =
-        |store: &Store, replicas| plan(&store.view(), &create_on("a", replicas, &[]), 0).unwrap_err().code();
+        |store: &Store, replicas| plan(&store.view(), &create_on("a", replicas, &[]), 0, &[]).unwrap_err().code();
     assert_eq!((refused(&store, None), refused(&store, Some(3))), ("changing", "changing"));
     assert_eq!(refused(&store, Some(4)), "invalid_request");
     store.clone().admin(&create_on("two", Some(2), &[])).unwrap();
@@ -340,7 +340,7 @@ fn the_limits_hold() {
             Some((Stamp::default(), &encode(&record))),
         );
     }
-    let error = plan(&view, &create_on("last", None, &[]), 0).unwrap_err();
+    let error = plan(&view, &create_on("last", None, &[]), 0, &[]).unwrap_err();
     assert!(matches!(error, Error::TooLarge { what: Resource::Namespaces, .. }));
 }
 
@@ -358,8 +358,8 @@ fn members_that_are_away_are_chosen_last() {
 fn a_node_cannot_leave_while_a_namespace_is_placed_on_it() {
     let mut store = Store::founded();
     let view = store.view();
-    let create = plan(&view, &create_on("a", None, &[3]), 0).unwrap();
-    let remove = plan(&view, &Admin::RemoveNode { node: NodeId(3) }, 0).unwrap();
+    let create = plan(&view, &create_on("a", None, &[3]), 0, &[]).unwrap();
+    let remove = plan(&view, &Admin::RemoveNode { node: NodeId(3) }, 0, &[]).unwrap();
     let mut other = store.clone();
     assert!(store.commit(&create) && !store.commit(&remove));
     assert!(other.commit(&remove) && !other.commit(&create));

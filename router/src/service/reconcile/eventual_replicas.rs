@@ -1,7 +1,7 @@
 //! The replicas of eventual namespaces on this node.
 
 use duet_engine_eventual::{EventualReplicaError, EventualReplicaSpec, Standing, Start};
-use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, revision};
+use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, planted_bug, revision};
 use tokio::time::Instant;
 
 use super::{AT_ONCE, EngineError, Pace, Track, execute};
@@ -36,7 +36,9 @@ pub(super) async fn reconcile(
         create(inner, name, record).await?;
         return Ok(Pace::Soon);
     };
-    if replica.origin.is_some_and(|origin| origin < record.origin(inner.config.me)) {
+    let mut is_outdated = replica.origin.is_some_and(|origin| origin < record.origin(inner.config.me));
+    planted_bug!(inner, ReturnsWithOldReplica, is_outdated = false);
+    if is_outdated {
         // This node has left and returned without noticing. The members may have forgotten tombstones without it.
         super::remove_replicas(inner, record.id).await?;
         return Ok(Pace::Now);

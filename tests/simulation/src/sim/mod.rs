@@ -17,6 +17,7 @@ mod late_try;
 mod log;
 mod lost_write;
 mod nemesis;
+mod placement;
 mod plan;
 mod product;
 mod resources;
@@ -29,14 +30,13 @@ mod world;
 
 use std::{fmt, future::Future, time::Duration};
 
-use tokio::time::{Instant, sleep};
-
 pub use clocks::run_ahead;
 pub use copies::run_copied;
 pub use distant::{run_distant_copy, run_distant_switch, run_slow_links};
 pub use http::run_http;
 pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};
 pub use lost_write::run_lost_write;
+pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, run_two_sites};
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};
 pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk};
@@ -44,6 +44,7 @@ pub use restored::{run_restored, run_restored_alone};
 pub use resuming::run_missed_end;
 pub use routes::run_routes;
 pub use stopping::run_stopping;
+use tokio::time::{Instant, sleep};
 pub use world::{Bug, World};
 
 /// The time in which the cluster must answer and agree after all faults have healed.

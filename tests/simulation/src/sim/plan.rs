@@ -10,6 +10,10 @@ use rand_chacha::ChaCha8Rng;
 /// All properties of a run. The seed determines them.
 #[derive(Clone, Debug)]
 pub struct Plan {
+    /// The zones of the nodes, which repeat: with `ab`, node 3 is in zone `a`. A node in `t` is a tie-breaker.
+    pub zones: &'static str,
+    /// The time of silence after which a node counts as dead, if it is not the usual one.
+    pub dead_after: Option<Duration>,
     /// The seed.
     pub seed: u64,
     /// Whether the nodes run builds of the first release, instead of this one.
@@ -159,6 +163,8 @@ impl Plan {
                 Duration::from_micros(rng.random_range(20..500)),
                 Duration::from_micros(rng.random_range(600..8_000)),
             ),
+            zones: "",
+            dead_after: None,
             loss_permille: if rng.random_ratio(1, 3) { rng.random_range(1..=50) } else { 0 },
             duplicate_permille: if rng.random_ratio(1, 3) { rng.random_range(1..=50) } else { 0 },
             reorder_permille: if rng.random_ratio(1, 3) { rng.random_range(1..=50) } else { 0 },

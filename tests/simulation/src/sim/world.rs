@@ -15,8 +15,9 @@ use duet_client::{Client, Namespace, NewNamespace};
 use duet_engine_strong::Offload;
 use duet_etcd::KvService;
 use duet_front::{Access, Users};
+pub use duet_node::Planted as Bug;
 use duet_node::{Api, ApiUsers, Node, Parts, config::Resolved};
-use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, WayInBug};
+use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, Site, WayInBug};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
 use duet_transport::{
     CertificateAuthority, Identity, Principal, Tls, Validity,
@@ -26,8 +27,6 @@ use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep, sleep_until};
-
-pub use duet_node::Planted as Bug;
 
 use super::{
     RECOVERY,
@@ -66,6 +65,8 @@ pub struct World {
     pub(super) clients: u32,
     watch: Watch,
     pub(super) calm: Link,
+    zones: &'static str,
+    dead_after: Option<Duration>,
     sync: Duration,
     /// The duration of a sync on the machines with a slow disk.
     slow_disks: Arc<Mutex<BTreeMap<u32, Duration>>>,
@@ -179,6 +180,8 @@ impl World {
             watch: Watch::default(),
             calm,
             sync,
+            zones: plan.zones,
+            dead_after: plan.dead_after,
             slow_disks: Arc::default(),
             planted,
             disks,
@@ -202,10 +205,16 @@ impl World {
     /// # Errors
     /// If it has no certificate, or its settings are refused.
     pub async fn client(&mut self, number: u32, role: Role) -> Result<Client, String> {
+        // Every other client knows a zone.
+        let zone = self.zones.chars().cycle().nth(number as usize / 2).filter(|_| number.is_multiple_of(2));
+        let builder = zone
+            .and_then(|zone| zone.to_string().parse().ok())
+            .into_iter()
+            .fold(Client::builder(), duet_client::Builder::zone);
         let name = format!("client-{number}");
         let tls = tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?;
         let host = self.net.host(client_address(number));
-        Client::builder()
+        builder
             .endpoints(self.founders.values().cloned())
             .tls(tls)
             .network(Arc::new(host))
@@ -231,7 +240,11 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.node.is_none()) else {
             return Ok(());
         };
-        let config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
+        let mut config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
+        config.timing.dead_after = self.dead_after.unwrap_or(config.timing.dead_after);
+        if let Some(zone) = self.zones.chars().cycle().nth(id as usize - 1) {
+            config.site = Site { zone: zone.to_string().parse().ok(), tie_breaker: zone == 't' };
+        }
         if machine.starts > 0 {
             // A machine asks a time server when it starts, but the answer can be wrong.
             let ahead_ms = machine.clock.ahead_at_start_ms.swap(self.ahead_ms, Ordering::Relaxed);
@@ -259,9 +272,7 @@ impl World {
         let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         let users = Arc::new(Users::new(Access::default()));
-        self.http
-            .lock()
-            .insert(id, Api::new(node.host(), users, machine.tls.clone(), ApiUsers::default(), Some(!seed)));
+        self.http.lock().insert(id, Api::new(&node, users, machine.tls.clone(), ApiUsers::default(), Some(!seed)));
         machine.node = Some(node);
         Ok(())
     }

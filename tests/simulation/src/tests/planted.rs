@@ -75,6 +75,10 @@ planted! {
     a_call_of_a_watch_that_is_not_checked: routes, Router::Gate(Gate::WatchesOutliveRights), ["is not refused"];
 
     a_history_beyond_the_quota: disk_quota, Router::HistoryNotCounted, ["no quota limits"];
+    a_driver_that_gives_up_writes: dead_node, Router::DeadMembersForgotten, ["is lost"];
+    a_driver_that_moves_fixed_members: dead_node, Router::FixedMembersMove, ["fixed members have moved"];
+    a_voter_that_is_removed: removals, Router::RemovedWithVote, ["lost its majority"];
+    a_return_with_the_old_replica: returning_node, Router::ReturnsWithOldReplica, ["has returned reads"];
     heartbeats_behind_entries: slow_links, Strong::HeartbeatsBehindEntries, ["deposed leaders"];
     more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 

@@ -34,7 +34,7 @@ macro_rules! simulations {
 simulations! {
     product, 8 of 64: |seed, bug| product(&ProductPlan::draw(seed), bug),
         [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records",
-         1 "resumed watches", 1 "watches that read again", 0.3 "deleted namespaces"];
+         1 "resumed watches", 1 "watches that read again", 0.3 "deleted namespaces", 0.5 "automatic moves"];
     // Some features alone find a planted bug in fewer seeds.
     strong, 10 of 100: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
         [100 "linearizable writes"];
@@ -85,6 +85,12 @@ simulations! {
     late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
     late_write, 2 of 8: |seed, bug| sim::run_late_write(seed, bug).map(scripted), [];
     routes, 3 of 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
+    dead_node, 1 of 4: |seed, bug| sim::run_dead_node(seed, bug).map(scripted), [];
+    removals, 2 of 6: |seed, bug| sim::run_removals(seed, bug).map(scripted), [];
+    returning_node: |seed, bug| sim::run_return(seed, bug).map(scripted), [];
+    two_sites, 1 of 4: |seed, _| sim::run_two_sites(seed).map(scripted), [];
+    growth, 1 of 2: |seed, _| sim::run_large_cluster(seed, 12).map(scripted), [];
+    sixty_four_nodes: |seed, _| sim::run_large_cluster(seed, 64).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }

@@ -117,7 +117,7 @@ impl World {
     }
 
     fn ask(&mut self, admin: &Admin) {
-        if let Ok(plan) = plan(&self.store.view(), admin, 0) {
+        if let Ok(plan) = plan(&self.store.view(), admin, 0, &[]) {
             assert!(self.store.commit(&plan));
         }
     }
@@ -325,7 +325,11 @@ fn a_new_member_is_filled_before_it_counts_and_an_old_one_goes_when_it_is_not_ne
     let record = store.record("e");
     assert_eq!((record.version, &record.state, &record.left), (4, &NamespaceState::Stable, &nodes(&[3])));
     assert!(!record.holds(NodeId(3)));
-    assert_eq!(plan(&store.view(), &set(&[1, 2, 3]), 0).unwrap_err().code(), "invalid_request", "only at level 4");
+    assert_eq!(
+        plan(&store.view(), &set(&[1, 2, 3]), 0, &[]).unwrap_err().code(),
+        "invalid_request",
+        "only at level 4"
+    );
 }
 
 #[test]
@@ -344,7 +348,7 @@ fn with_copies_a_change_needs_not_everyone_before_it() {
 fn replaced(copies: u32, by: &[u32]) -> Store {
     let mut store = World::new(copies).store;
     store.admin(&set(by)).unwrap();
-    let early = plan(&store.view(), &forget(3), 0).unwrap_err();
+    let early = plan(&store.view(), &forget(3), 0, &[]).unwrap_err();
     assert!(early.to_string().contains("until the new members have their first copies"), "{early}");
     let whole = stand(&store, &[]);
     by.iter().filter(|node| **node > 3).for_each(|node| assert!(say(&mut store, *node, &whole)));
@@ -363,14 +367,14 @@ fn a_change_ends_without_a_member_whose_disk_is_lost() {
         say(&mut store, node, &all);
     }
     let remove = Admin::RemoveNode { node: NodeId(3) };
-    let refused = plan(&store.view(), &remove, 0).unwrap_err();
+    let refused = plan(&store.view(), &remove, 0, &[]).unwrap_err();
     assert!(refused.to_string().contains("duet ns forget e 3"), "{refused}");
     assert!(
         matches!(store.record("e").state, NamespaceState::Settling { .. }),
         "3 may have acknowledged writes alone"
     );
     store.admin(&forget(3)).unwrap();
-    assert_eq!(plan(&store.view(), &forget(3), 0).unwrap().transaction(), None, "again");
+    assert_eq!(plan(&store.view(), &forget(3), 0, &[]).unwrap().transaction(), None, "again");
     let all = stand(&store, &[(1, 5), (2, 6)]);
     for node in [1, 2, 4] {
         say(&mut store, node, &all);
@@ -382,7 +386,11 @@ fn a_change_ends_without_a_member_whose_disk_is_lost() {
     );
     let told = record.history.last().unwrap();
     assert_eq!((told.epoch, &told.forgotten, told.is_switch()), (record.epoch, &nodes(&[3]), false), "on record");
-    assert_eq!(plan(&store.view(), &forget(3), 0).unwrap_err().code(), "invalid_request", "nothing waits for it");
+    assert_eq!(
+        plan(&store.view(), &forget(3), 0, &[]).unwrap_err().code(),
+        "invalid_request",
+        "nothing waits for it"
+    );
     store.admin(&remove).unwrap();
 }
 
@@ -437,22 +445,25 @@ fn a_target_can_be_changed_on_the_way() {
     store.admin(&set(&[1, 2, 3])).unwrap();
     let record = store.record("e");
     assert!(record.left.is_empty() && record.holds(NodeId(5)), "3 has kept its replica and may stay");
-    assert_eq!(plan(&store.view(), &Admin::RemoveNode { node: NodeId(5) }, 0).unwrap_err().code(), "invalid_request");
+    assert_eq!(
+        plan(&store.view(), &Admin::RemoveNode { node: NodeId(5) }, 0, &[]).unwrap_err().code(),
+        "invalid_request"
+    );
 }
 
 #[test]
 fn copies_are_changed_in_two_phases_too() {
     let mut store = World::new(1).store;
     for refused in [0, 4] {
-        assert_eq!(plan(&store.view(), &copies(refused), 0).unwrap_err().code(), "invalid_request");
+        assert_eq!(plan(&store.view(), &copies(refused), 0, &[]).unwrap_err().code(), "invalid_request");
     }
-    let same = plan(&store.view(), &copies(1), 0).unwrap();
+    let same = plan(&store.view(), &copies(1), 0, &[]).unwrap();
     assert_eq!(same.transaction(), None);
     store.admin(&copies(3)).unwrap();
     let record = store.record("e");
     assert_eq!((record.copies, record.version), (3, 2));
     assert_eq!(
-        plan(&store.view(), &set(&[1, 2]), 0).unwrap_err().code(),
+        plan(&store.view(), &set(&[1, 2]), 0, &[]).unwrap_err().code(),
         "invalid_request",
         "they cannot give three"
     );
@@ -465,5 +476,5 @@ fn copies_are_changed_in_two_phases_too() {
     let Goal::Gone(..) = store.admin(&Admin::DeleteNamespace { name: name("e").unwrap() }).unwrap() else {
         panic!("it can be deleted whatever it waits for")
     };
-    assert_eq!(plan(&store.view(), &copies(2), 0).unwrap_err().code(), "changing");
+    assert_eq!(plan(&store.view(), &copies(2), 0, &[]).unwrap_err().code(), "changing");
 }

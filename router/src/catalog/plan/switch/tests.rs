@@ -107,13 +107,13 @@ impl World {
     }
 
     fn admin(&mut self, admin: &Admin) {
-        if let Ok(plan) = plan(&self.store.view(), admin, 0) {
+        if let Ok(plan) = plan(&self.store.view(), admin, 0, &[]) {
             assert!(self.store.commit(&plan));
         }
     }
 
     fn abort(&mut self, wall_ms: u64) {
-        let plan = plan(&self.store.view(), &Admin::AbortSwitch { name: name("e").unwrap() }, wall_ms);
+        let plan = plan(&self.store.view(), &Admin::AbortSwitch { name: name("e").unwrap() }, wall_ms, &[]);
         assert!(self.store.commit(&plan.unwrap()));
     }
 
@@ -228,7 +228,7 @@ fn a_member_that_is_away_is_waited_for_before_writes_stop() {
     assert_eq!((record.mode, &record.left, &record.owed), (Mode::Strong, &nodes(&[3]), &vec![(NodeId(3), Epoch(1))]));
     assert_eq!(record.history.len(), 1);
     let forget = |node| Admin::Forget { name: name("e").unwrap(), node: NodeId(node) };
-    assert!(plan(&world.store.view(), &forget(2), 0).is_err());
+    assert!(plan(&world.store.view(), &forget(2), 0, &[]).is_err());
     world.store.admin(&forget(3)).unwrap();
     assert!(world.record().owed.is_empty());
 }
@@ -296,7 +296,7 @@ fn an_end_that_is_in_the_log_cannot_be_taken_back() {
     world.settle();
     world.store.admin(&ask(Mode::Eventual, &[])).unwrap();
     let abort = Admin::AbortSwitch { name: name("e").unwrap() };
-    assert!(matches!(plan(&world.store.view(), &ask(Mode::Strong, &[]), 0), Err(Error::Changing { .. })));
+    assert!(matches!(plan(&world.store.view(), &ask(Mode::Strong, &[]), 0, &[]), Err(Error::Changing { .. })));
     let back = |world: &World| matches!(&world.record().state, NamespaceState::Switching(Switch { step: StepRecord::Ending { back, .. }, .. }) if *back);
     world.store.admin(&abort).unwrap();
     assert!(back(&world));

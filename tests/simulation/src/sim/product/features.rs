@@ -39,6 +39,8 @@ pub enum Feature {
     Exclusions,
     /// Changes of the members.
     Members,
+    /// The placement driver, with zones, drains, and nodes that count as dead after seconds.
+    Placement,
     /// A further namespace that is deleted and created again under its watchers.
     ReusedName,
     /// A node that loses its disk, and a new one in its place.
@@ -59,7 +61,7 @@ pub enum Feature {
 
 impl Feature {
     /// All features, each with the name of its events.
-    pub const ALL: [(Feature, &'static str); 24] = [
+    pub const ALL: [(Feature, &'static str); 25] = [
         (Feature::Plain, "acknowledged writes"),
         (Feature::Transactions, "linearizable writes"),
         (Feature::Timestamps, "timestamps"),
@@ -76,6 +78,7 @@ impl Feature {
         (Feature::Switches, "switches"),
         (Feature::Exclusions, "switches without a member"),
         (Feature::Members, "changes of members"),
+        (Feature::Placement, "automatic moves"),
         (Feature::ReusedName, "deleted namespaces"),
         (Feature::NewDisk, "replaced disks"),
         (Feature::Imports, "imports"),

@@ -33,6 +33,38 @@ pub(super) async fn change(
     Ok(changes)
 }
 
+/// Keeps the placement driver busy: drains one node after another, and changes the rules of the namespaces.
+pub(super) async fn direct_driver(
+    admin: Admin,
+    spaces: Vec<Arc<SwitchedSpace>>,
+    nodes: u32,
+    mut task: Task,
+) -> Result<usize, String> {
+    spaces.iter().for_each(|space| space.leavers.lock().extend((1..=nodes).map(NodeId)));
+    while task.pause(500).await {
+        let (space, node) =
+            (&spaces[task.rng.random_range(0..spaces.len())], NodeId(task.rng.random_range(1..=nodes)));
+        // Faults make some of these fail, and any outcome will do.
+        drop(admin.set_automatic(&space.name, true).await);
+        drop(admin.set_leader_zone(&space.name, ["", "a", "b"][task.rng.random_range(0..3)].parse().ok()).await);
+        drop(admin.drain_node(node, true).await);
+        task.pause(4000).await;
+        drop(admin.drain_node(node, false).await);
+    }
+    Ok(0)
+}
+
+/// Waits until the placement driver has nothing left to do, and holds it. Returns the moves that the running nodes have begun.
+pub(super) async fn let_driver_finish(world: &World, admin: &Admin) -> Result<usize, String> {
+    for node in world.machines.keys() {
+        until(async || admin.drain_node(NodeId(*node), false).await.map_err(text)).await?;
+    }
+    crate::sim::placement::at_rest(admin, |_| true).await?;
+    until(async || admin.hold_balance(true).await.map_err(text)).await?;
+    let counters = world.machines.values().filter_map(|machine| Some(machine.node.as_ref()?.router().metrics()));
+    Ok(counters.map(|of| (of.replica_moves + of.leader_moves) as usize).sum())
+}
+
 /// Destroys a member of the first namespace, and gives its replicas to a new node. The new node crashes during its copy.
 pub(super) async fn replace_disk(
     world: &mut World,

@@ -39,7 +39,7 @@ use std::{
 };
 
 use duet_client::{Client, KeyRange, Namespace, Retention};
-use duet_proto::{Mode, Role, portion::Shrunk};
+use duet_proto::{Level, Mode, Role, portion::Shrunk};
 use duet_typed::ledger::SHORT_MS;
 use futures::{
     TryStreamExt,
@@ -175,6 +175,13 @@ impl Run<'_> {
     /// Gives the namespaces their settings, and starts the clients of each feature.
     async fn set_up(&mut self) -> Result<(), String> {
         let plan = self.plan;
+        if plan.has(Feature::Placement) {
+            let work =
+                members::direct_driver(self.operator.admin(), self.spaces.clone(), plan.base.nodes, self.task(0));
+            self.spawn(Feature::Placement, work);
+        } else if plan.base.build().newest >= Level::PLACEMENT {
+            until(async || self.operator.admin().hold_balance(true).await.map_err(text)).await?;
+        }
         if plan.has(Feature::Rights) || plan.has(Feature::Quotas) {
             self.clients.teams = Some(teams::Teams::set_up(self).await?);
         }
@@ -222,7 +229,7 @@ impl Run<'_> {
             self.spawn(Feature::ResumedWatches, resuming::write(namespace.clone(), write));
             self.spawn(Feature::ResumedWatches, resuming::resume(namespace, resume, self.clients.read_again.clone()));
         }
-        if plan.has(Feature::Plain) && plan.stays(at, Mode::Eventual) && !plan.has(Feature::Members) {
+        if plan.has(Feature::Plain) && plan.stays(at, Mode::Eventual) && !plan.moves_members() {
             self.clients.auditors.push(Auditor::start(self.world.disks(), space.clone()));
         }
         Ok(())
@@ -247,7 +254,7 @@ impl Run<'_> {
             let work = client.clone().write(self.task(at), is_ordered);
             self.spawn(Feature::Etcd, work);
             let is_calm = plan.base.faults.is_empty() && plan.base.loss_permille == 0;
-            if is_calm && is_ordered && !plan.has(Feature::Members) {
+            if is_calm && is_ordered && !plan.moves_members() {
                 let work = client.clone().read_after_events(self.task(at));
                 self.spawn(Feature::Etcd, work);
             }
@@ -337,6 +344,10 @@ impl Run<'_> {
     /// Waits until all work of the cluster is done, and replaces a disk.
     async fn settle(&mut self) -> Result<(), String> {
         let mut switches = Switches::default();
+        if self.plan.has(Feature::Placement) {
+            self.events
+                .add(Feature::Placement, members::let_driver_finish(&self.world, &self.operator.admin()).await?);
+        }
         for space in &self.spaces {
             switches::wait_for_switches(&mut self.world, space, RECOVERY).await?;
             if self.plan.has(Feature::Switches) {

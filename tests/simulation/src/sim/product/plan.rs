@@ -67,12 +67,17 @@ impl ProductPlan {
             plan.base.first_release = false;
             plan.spaces.truncate(if plan.has(Feature::Restore) { 1 + (seed % 3 / 2) as usize } else { 2 });
         }
-        if plan.has(Feature::Typed) || plan.has(Feature::Locks) || plan.has(Feature::Members) {
+        if plan.has(Feature::Typed) || plan.has(Feature::Locks) || plan.moves_members() {
             // Some epochs are long enough for lifetimes, sweeps, locks and copies.
             plan.pause_ms *= 1 + seed % 8;
         }
-        if plan.has(Feature::Members) {
+        if plan.moves_members() {
             plan.base.nodes = plan.base.nodes.max(4);
+        }
+        if plan.has(Feature::Placement) {
+            (plan.base.zones, plan.base.dead_after) =
+                (["", "ab", "abc", "abtab"][seed as usize % 4], Some(Duration::from_secs(2)));
+            plan.spaces[0].replicas = 3;
         }
         if !plan.has(Feature::Faults) {
             plan.base.faults.clear();
@@ -143,6 +148,11 @@ impl ProductPlan {
     /// Returns the numbers of the clients of all features but the shared keys. Each namespace has twenty.
     pub(super) fn client_numbers(&self) -> std::ops::Range<u32> {
         130..130 + 20 * (self.spaces.len() as u32 + u32::from(self.has(Feature::ReusedName)))
+    }
+
+    /// Returns whether namespaces change their members while clients use them.
+    pub(super) fn moves_members(&self) -> bool {
+        self.has(Feature::Members) || self.has(Feature::Placement)
     }
 
     /// Returns whether a namespace has one mode throughout.

@@ -1,0 +1,101 @@
+//! Plans that place namespaces: their first members, their rules, and the moves of the placement driver.
+
+use duet_proto::{Error, NamespaceName, NodeId, NodePhase, Placement, Resource, limits};
+
+use super::{Goal, Plan, changing, check, copy, find, invalid, protect, set_members};
+use crate::{
+    catalog::{Entry, Key, NamespaceRecord, View},
+    placement::same_zone,
+};
+
+/// Replicas of a new namespace by default, if there are enough nodes.
+const DEFAULT_REPLICAS: usize = 3;
+
+/// Chooses nodes in different zones, and among those the ones with the fewest replicas. Nodes that are out of service or `away`
+/// come last. If founders are still starting, the request must wait for them: otherwise a namespace that is created early
+/// would have fewer replicas.
+pub(super) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]) -> Result<Vec<NodeId>, Error> {
+    let mut nodes = Vec::from_iter(view.started().map(|node| (node, view.placement_of(node))));
+    // A node and its successor count as one.
+    nodes.retain(|(node, placement)| placement.phase != NodePhase::Leaving && view.successor(*node).is_none());
+    let founders = view.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
+    let starting = founders.iter().filter(|node| !view.nodes.contains_key(*node)).count();
+    let wanted = replicas.map_or(DEFAULT_REPLICAS.min(nodes.len() + starting), |n| n as usize);
+    check(Resource::Members, wanted, limits::MEMBERS)?;
+    if wanted == 0 {
+        return Err(invalid("a namespace needs at least 1 replica".into()));
+    }
+    if wanted > nodes.len() && wanted <= nodes.len() + starting {
+        let why = format!(
+            "{wanted} replicas are requested, but {starting} of the founders have not started yet; start them, \
+             or request fewer replicas"
+        );
+        return Err(changing(&NamespaceName::system(), &why));
+    }
+    if wanted > nodes.len() {
+        return Err(invalid(format!("{wanted} replicas are requested, but only {} nodes have started", nodes.len())));
+    }
+    let counts = view.replicas();
+    for next in 0..wanted {
+        let (chosen, rest) = nodes.split_at_mut(next);
+        rest.sort_by_key(|(node, placement)| {
+            let beside = chosen.iter().filter(|(_, other)| same_zone(&other.site, &placement.site)).count();
+            (
+                placement.phase != NodePhase::Serving,
+                away.contains(node),
+                beside,
+                placement.site.tie_breaker,
+                counts.get(node),
+                *node,
+            )
+        });
+    }
+    let mut members = Vec::from_iter(nodes[..wanted].iter().map(|(node, _)| *node));
+    members.sort();
+    Ok(members)
+}
+
+/// Plans the members that an operator has named. The placement driver no longer changes them.
+pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId]) -> Result<Plan, Error> {
+    let fixing = change(view, name, |rules| rules.automatic = false)?;
+    let entry = find(view, name)?;
+    let mut record = copy(entry);
+    record.extension.placement.automatic = false;
+    let plan = set_members(view, name, &Entry { record: record.into(), ..*entry }, members)?;
+    Ok(if plan.then.is_empty() { Plan { goal: plan.goal, ..fixing } } else { plan })
+}
+
+/// Plans other rules for a namespace.
+pub(super) fn change(view: &View, name: &NamespaceName, change: impl FnOnce(&mut Placement)) -> Result<Plan, Error> {
+    protect(name)?;
+    let (entry, plan) = (find(view, name)?, Plan::new(Goal::Placement(name.clone())));
+    let mut record = copy(entry);
+    change(&mut record.extension.placement);
+    Ok(if record == *entry.record { plan } else { plan.replace(Key::Namespace(name.clone()), Some(entry), &record) })
+}
+
+/// Plans to hold or to resume the placement driver.
+pub(super) fn hold(view: &View, hold: bool) -> Result<Plan, Error> {
+    let plan = Plan::new(Goal::Done);
+    match (view.balance_held, hold) {
+        (false, true) => plan.put(Key::BalanceHeld, &()).exclusive(view),
+        (true, false) => plan.delete(Key::BalanceHeld).exclusive(view),
+        _ => Ok(plan),
+    }
+}
+
+/// Plans a move of the placement driver. Returns `None` if the catalog no longer has the state that the driver has `seen`.
+pub(crate) fn move_replica(
+    view: &View,
+    name: &NamespaceName,
+    seen: &NamespaceRecord,
+    from: NodeId,
+    to: NodeId,
+) -> Option<Plan> {
+    let entry = view.namespace(name).filter(|entry| *entry.record == *seen)?;
+    if view.balance_held || view.placement_of(to).phase != NodePhase::Serving {
+        return None;
+    }
+    let members = Vec::from_iter(seen.target().iter().map(|member| if *member == from { to } else { *member }));
+    set_members(view, name, entry, &members).ok()
+}

@@ -1,0 +1,92 @@
+//! The planner of the placement driver. It is pure: [`Facts`] go in, and moves come out.
+//!
+//! | module | decision |
+//! | --- | --- |
+//! | `facts` | whether an outage stops all moves |
+//! | `replicas` | which replica moves to which node |
+//! | `leaders` | which leadership moves to which member |
+//! | `voters` | which nodes vote in the catalog's group |
+//!
+//! The planner remembers nothing, so any node can take over. `specs/placement.md` explains why its moves come to an end.
+
+mod facts;
+mod leaders;
+mod replicas;
+#[cfg(test)]
+mod tests;
+mod voters;
+
+use std::fmt;
+
+use duet_proto::{BlockedMove, NodeId};
+
+pub(crate) use self::{
+    facts::{Facts, Health, Namespace, Node, Nodes, outage, same_zone},
+    voters::{VOTERS, choose_voters},
+};
+
+/// The next move of each namespace that needs one.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moves {
+    pub(crate) replicas: Vec<Step>,
+    pub(crate) leaders: Vec<Step>,
+    pub(crate) blocked: Vec<BlockedMove>,
+}
+
+/// The move of one replica or leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Step {
+    /// The index in [`Facts::namespaces`].
+    pub(crate) namespace: usize,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) reason: Reason,
+}
+
+/// The reason for a move, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    Dead,
+    CopyFailed,
+    Replaced,
+    Drained,
+    Zones,
+    LeaderZone,
+    TieBreaker,
+    Weight,
+    Leaders,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Reason::Dead => "the node is dead",
+            Reason::CopyFailed => "the node cannot complete its copy",
+            Reason::Replaced => "the node is being replaced",
+            Reason::Drained => "the node is being drained",
+            Reason::Zones => "to spread the members over zones",
+            Reason::LeaderZone => "the namespace prefers that zone for its leader",
+            Reason::TieBreaker => "the node is a tie-breaker",
+            Reason::Weight => "to even out bytes and load",
+            Reason::Leaders => "to even out leaders",
+        })
+    }
+}
+
+/// The moves that a plan contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Horizon {
+    /// Those that may begin now.
+    Now,
+    /// Also those that wait for their turn, or for a node that has just started.
+    All,
+}
+
+/// Plans the next moves.
+pub(crate) fn plan(facts: &Facts, horizon: Horizon) -> Moves {
+    let (replicas, blocked) = replicas::plan(facts, horizon);
+    if outage(&facts.nodes).is_some() {
+        return Moves { blocked, ..Moves::default() };
+    }
+    Moves { leaders: leaders::plan(facts, &replicas, horizon), replicas, blocked }
+}

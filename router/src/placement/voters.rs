@@ -1,0 +1,52 @@
+//! The choice of the catalog's voters.
+
+use std::collections::BTreeSet;
+
+use duet_proto::{NodeId, NodePhase};
+
+use super::{Health, Node, Nodes, same_zone};
+
+/// The greatest number of voters.
+pub(crate) const VOTERS: usize = 5;
+
+/// Returns the nodes that should vote. Among equals, the `current` voters and their `leader` stay. Nodes that are `away` get no
+/// new vote, because they could not catch up.
+pub(crate) fn choose_voters(
+    nodes: &Nodes,
+    current: &BTreeSet<NodeId>,
+    leader: NodeId,
+    away: &[NodeId],
+) -> BTreeSet<NodeId> {
+    let can_vote = |id: &NodeId| nodes.contains_key(id) && (current.contains(id) || !away.contains(id));
+    let stays = |node: &Node| match node.phase {
+        NodePhase::Leaving => false,
+        NodePhase::ReplacedBy(successor) => !can_vote(&successor) || nodes[&successor].phase == NodePhase::Leaving,
+        NodePhase::Serving | NodePhase::Draining => true,
+    };
+    let mut order = Vec::from_iter(nodes.iter().filter(|(id, node)| can_vote(id) && stays(node)));
+    let in_zone = |some: &[(&NodeId, &Node)], node: &Node| {
+        some.iter().filter(|(_, other)| same_zone(&other.site, &node.site)).count()
+    };
+    for next in 0..order.len().min(VOTERS) {
+        let (chosen, rest) = order.split_at_mut(next);
+        rest.sort_by_key(|(id, node)| {
+            let is_outgoing = node.phase != NodePhase::Serving;
+            (
+                node.health == Health::Dead,
+                in_zone(chosen, node),
+                node.is_silent(),
+                is_outgoing,
+                !current.contains(id),
+                **id != leader,
+            )
+        });
+    }
+    order.truncate(VOTERS);
+    // With nodes in the zones a, a, a, b and c, three voters survive the loss of any zone, and five do not.
+    let survive_any_zone =
+        |voters: &[(&NodeId, &Node)]| voters.iter().all(|(_, node)| 2 * in_zone(voters, node) < voters.len());
+    if order.len() > 3 && !survive_any_zone(&order) && survive_any_zone(&order[..3]) {
+        order.truncate(3);
+    }
+    order.into_iter().map(|(id, _)| *id).collect()
+}

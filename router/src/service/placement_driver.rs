@@ -1,0 +1,218 @@
+//! The placement driver. On the catalog's leader, it surveys the nodes, asks the planner, and begins the moves.
+//!
+//! The move of a replica is an ordinary change of members, which the members complete by themselves.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use duet_proto::{
+    Admin, Balance, Error, Level, Move, NamespaceId, NodeId, NodeShare, Phase, audit::AuditEvent, planted_bug,
+    readable::size,
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    RouterState, audit, monitor,
+    reconcile::{PLAN_TIMEOUT, execute},
+    survey::{self, Message},
+    voters,
+};
+use crate::{
+    catalog::{NamespaceState, View, phase, plan},
+    placement::{self, Facts, Horizon, Moves, Namespace, Step},
+};
+
+/// The pause between two rounds while something moves. It grows with the namespaces, as the cost of a round does.
+const PAUSE: Duration = Duration::from_millis(400);
+const PAUSE_PER_NAMESPACE: Duration = Duration::from_micros(200);
+/// While nothing moves, the pause is so many times as long.
+const IDLE_FACTOR: u32 = 10;
+/// A leadership that has not arrived, or has not stayed for this long, rests for this long.
+const REST: Duration = Duration::from_secs(20);
+
+/// Runs until the router ends.
+pub(super) async fn run(inner: &RouterState) -> Error {
+    let mut driver = Driver { inner, transfers: BTreeMap::new() };
+    loop {
+        let view = inner.view();
+        let is_due = voters::led_group(inner).is_some()
+            && view.cluster_level().level >= Level::PLACEMENT
+            && view.unreadable.is_empty()
+            && !view.balance_held;
+        let round = if is_due {
+            driver.round(&view).await
+        } else {
+            inner.count(|metrics| metrics.blocked_moves = 0);
+            Ok(false)
+        };
+        let is_busy = round
+            .inspect_err(|error| tracing::debug!(%error, "the placement driver will try again"))
+            .unwrap_or(false);
+        let pause = PAUSE + PAUSE_PER_NAMESPACE * view.namespaces.len() as u32;
+        sleep(pause).await;
+        if !is_busy {
+            let has_orders = |now: &View| now.balance_held != view.balance_held || now.placements != view.placements;
+            inner.local_view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
+        }
+    }
+}
+
+struct Driver<'a> {
+    inner: &'a RouterState,
+    /// The recent transfers of leadership, with their targets.
+    transfers: BTreeMap<NamespaceId, (NodeId, Instant)>,
+}
+
+impl Driver<'_> {
+    /// Begins the moves that are due. Returns whether something moves.
+    async fn round(&mut self, view: &View) -> Result<bool, Error> {
+        let inner = self.inner;
+        let mut facts = survey::facts(inner, view).await;
+        self.transfers.retain(|_, (_, at)| at.elapsed() < REST);
+        for namespace in &mut facts.namespaces {
+            namespace.resting |=
+                self.transfers.get(&namespace.record.id).is_some_and(|(to, _)| namespace.leader != Some(*to));
+            planted_bug!(
+                inner,
+                FixedMembersMove,
+                Arc::make_mut(&mut namespace.record).extension.placement.automatic = true
+            );
+        }
+        let (facts, moves) = plan_moves(inner, facts, Horizon::Now).await?;
+        inner.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
+        planted_bug!(inner, DeadMembersForgotten, forget_blocked(inner, &moves).await);
+        self.transfer(&facts, &moves.leaders).await?;
+        for step in &moves.replicas {
+            let name = &facts.namespaces[step.namespace].name;
+            // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
+            let _turn = inner.admin.lock().await;
+            let Some(plan) =
+                plan::placement::move_replica(&inner.view(), name, &view.namespaces[name].record, step.from, step.to)
+            else {
+                continue;
+            };
+            if audit::execute_as(inner, &plan, self.event(&facts, step, "move replica")).await? {
+                tracing::info!(namespace = %name, from = %step.from, to = %step.to, reason = %step.reason, "moving a replica");
+                inner.count(|metrics| metrics.replica_moves += 1);
+            }
+        }
+        let is_copying = facts.namespaces.iter().any(|namespace| namespace.newcomers().next().is_some());
+        Ok(is_copying || !moves.replicas.is_empty() || !moves.leaders.is_empty())
+    }
+
+    /// Enters transfers into the audit log, and asks the leaders for them.
+    async fn transfer(&mut self, facts: &Facts, steps: &[Step]) -> Result<(), Error> {
+        if steps.is_empty() || self.inner.view().balance_held {
+            return Ok(());
+        }
+        let events = Vec::from_iter(steps.iter().map(|step| self.event(facts, step, "move leader")));
+        self.inner.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
+        let mut by_leader: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        for step in steps {
+            let record = &facts.namespaces[step.namespace].record;
+            by_leader.entry(step.from).or_default().push((record.id, record.epoch, step.to));
+            self.transfers.insert(record.id, (step.to, Instant::now()));
+        }
+        for (leader, groups) in by_leader {
+            survey::send(self.inner, leader, Message::Transfer(groups)).await;
+        }
+        self.inner.count(|metrics| metrics.leader_moves += steps.len() as u64);
+        Ok(())
+    }
+
+    fn event(&self, facts: &Facts, Step { namespace, from, to, reason }: &Step, action: &str) -> AuditEvent {
+        audit::own_event(
+            self.inner,
+            Some(&facts.namespaces[*namespace].name),
+            action,
+            format!("from node {from} to node {to}: {reason}"),
+        )
+    }
+}
+
+/// Runs the planner, beside the threads that serve requests.
+async fn plan_moves(inner: &RouterState, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
+    inner
+        .off_thread(move |_| {
+            let moves = placement::plan(&facts, horizon);
+            Ok((facts, moves))
+        })
+        .await
+}
+
+/// Gives up the writes for which moves wait. Only a planted bug does that.
+async fn forget_blocked(inner: &RouterState, moves: &Moves) {
+    for blocked in &moves.blocked {
+        let forget = Admin::Forget { name: blocked.namespace.clone(), node: blocked.node };
+        if let Ok(plan) = plan::plan(&inner.view(), &forget, inner.clock.now_ms(), &[]) {
+            execute(inner, &plan).await;
+        }
+    }
+}
+
+/// Returns the plan and the progress. Any node can compute them.
+pub(super) async fn show(inner: &RouterState, deadline: Instant) -> Result<Balance, Error> {
+    inner.refresh(deadline).await?;
+    let view = inner.view();
+    plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
+    let (facts, moves) = plan_moves(inner, survey::facts(inner, &view).await, Horizon::All).await?;
+    let mut shares = BTreeMap::from_iter(
+        monitor::describe(inner, &facts.nodes)
+            .into_iter()
+            .map(|node| (node.id, NodeShare { node, ..NodeShare::default() })),
+    );
+    for namespace in &facts.namespaces {
+        for node in namespace.record.involved() {
+            shares.entry(node).and_modify(|share| {
+                share.replicas += 1;
+                share.bytes += namespace.bytes;
+                share.leaders += u64::from(namespace.leader == Some(node));
+            });
+        }
+    }
+    let planned = |step: &Step, leadership| Move {
+        namespace: facts.namespaces[step.namespace].name.clone(),
+        leadership,
+        from: vec![step.from],
+        to: vec![step.to],
+        why: step.reason.to_string(),
+    };
+    let waiting = BTreeSet::from_iter(moves.blocked.iter().map(|blocked| &blocked.namespace));
+    let advancing = facts
+        .namespaces
+        .iter()
+        .filter(|namespace| phase(&namespace.record) == Phase::Moving && !waiting.contains(&namespace.name));
+    Ok(Balance {
+        held: view.balance_held,
+        outage: placement::outage(&facts.nodes),
+        nodes: shares.into_values().collect(),
+        running: advancing.map(progress).collect(),
+        planned: moves
+            .replicas
+            .iter()
+            .map(|step| planned(step, false))
+            .chain(moves.leaders.iter().map(|step| planned(step, true)))
+            .collect(),
+        fixed: facts.namespaces.iter().filter(|namespace| !namespace.rules().automatic).count() as u64,
+        blocked: moves.blocked,
+    })
+}
+
+/// Describes a running change of members.
+fn progress(namespace: &Namespace) -> Move {
+    let record = &namespace.record;
+    let before = record.before().first().map_or(&record.members, |earlier| &earlier.nodes);
+    Move {
+        namespace: namespace.name.clone(),
+        leadership: false,
+        from: record.involved().into_iter().filter(|node| !record.target().contains(node)).collect(),
+        to: record.target().iter().copied().filter(|node| !before.contains(node)).collect(),
+        why: match record.state {
+            NamespaceState::Settling { .. } => "waiting until all members have the earlier writes".into(),
+            _ => format!("copying {}", size(namespace.bytes)),
+        },
+    }
+}

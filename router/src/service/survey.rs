@@ -1,0 +1,196 @@
+//! The messages of the placement driver: it asks all nodes for their replicas, and asks leaders to hand over.
+//!
+//! Gossip would send the size of each namespace to each node, but only the driver needs it.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duet_proto::{Epoch, GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout_at},
+};
+
+use super::{RouterState, admission, monitor};
+use crate::{
+    catalog::View,
+    placement::{Facts, Health, Namespace},
+};
+
+/// The time that nodes nearby get for their answers.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// A follower that lacks at most so many entries can take over at once.
+const CAUGHT_UP: u64 = 1024;
+/// The assumed size of a key and its value, in a replica of an earlier release that has not counted its bytes yet.
+const RECORD_BYTES: u64 = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// Asks for the inventory. The answer repeats the number.
+    Survey(u64),
+    Inventory(u64, Inventory),
+    /// Asks the leader of these groups to hand each over to a node.
+    Transfer(Vec<(NamespaceId, Epoch, NodeId)>),
+}
+
+/// The state of a node, and its replicas that work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    sick: bool,
+    full: bool,
+    replicas: Vec<Replica>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Replica {
+    namespace: NamespaceId,
+    bytes: u64,
+    load: u64,
+    /// If it leads, its term and the followers that have caught up.
+    leads: Option<(u64, Vec<NodeId>)>,
+}
+
+/// The surveys of this node that wait for answers.
+pub(super) struct Surveys {
+    out: mpsc::WeakSender<(Option<NodeId>, Bytes)>,
+    next: AtomicU64,
+    waiting: Mutex<BTreeMap<(u64, NodeId), oneshot::Sender<Inventory>>>,
+    /// The last known size of each namespace. Otherwise one late answer could make a node look light.
+    sizes: Mutex<BTreeMap<NamespaceId, u64>>,
+}
+
+impl Surveys {
+    pub(super) fn new(out: &mpsc::Sender<(Option<NodeId>, Bytes)>) -> Surveys {
+        Surveys { out: out.downgrade(), next: AtomicU64::new(0), waiting: Mutex::default(), sizes: Mutex::default() }
+    }
+}
+
+/// Sends a message to a node, which may be this one.
+pub(super) async fn send(inner: &RouterState, to: NodeId, message: Message) {
+    if to == inner.config.me {
+        let mut next = Some(message);
+        while let Some(message) = next {
+            next = answer(inner, to, message).await;
+        }
+    } else if let Some(out) = inner.surveys.out.upgrade() {
+        let _ = out.send((Some(to), admission::encode_survey(message))).await;
+    }
+}
+
+/// Handles a message of another node.
+pub(super) async fn receive(inner: &RouterState, from: NodeId, message: Message) {
+    let (Some(answer), Some(out)) = (answer(inner, from, message).await, inner.surveys.out.upgrade()) else { return };
+    let _ = out.try_send((Some(from), admission::encode_survey(answer)));
+}
+
+async fn answer(inner: &RouterState, from: NodeId, message: Message) -> Option<Message> {
+    match message {
+        Message::Survey(number) => return Some(Message::Inventory(number, inventory(inner).await?)),
+        Message::Inventory(number, inventory) => {
+            drop(inner.surveys.waiting.lock().remove(&(number, from))?.send(inventory))
+        }
+        Message::Transfer(groups) => {
+            for (namespace, epoch, to) in groups {
+                // The next survey shows whether it has worked.
+                let _ = inner.strong.transfer(namespace, epoch, to).await;
+            }
+        }
+    }
+    None
+}
+
+async fn inventory(inner: &RouterState) -> Option<Inventory> {
+    let (groups, view, sensors) = (inner.strong.statuses().await, inner.view(), inner.monitor.sensors.get()?);
+    let strong = groups.iter().filter(|group| group.role != GroupRole::Failed).map(|group| {
+        let leads = group.role == GroupRole::Leader && group.quorum != QuorumHealth::Lost;
+        (group.id, group.epoch, leads.then(|| (group.term, caught_up(group).collect())))
+    });
+    let eventual = inner.eventual.replicas().into_iter().filter(|replica| replica.whole && replica.failed.is_none());
+    let all = strong.chain(eventual.map(|replica| (replica.id.namespace, replica.id.epoch, None)));
+    let replicas = all.filter_map(|(namespace, epoch, leads)| {
+        let (name, _) =
+            view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(inner.config.me))?;
+        let amount = inner.amount(namespace);
+        Some(Replica {
+            namespace,
+            bytes: amount.bytes.unwrap_or(amount.keys * RECORD_BYTES),
+            load: inner.monitor.load(name),
+            leads,
+        })
+    });
+    Some(Inventory { sick: sensors.is_sick(), full: sensors.free() == 0, replicas: replicas.collect() })
+}
+
+/// Returns the followers to which a leader can hand over.
+pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId> {
+    let is_ready = |member: &&MemberProgress| {
+        member.active && !member.snapshot && !member.learner && member.matched > 0 && member.lag <= CAUGHT_UP
+    };
+    group.members.iter().filter(is_ready).map(|member| member.node)
+}
+
+/// Asks all connected nodes, and returns the inventories that arrive in time.
+async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
+    let (number, away) = (inner.surveys.next.fetch_add(1, Ordering::Relaxed), monitor::away(inner, view));
+    let deadline = Instant::now() + PATIENCE + inner.catalog_margin();
+    inner.surveys.waiting.lock().retain(|_, waiting| !waiting.is_closed());
+    let ask = |node: NodeId| {
+        timeout_at(deadline, async move {
+            let (reply, inventory) = oneshot::channel();
+            inner.surveys.waiting.lock().insert((number, node), reply);
+            send(inner, node, Message::Survey(number)).await;
+            Some((node, inventory.await.ok()?))
+        })
+    };
+    let asking = Vec::from_iter(view.started().filter(|node| !away.contains(node)).map(ask));
+    futures::future::join_all(asking).await.into_iter().flatten().flatten().collect()
+}
+
+/// Returns the facts for the planner.
+pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
+    let inventories = ask_all(inner, view).await;
+    let mut nodes = monitor::nodes(inner, view);
+    for (id, node) in &mut nodes {
+        node.health = node.health.max(match inventories.get(id) {
+            Some(Inventory { full: true, .. }) => Health::Full,
+            Some(Inventory { sick: false, .. }) => Health::Live,
+            _ => Health::Unsteady,
+        });
+    }
+    let mut reported: BTreeMap<NamespaceId, Vec<(NodeId, Replica)>> = BTreeMap::new();
+    for (node, inventory) in inventories {
+        inventory
+            .replicas
+            .into_iter()
+            .for_each(|replica| reported.entry(replica.namespace).or_default().push((node, replica)));
+    }
+    let mut sizes = inner.surveys.sizes.lock();
+    let namespaces =
+        Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
+            let (record, replicas) = (entry.record.clone(), reported.remove(&entry.record.id).unwrap_or_default());
+            let leader = replicas.iter().filter_map(|(node, replica)| Some((replica.leads.as_ref()?, *node))).max();
+            let is_current = |node: &NodeId| match leader {
+                Some(((_, followers), leader)) => *node == leader || followers.contains(node),
+                None => record.mode == Mode::Eventual,
+            };
+            // The bounds keep sums from overflowing, whatever a peer says.
+            let bytes = replicas.iter().map(|(_, replica)| replica.bytes.min(1 << 46)).max();
+            Namespace {
+                name: name.clone(),
+                bytes: bytes.or(sizes.get(&record.id).copied()).unwrap_or(0),
+                load: replicas.iter().map(|(_, replica)| replica.load.min(1 << 32)).sum(),
+                leader: leader.map(|(_, node)| node),
+                current: replicas.iter().map(|(node, _)| *node).filter(is_current).collect(),
+                resting: view.safeguards_of(name).restoring,
+                record,
+            }
+        }));
+    *sizes = namespaces.iter().map(|namespace| (namespace.record.id, namespace.bytes)).collect();
+    Facts { nodes, namespaces }
+}

@@ -1,0 +1,61 @@
+//! The duties of a tie-breaker. It needs no placement driver for them, so it also does them during an outage.
+
+use duet_proto::{Consistency, DataRequest, Error, GroupRole, Op};
+use tokio::time::{Instant, sleep};
+
+use super::{RouterState, audit, monitor, reconcile::LATER, survey};
+use crate::placement::Reason;
+
+/// Hands away each leadership that this node wins. It must stand for election, because it may have the longest log.
+pub(super) async fn run(inner: &RouterState) -> Error {
+    if !inner.config.site.tie_breaker {
+        return std::future::pending().await;
+    }
+    loop {
+        sleep(LATER).await;
+        if inner.strong.metrics().leading == 0 {
+            continue;
+        }
+        let (view, me, mut events) = (inner.view(), inner.config.me, Vec::new());
+        for group in inner.strong.statuses().await.into_iter().filter(|group| group.role == GroupRole::Leader) {
+            let others = Vec::from_iter(
+                survey::caught_up(&group).filter(|node| *node != me && !view.placement_of(*node).site.tie_breaker),
+            );
+            let Some(&to) = others.get(group.id.0 as usize % others.len().max(1)) else { continue };
+            if inner.strong.transfer(group.id, group.epoch, to).await.is_ok() {
+                events.push(audit::own_event(
+                    inner,
+                    Some(&group.name),
+                    "move leader",
+                    format!("from node {me} to node {to}: {}", Reason::TieBreaker),
+                ));
+            }
+        }
+        // Without the catalog's quorum, the transfers matter more than their entries.
+        for events in events.chunks(audit::ENTRIES_AT_ONCE) {
+            if !audit::exists(&view)
+                || inner
+                    .commit(audit::entries(events), Instant::now() + LATER + inner.catalog_margin())
+                    .await
+                    .is_err()
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// Sends a client to the ordinary members, if one of them is connected. Requests for this very replica are served, and so are
+/// health checks.
+pub(super) fn redirect(inner: &RouterState, request: &DataRequest) -> Result<(), Error> {
+    let is_check = request.consistency == Consistency::Local
+        || matches!(&request.op, Op::Batch { actions } if actions.is_empty());
+    let view = inner.view();
+    let Some(entry) = view.namespace(&request.namespace).filter(|_| !is_check && !request.namespace.is_system())
+    else {
+        return Ok(());
+    };
+    let (mut members, away) = (view.members(&entry.record), monitor::away(inner, &view));
+    members.retain(|(node, _)| *node != inner.config.me && !view.placement_of(*node).site.tie_breaker);
+    if members.iter().all(|(node, _)| away.contains(node)) { Ok(()) } else { Err(Error::NotHere { members }) }
+}

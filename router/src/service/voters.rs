@@ -1,0 +1,120 @@
+//! The members of the catalog's group, and the last steps of a node's removal. `specs/model/src/voters.rs` checks these rules.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use duet_engine_strong::{GroupInfo, MembersChange, Membership};
+use duet_proto::{Boot, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, NodePhase};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    RouterState, audit, monitor,
+    reconcile::{LATER, PLAN_TIMEOUT, SOON},
+};
+use crate::{
+    catalog::{View, plan},
+    placement::choose_voters,
+};
+
+/// The time from the loss of a node's vote until its removal is committed, roughly.
+const REMOVAL_TIME: Duration = Duration::from_millis(300);
+
+/// Takes the steps that are due whenever this node leads the catalog. Runs until the router ends.
+pub(super) async fn run(inner: &RouterState) -> Error {
+    loop {
+        let view = inner.view();
+        let step = step(inner)
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "cannot change the members of the catalog's group yet"));
+        // During a removal, this node may be about to take over.
+        let pause = if step == Ok(MembersChange::Done) && leaving(&view).is_none() { LATER } else { SOON };
+        inner
+            .local_view
+            .until(Instant::now() + pause, |now| now.nodes != view.nodes || now.placements != view.placements)
+            .await;
+    }
+}
+
+/// Returns the catalog's group, if this node leads it.
+pub(super) fn led_group(inner: &RouterState) -> Option<GroupInfo> {
+    inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).filter(|group| group.leader == Some(inner.config.me))
+}
+
+async fn step(inner: &RouterState) -> Result<MembersChange, Error> {
+    let Some(group) = led_group(inner).filter(|_| inner.view().next.is_some()) else {
+        return Ok(MembersChange::Done);
+    };
+    retire_replaced(inner).await?;
+    let wanted = membership(inner, &inner.view(), &group);
+    if (&wanted.voters, &wanted.learners) == (&group.voters, &group.learners) && leaving(&inner.view()).is_none() {
+        return Ok(MembersChange::Done);
+    }
+    // An earlier leader may have proposed to remove a node that an older view would give a vote.
+    inner.refresh(Instant::now() + PLAN_TIMEOUT).await?;
+    let view = inner.view();
+    let change = inner.strong.set_membership(group.id, membership(inner, &view, &group)).await;
+    let change = change.map_err(|error| Error::Changing { namespace: group.name, why: error.to_string() })?;
+    if let Some(node) = leaving(&view).filter(|_| change == MembersChange::Done) {
+        let event = audit::own_event(inner, None, "complete removal", node.to_string());
+        audit::execute_as(inner, &plan::nodes::remove(&view, node)?, event).await?;
+    }
+    Ok(change)
+}
+
+/// Returns the members that the group should have. Nodes that have never started are left out, because the others would wait.
+fn membership(inner: &RouterState, view: &View, group: &GroupInfo) -> Membership {
+    let all = view.namespace(&NamespaceName::system()).into_iter().flat_map(|entry| entry.record.members.clone());
+    // Founders without an entry are about to register themselves.
+    let started =
+        BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
+    let voters = match view.cluster_level().level >= Level::PLACEMENT {
+        true => {
+            choose_voters(&monitor::nodes(inner, view), &group.voters, inner.config.me, &monitor::away(inner, view))
+        }
+        false => started.clone(),
+    };
+    Membership { learners: &started - &voters, voters, term: Some(group.term) }
+}
+
+fn leaving(view: &View) -> Option<NodeId> {
+    view.started().find(|node| view.placement_of(*node).phase == NodePhase::Leaving)
+}
+
+/// Begins to remove the replaced nodes that no namespace needs any more.
+async fn retire_replaced(inner: &RouterState) -> Result<(), Error> {
+    let view = inner.view();
+    for (node, successor) in
+        Vec::from_iter(view.placements.keys().filter_map(|node| Some((*node, view.successor(*node)?))))
+    {
+        if let Ok(plan) = plan::nodes::request_removal(&view, node, &monitor::away(inner, &view)) {
+            audit::execute_as(
+                inner,
+                &plan,
+                audit::own_event(inner, None, "remove node", format!("{node}: node {successor} has replaced it")),
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until a node that is leaving has been removed.
+pub(super) async fn await_removal(inner: &RouterState, node: NodeId, deadline: Instant) -> Result<(), Error> {
+    while inner.local_view.until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node)).await.is_none() {
+        // The others may disconnect this node before it learns of its own removal.
+        if node == inner.config.me
+            && inner
+                .strong
+                .group(NamespaceId::SYSTEM, Epoch::FIRST)
+                .is_some_and(|group| !group.voters.contains(&node))
+        {
+            sleep(REMOVAL_TIME).await;
+            break;
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::OutcomeUnknown {
+                why: format!("node {node} will be removed as soon as a majority of the other nodes answers"),
+            });
+        }
+    }
+    Ok(())
+}
