@@ -58,6 +58,7 @@ def start_kubernetes():
     sh("""kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 \
         --endpoint-reconciler-type none --cert-dir tls --token-auth-file tokens --service-account-issuer test \
         --service-account-key-file accounts.key --service-account-signing-key-file accounts.key \
+        --feature-gates PodTopologyLabelsAdmission=true \
         --service-cluster-ip-range 10.96.0.0/24 --disable-admission-plugins ServiceAccount >api.log 2>&1 &""")
     until("the start of the API server", lambda: attempt("kubectl get --raw /readyz").returncode == 0)
     sh("""kube-controller-manager --kubeconfig config --secure-port 0 --leader-elect=false \
@@ -127,6 +128,24 @@ def renew_certificates():
     refused(f"cd other && duet pki init --cluster duet && {RENEW}", "does not trust")
 
 
+def take_zones_from_machines():
+    label = "topology.kubernetes.io/zone"
+    machine = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "machine", "labels": {label: "paris"}}}
+    sh(f"echo '{json.dumps(machine)}' | kubectl create --filename -")
+    until("the machine", lambda: get("nodes")["items"])
+    target = {"kind": "Node", "name": "machine"}
+    binding = json.dumps({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "duet-1"}, "target": target})
+    sh(f"echo '{binding}' | kubectl create --raw /api/v1/namespaces/default/pods/duet-1/binding --filename -")
+    bound = get("pod duet-1")
+    [variable] = [one for one in bound["spec"]["containers"][0]["env"] if one["name"] == "DUETD_ZONE"]
+    assert variable["valueFrom"]["fieldRef"]["fieldPath"] == f"metadata.labels['{label}']"
+    assert bound["metadata"]["labels"][label] == "paris"
+
+    sh(f"{UPGRADE} --set 'zones={{a,b,c}}'")
+    assert 'zone = "b"' in get("configmap duet")["data"]["2.toml"]
+    assert "DUETD_ZONE" not in json.dumps(get("statefulset duet")["spec"])
+
+
 with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
     os.chdir(folder)
     os.environ.update(KUBECONFIG=f"{folder}/config", KUBECACHEDIR=f"{folder}/cache", NAMESPACE="")
@@ -136,6 +155,7 @@ with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         upgrade_with_a_pod_down()
         keep_the_nodes()
         renew_certificates()
+        take_zones_from_machines()
     except BaseException:
         for log in Path(folder).glob("*.log"):
             print(f"--- {log.name}", *log.read_text().splitlines()[-5:], sep="\n")

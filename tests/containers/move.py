@@ -90,6 +90,7 @@ def check(site, places):
     for mode in ("strong", "eventual"):
         duet(f"ns create {mode} --mode {mode}")
         duet(f"put {mode} first kept")
+    assert [zone["name"] for zone in json.loads(duet("status -o json"))["zones"]] == ["eu-west-3a", "eu-west-3b"]
 
     # One after the other, as in a drain: the cluster keeps serving.
     for pod in nodes:
@@ -110,13 +111,12 @@ def check(site, places):
     if shutil.which(os.environ.get("HELM", "helm")):
         delete(nodes[1])
         shutil.rmtree(site.folder / "duet-2")
-        for command in ("ns members strong 1,3", "ns members eventual 1,3", "ns forget eventual 2 --yes", "node remove 2"):
-            duet(command)
-        assert duet(f"node add duet-2.duet.{DOMAIN}:7400") == "4\n"
+        assert duet("node replace 2") == "4\n"
         site.apply(subprocess.check_output([PACKAGING / "kubernetes/plain", "--set", "nodes={1,4,3}"]), "1 4 3")
         assert site.objects["StatefulSet"] == stateful, "the other pods would restart"
         start(nodes[1])
-        duet("ns members strong 1,3,4")
+        until("the copies", lambda: "duet node forget 2" in admin.run("duet", "balance").stdout)
+        duet("node forget 2 --yes")
         settle()
     for pod in [*nodes, admin]:
         pod.delete()

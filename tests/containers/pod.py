@@ -40,6 +40,8 @@ class Pod:
         [self.container] = self.spec["containers"]
         assert self.container["image"] == site.image_name
         self.fields = {"metadata.namespace": NAMESPACE, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
+        # A missing label is an empty text.
+        self.fields["metadata.labels['topology.kubernetes.io/zone']"] = {1: "eu-west-3a", 2: "EU-West-3b"}.get(index, "")
         self.log = site.folder / f"{name}.log"
 
     def variables(self):

@@ -14,6 +14,9 @@ clusterDomain: cluster.local
 nodes: []
 # The id of a node that was removed with `duet node remove`, so that the last pod may go.
 removed: 0
+# The zone of each pod, such as [paris, lyon, nice]. If the list is empty, each pod takes its label topology.kubernetes.io/zone,
+# which Kubernetes sets from 1.35 on.
+zones: []
 
 storage:
   size: 10Gi

@@ -10,6 +10,9 @@ data:
   {{- range $at, $id := $nodes }}
   {{ add1 $at }}.toml: |
     node_id = {{ int $id }}
+    {{- if lt $at (len ($.Values.zones | default list)) }}
+    zone = {{ index $.Values.zones $at | quote }}
+    {{- end }}
     founders = [
       {{- range $pod := list 1 2 3 }}
       {{- if or (le (int $id) 3) (ne $pod (int (add1 $at))) }}
@@ -74,6 +77,15 @@ spec:
     spec:
       {{- include "duet.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 30
+      # A second spread constraint would turn off the first one on machines without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {{- $labels | nindent 20 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: {{ .Values.topologyKey }}
@@ -94,6 +106,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- if not (or .Values.zones (hasKey .Values.settings "DUETD_ZONE")) }}
+            - name: DUETD_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            {{- end }}
             - name: DUETD_CLUSTER
               value: {{ .Values.cluster | quote }}
             - name: DUETD_ADVERTISE
