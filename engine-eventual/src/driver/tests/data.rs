@@ -347,9 +347,11 @@ async fn a_damaged_record_is_found_by_a_reader_and_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn digests_that_differ_for_long_start_anti_entropy() {
-        // Each round replaces what the test has put on the board, so no round may coincide with a beat.
-    let gossip = crate::GossipConfig { interval: Duration::from_millis(9973), ..crate::GossipConfig::new("test") };
-    let cluster = Cluster::start(&[1, 2], |config| config.gossip = Some(gossip.clone()));
+    // Each round replaces what the test has put on the board, so no round may coincide with a beat.
+    let cluster = Cluster::start(&[1, 2], |config| {
+        config.gossip =
+            Some(crate::GossipConfig { interval: Duration::from_millis(9973), ..crate::GossipConfig::new("test") })
+    });
     cluster.found(1, &[1, 2], 1).await;
     cluster.put(1, "k", "v").await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
