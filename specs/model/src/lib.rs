@@ -15,7 +15,7 @@
 //!
 //! A single model would be too large to explore and to understand. Each of the five models covers
 //! one topic. Its introduction says what it leaves out, and why that loses nothing. [`settings`]
-//! has the bounds. A further model, [`voters`], covers the catalog's own group.
+//! has the bounds. Two further models cover the catalog's [`voters`], and the [`recovery`] of a group.
 //!
 //! **Rules can be removed.** Every rule of `specs/switch-rules.md` is a [`Rule`](rules::Rule), and
 //! the models ask for it where the protocol depends on it. For each rule there is a counterexample
@@ -40,6 +40,7 @@
 
 pub mod explore;
 pub mod late;
+pub mod recovery;
 pub mod retry;
 pub mod rules;
 pub mod set;

@@ -15,7 +15,7 @@ macro_rules! rules {
             pub const FOR_SPEED: &[Rule] = &[Rule::RestartAtOnce, Rule::BeginWhenReachable];
 
             /// Returns the number in `specs/switch-rules.md`. The rules before the numbered ones
-            /// have the number 0, and those of `specs/catalog.md` have 12.
+            /// have the number 0, those of `specs/catalog.md` have 12, and those of `specs/recovery.md` 13.
             #[must_use]
             pub fn number(self) -> u8 {
                 match self { $(Rule::$rule => $number,)* }
@@ -137,6 +137,12 @@ rules! {
     DemoteBeforeRemoval = 12;
     /// A leader reads the catalog in its own term before it changes the voters.
     ViewOfTerm = 12;
+    /// A survivor refuses the lost nodes before its log is compared.
+    LostRefused = 13;
+    /// A suspended replica does not stand for election.
+    SuspendedDoNotStand = 13;
+    /// The source has all entries that any survivor knows to be committed.
+    SourceHasApplied = 13;
 }
 
 /// The rules that apply.

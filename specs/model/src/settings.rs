@@ -5,6 +5,7 @@ use std::{fmt::Debug, hash::Hash};
 use crate::{
     explore::{self, Protocol, Verdict},
     late::{self, Late},
+    recovery,
     retry::{self, Retry},
     rules::{Rule, Rules},
     to_eventual::{self, ToEventual},
@@ -38,6 +39,8 @@ pub enum Setting {
     Token,
     /// The voters of the catalog.
     Voters,
+    /// The recovery of a group.
+    Recovery,
 }
 
 /// The bounds of an exploration.
@@ -63,6 +66,7 @@ impl Setting {
         Setting::Retry,
         Setting::Token,
         Setting::Voters,
+        Setting::Recovery,
     ];
 
     /// Explores the setting with these rules.
@@ -102,6 +106,7 @@ impl Setting {
             Setting::Late => question.of(&Late { writes: of(2, 3), proposals: of(2, 3), rules }),
             Setting::Retry => question.of(&Retry { tries: of(3, 4), rules }),
             Setting::Token => question.of(&Token { rules }),
+            Setting::Recovery => question.of(&recovery::Recovery { elections: of(3, 4), rules }),
             Setting::Voters => question.of(&voters::Voters { nodes: of(4, 6), rules }),
         }
     }
@@ -198,4 +203,7 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::VotersAnswer, Setting::Voters, voters::QUORUM),
     (Rule::DemoteBeforeRemoval, Setting::Voters, voters::QUORUM),
     (Rule::ViewOfTerm, Setting::Voters, voters::NO_VOTE),
+    (Rule::LostRefused, Setting::Recovery, recovery::AGREE),
+    (Rule::SuspendedDoNotStand, Setting::Recovery, recovery::AGREE),
+    (Rule::SourceHasApplied, Setting::Recovery, recovery::AGREE),
 ];

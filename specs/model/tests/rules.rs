@@ -22,7 +22,12 @@ fn breaks(setting: Setting) {
         let timeline =
             timeline.unwrap_or_else(|| panic!("{setting:?} without {rule:?}: {property:?} does not break"));
         assert!(
-            concat!(include_str!("../../switch-rules.md"), include_str!("../../catalog.md")).contains(&timeline),
+            concat!(
+                include_str!("../../switch-rules.md"),
+                include_str!("../../catalog.md"),
+                include_str!("../../recovery.md")
+            )
+            .contains(&timeline),
             "specs/ does not tell this of {rule:?} (`cargo run -p duet-model -- timelines`):\n{timeline}"
         );
     }
@@ -59,6 +64,7 @@ settings! {
     retry: Retry;
     token: Token;
     voters: Voters;
+    recovery: Recovery;
 }
 
 #[test]
