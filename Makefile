@@ -167,7 +167,7 @@ test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, othe
 upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
 	$(NEXTEST) --ignore-default-filter --no-capture -E 'binary(processes) & test(/^upgrade::/)'
 
-drill: test-programs ## moves Kubernetes from etcd to Duet and back, and replaces a disk in between: MEGABYTES=1000
+drill: test-programs ## moves Kubernetes from etcd to Duet and back, with a lost disk, a restore and a recovery: MEGABYTES=1000
 	@sh tools/deps drill
 	$(BIN)/examples/drill $(MEGABYTES)
 

@@ -1,6 +1,7 @@
 //! The definition of the command line: commands, options and their help.
 
 mod bench;
+mod disasters;
 mod formats;
 mod ns;
 mod placement;
@@ -23,6 +24,7 @@ use rustls_pki_types::ServerName;
 
 pub(crate) use self::{
     bench::Bench,
+    disasters::{Recover, RestoreSnapshot, SaveSnapshot, Snapshot},
     formats::{ExportFormat, ImportFormat},
     ns::{Ns, Switch, Verify},
     placement::{Balance, Node, Place},
@@ -156,6 +158,13 @@ pub(crate) enum Command {
     Backup(Backup),
     /// Create the namespaces of a backup and import their records
     Restore(Restore),
+    /// Save, verify or restore an exact copy of the cluster in one file
+    #[command(subcommand)]
+    Snapshot(Snapshot),
+    /// Continue without nodes that are lost for good, even if they were the majority
+    ///
+    /// This gives up the writes that only the lost nodes have. It first shows what may be lost in each namespace. All other nodes must run.
+    Recover(Recover),
     /// Manage namespaces: create, list, show, switch, verify, change, delete
     #[command(subcommand)]
     Ns(Ns),

@@ -29,6 +29,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     // The records of an export or a dry run are data, which needs no document around it.
     let data = match &cli.command {
         Command::Export(export) => export.file == Path::new("-"),
+        Command::Snapshot(crate::args::Snapshot::Save(save)) => save.file == Path::new("-"),
         Command::Import(import) => import.dry_run,
         _ => false,
     };

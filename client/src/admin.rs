@@ -267,6 +267,16 @@ impl Admin {
         }
     }
 
+    /// Sends a request that is safe to repeat, to one node or to any. The command line needs this for snapshots and recoveries.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    #[doc(hidden)]
+    pub async fn step(&self, only_node: Option<NodeId>, request: proto::Admin) -> Result<Response, ClientError> {
+        let policy = RequestPolicy { only_node, ..self.shared.policy(deadline(self.timeout), self.timeout) };
+        Ok(self.shared.run(policy, Request::Admin(request)).await?.response)
+    }
+
     /// Sends a request for administration.
     pub(crate) async fn ask(&self, request: proto::Admin) -> Result<NodeAnswer, ClientError> {
         let write = request.is_write();

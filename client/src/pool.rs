@@ -49,7 +49,7 @@ pub(crate) enum PoolConnection {
 /// The connections of a client. Its lock is never held across an `await`.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    connector: Connector,
+    pub(crate) connector: Connector,
     local: Option<(NodeId, Arc<dyn LocalNode>)>,
     targets: Mutex<Targets>,
 }

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response, frame::RequestFrame};
+use duet_proto::{
+    Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response, frame::RequestFrame,
+    recovery::Generation,
+};
 use duet_transport::BoxFuture;
 use parking_lot::Mutex;
 
@@ -49,6 +52,12 @@ pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
 }
 
 impl Client {
+    /// Refuses the nodes that the node in this process knows to be lost.
+    #[doc(hidden)]
+    pub fn fence(&self, generation: &Generation) {
+        self.shared.pool.connector.fence(generation);
+    }
+
     /// Sends the request of another client to a node, once and unchanged. The caller must limit the wait.
     ///
     /// # Errors

@@ -62,6 +62,7 @@ mod epoch_end;
 mod frontier;
 mod gossip;
 mod handle;
+pub mod image;
 mod members;
 pub mod message;
 mod planted;

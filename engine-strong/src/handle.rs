@@ -13,7 +13,7 @@ use std::{
 
 use duet_proto::{
     Answer, DataRequest, Epoch, EpochId, Error, Level, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome,
-    Stamp,
+    Stamp, recovery::LogState,
 };
 use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
 use parking_lot::Mutex;
@@ -113,6 +113,20 @@ impl From<BTreeSet<NodeId>> for Membership {
     fn from(voters: BTreeSet<NodeId>) -> Membership {
         Membership { voters, ..Membership::default() }
     }
+}
+
+/// A step in the recovery of a group that has lost its majority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecoveryStep {
+    /// Raises the term, and keeps the replica from standing for election until it has applied an entry of that term.
+    Suspend,
+    /// Commits the log of a replica that was suspended in this term, and makes it the only voter.
+    Force {
+        /// The other members.
+        learners: BTreeSet<NodeId>,
+        /// A revision above those that the lost members may have given out.
+        revision: u64,
+    },
 }
 
 /// The progress of a change of members. Each call of [`Handle::set_members`] takes the next step.
@@ -235,6 +249,8 @@ pub(crate) enum Command {
     SetMembers { id: EpochId, target: Membership, reply: oneshot::Sender<Result<MembersChange, GroupError>> },
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     Transfer { id: EpochId, to: NodeId, reply: oneshot::Sender<Result<(), GroupError>> },
+    Recover { id: EpochId, term: u64, step: RecoveryStep, reply: oneshot::Sender<Result<(), GroupError>> },
+    Logs { reply: oneshot::Sender<Vec<(EpochId, LogState)>> },
     Subscribe { namespace: NamespaceId, wake: mpsc::Sender<()> },
     Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
     Shutdown { reply: oneshot::Sender<()> },
@@ -437,6 +453,19 @@ impl Handle {
     /// If this replica does not lead.
     pub async fn transfer(&self, namespace: NamespaceId, epoch: Epoch, to: NodeId) -> Result<(), GroupError> {
         self.ask(namespace, |reply| Command::Transfer { id: EpochId { namespace, epoch }, to, reply }).await
+    }
+
+    /// Takes a step of a recovery, durably. It gives up the entries that only lost members have.
+    ///
+    /// # Errors
+    /// If the replica has changed since its log was read.
+    pub async fn recover(&self, id: EpochId, term: u64, step: RecoveryStep) -> Result<(), GroupError> {
+        self.ask(id.namespace, |reply| Command::Recover { id, term, step, reply }).await
+    }
+
+    /// Returns the logs of all replicas that have not failed.
+    pub async fn logs(&self) -> BTreeMap<EpochId, LogState> {
+        self.drivers.ask_all(|reply| Command::Logs { reply }).await.into_iter().flatten().collect()
     }
 
     async fn ask<T>(

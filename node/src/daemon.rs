@@ -4,6 +4,7 @@
 
 use std::{
     fs, io,
+    io::IsTerminal,
     os::unix::{fs::MetadataExt, process::CommandExt},
     path::Path,
     process::Command,
@@ -14,7 +15,7 @@ use std::{
 use duet_engine_strong::Offload;
 use duet_proto::Build;
 use duet_store::{
-    Committer, Store, StoreError, SystemClock, check_refusal,
+    Committer, Store, StoreError, SystemClock, WallClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
 use duet_transport::{Part, Revoked, Tls, TlsError, Udp};
@@ -276,6 +277,21 @@ fn directory(config: &Resolved) -> Result<(), CheckError> {
         return Err(CheckError::NoDirectory { path: config.data_dir.clone() });
     }
     Ok(())
+}
+
+/// Runs `--dump`. It also reads a data directory that the cluster has refused, and does not count as a start.
+///
+/// # Errors
+/// If the directory cannot be read, or standard output cannot be written.
+pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
+    if io::stdout().is_terminal() {
+        return Err("a snapshot is binary; send it to a file or a pipe".into());
+    }
+    // RocksDB would create an empty store.
+    let current = config.data_dir.join("db/CURRENT");
+    fs::metadata(&current)
+        .map_err(|error| format!("there is no store in `data_dir`: {}: {error}", current.display()))?;
+    Ok(duet_router::save_disk(&open_store(config)?.snapshot(), SystemClock.now_ms(), io::stdout().lock())?)
 }
 
 /// The parts of a node that SIGHUP can change.

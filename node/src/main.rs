@@ -45,6 +45,9 @@ fn main() -> ExitCode {
             Err(error) => refuse(&error),
         };
     }
+    if matches.get_flag("dump") {
+        return daemon::dump(&config).map_or_else(|error| refuse(&*error), |()| ExitCode::SUCCESS);
+    }
     let level = log::install(&config.log);
     let reload = daemon::Reload { read: Box::new(move || Resolved::load(&matches)), level };
     match daemon::run(config, &reload) {

@@ -18,7 +18,7 @@ use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Operation, Process,
+    NodeStatus, Operation, Process, recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
 use duet_store::{
@@ -158,6 +158,12 @@ impl WeakNode {
 }
 
 impl Sensors for WeakNode {
+    fn fence(&self, generation: &Generation) {
+        let Some(node) = self.inner.upgrade() else { return };
+        node.endpoint.fence(generation);
+        node.forwarder.get().inspect(|forwarder| forwarder.fence(generation));
+    }
+
     fn connected(&self) -> Vec<NodeId> {
         self.inner.upgrade().map(|node| node.endpoint.peers().connected()).unwrap_or_default()
     }
@@ -196,7 +202,8 @@ impl Node {
         let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
         let start = open_node(&*store, &identity, DiskId(seed.unwrap_or_else(rand::random)), &build)?;
         let boot = start.boot;
-        let known_disk = settings::disk(start.disk, &store);
+        let mut known_disk = settings::disk(start.disk, &store);
+        known_disk.generation.clone_from(&start.generation);
         let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
         let mut settings = Settings::new(&config, start, &build, process, seed);
@@ -285,9 +292,10 @@ impl Node {
                 config,
             }),
         };
-        node.inner.router.set_sensors(node.downgrade());
+
         let forwarder = Forwarder::new(node.downgrade(), tls, network, seed, node.config().site.zone.clone())?;
         node.inner.forwarder.get_or_init(|| forwarder);
+        node.inner.router.set_sensors(node.downgrade());
         let engines = async move {
             join(strong_pumps, eventual_pumps).await;
             drop(draining);
@@ -646,7 +654,7 @@ async fn stop_if_copied(node: Node) -> String {
         .into()
 }
 
-/// Tells the peers when the catalog contains this start. Ends if the node's disk has gone back in time.
+/// Tells the peers when the catalog contains this start. Ends if the node's disk has gone back in time, or was declared lost.
 async fn refuse_old_disk(node: Node) -> String {
     let peers = node.endpoint().peers().clone();
     let registered = async {
@@ -657,6 +665,7 @@ async fn refuse_old_disk(node: Node) -> String {
     tokio::select! {
         biased;
         () = peers.behind() => node.router().refuse_disk().await.to_string(),
+        () = peers.lost() => node.router().refuse_lost().await.to_string(),
         never = registered => never,
     }
 }

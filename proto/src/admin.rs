@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone};
+use crate::{
+    DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone,
+    recovery::RecoveryRequest, snapshot::SnapshotRequest,
+};
 
 /// A request for administration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -249,6 +252,10 @@ pub enum Admin {
         /// The address of the new node, or `None` for that of the old one.
         address: Option<String>,
     },
+    /// Takes a step of a save or a restore.
+    Snapshot(Box<SnapshotRequest>),
+    /// Takes a step of a recovery.
+    Recovery(Box<RecoveryRequest>),
 }
 
 impl Admin {
@@ -266,6 +273,8 @@ impl Admin {
             | Admin::HoldBalance { .. }
             | Admin::DrainNode { .. }
             | Admin::ReplaceNode { .. }
+            | Admin::Snapshot(_)
+            | Admin::Recovery(_)
             | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
                 name.as_ref()
@@ -302,6 +311,10 @@ impl Admin {
     /// Returns whether the request can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
+        use SnapshotRequest::{Describe, Frontier, Open, Read};
+        if let Admin::Snapshot(request) = self {
+            return !matches!(**request, Describe | Frontier(_) | Open { .. } | Read(_));
+        }
         !matches!(
             self,
             Admin::ListNamespaces
@@ -344,6 +357,8 @@ impl Admin {
             | Admin::NoteBackup { .. }
             | Admin::SetDiskQuota { .. }
             | Admin::SetDefaultQuota(_)
+            | Admin::Snapshot(_)
+            | Admin::Recovery(_)
             | Admin::ShowDefaultQuotas => 4,
             _ if self.is_placement() => 4,
             _ => 1,

@@ -43,6 +43,8 @@ impl Level {
     pub const DISK_QUOTAS: Level = Level::ABORTS;
     /// The same level, for the placement driver, learners of the catalog, and members that return.
     pub const PLACEMENT: Level = Level::ABORTS;
+    /// Restores of snapshots, and recoveries without a majority.
+    pub const DISASTERS: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;
 

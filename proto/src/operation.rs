@@ -48,6 +48,8 @@ pub enum Query {
     Problems,
     /// All nodes, as the node sees them.
     Nodes,
+    /// The time of the last complete snapshot.
+    LastSnapshot,
 }
 
 /// A condition that a client has put on an operation on data.
@@ -126,6 +128,7 @@ impl TryFrom<Request> for Operation {
             Request::Peers => Operation::Query(Query::Peers),
             Request::Storage { namespace } => Operation::Query(Query::Storage(namespace)),
             Request::Problems => Operation::Query(Query::Problems),
+            Request::LastSnapshot => Operation::Query(Query::LastSnapshot),
             Request::Nodes => Operation::Query(Query::Nodes),
             Request::Whoami => Operation::Query(Query::Whoami),
             Request::EtcdUrls { namespace } => Operation::Query(Query::EtcdUrls(namespace)),
@@ -158,6 +161,7 @@ impl From<Operation> for Request {
             Operation::Query(Query::Peers) => Request::Peers,
             Operation::Query(Query::Storage(namespace)) => Request::Storage { namespace },
             Operation::Query(Query::Problems) => Request::Problems,
+            Operation::Query(Query::LastSnapshot) => Request::LastSnapshot,
             Operation::Query(Query::Nodes) => Request::Nodes,
             Operation::Query(Query::Whoami) => Request::Whoami,
             Operation::Query(Query::EtcdUrls(namespace)) => Request::EtcdUrls { namespace },

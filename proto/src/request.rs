@@ -78,6 +78,8 @@ pub enum Request {
     Problems,
     /// Returns all nodes as the one that answers sees them. For any role. From protocol version 4 on.
     Nodes,
+    /// Returns the time of the last complete snapshot. For any role. From protocol version 4 on.
+    LastSnapshot,
 }
 
 impl Request {
@@ -124,7 +126,7 @@ impl Request {
             | Request::IdentifiedAdmin { .. }
             | Request::Whoami
             | Request::Usage { .. } => 3,
-            Request::Storage { .. } | Request::Problems | Request::Nodes => 4,
+            Request::Storage { .. } | Request::Problems | Request::Nodes | Request::LastSnapshot => 4,
         }
     }
 
@@ -152,6 +154,8 @@ impl Request {
             Request::Admin(Admin::SetDefaultQuota(_) | Admin::ShowDefaultQuotas) => "default quotas",
             Request::Problems => "the problems of a node",
             Request::Nodes => "zones",
+            Request::LastSnapshot | Request::Admin(Admin::Snapshot(_)) => "snapshots",
+            Request::Admin(Admin::Recovery(_)) => "recoveries",
             Request::Admin(admin) if admin.is_placement() => "moves of replicas",
             Request::Admin(admin) if admin.version() > 3 => "pins and other safeguards",
             Request::Admin(admin) if admin.version() > 2 => "rights and quotas",

@@ -7,7 +7,7 @@ use crate::{
     Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, DefaultQuota, Epoch, Error, ItemPage,
     LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeFacts, NodeId,
     NodeStatus, PeerStatus, Placement, RecentClient, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token,
-    Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
+    Ungranted, UpgradeInfo, Usage, WatchPage, Whoami, recovery::Inventory, snapshot::SnapshotAnswer,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -79,6 +79,12 @@ pub enum Response {
     Balance(Box<Balance>),
     /// To `ShowPlacement`, `SetAutomatic` and `SetLeaderZone`.
     Placement(Placement),
+    /// To `Snapshot`.
+    Snapshot(Box<SnapshotAnswer>),
+    /// To the `Survey` of a recovery.
+    Inventory(Box<Inventory>),
+    /// To `LastSnapshot`, in milliseconds since 1970.
+    LastSnapshot(Option<u64>),
 }
 
 /// The answer to an operation on a namespace.

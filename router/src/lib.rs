@@ -11,7 +11,8 @@
 //!
 //! The crate has three parts. [`catalog`] is pure: the entries, the [`View`] and the plans that
 //! change them. `placement` is pure, too: it decides where replicas and leaders belong.
-//! `service` acts: it routes requests, carries out plans and moves replicas. `planted`
+//! `service` acts: it routes requests, carries out plans and moves replicas. `export` turns a stored replica into the blocks
+//! of a snapshot. `planted`
 //! and `failpoint` serve only tests.
 //!
 //! The catalog is stored as ordinary keys of the system namespace, and every node of the cluster
@@ -40,6 +41,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod catalog;
+mod export;
 mod failpoint;
 mod placement;
 mod planted;
@@ -47,5 +49,6 @@ mod service;
 
 pub use catalog::{Entry, NamespaceState, Secret, View};
 pub use duet_gate::Planted as GatePlanted;
+pub use export::{DiskError, save_disk};
 pub use planted::Planted;
 pub use service::{Config, Founder, Metrics, PeerLink, Router, Sensors};

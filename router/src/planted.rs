@@ -60,6 +60,14 @@ pub enum Planted {
     RemovedWithVote,
     /// Lets a node that has left an eventual namespace and returned keep its old replica.
     ReturnsWithOldReplica,
+    /// Reads each block of a snapshot from the present data.
+    SnapshotsOfManyMoments,
+    /// Lets a restored namespace continue at its saved revision.
+    RestoresKeepRevisions,
+    /// Keeps the generation from the transport, so lost nodes are not refused.
+    LostNodesAccepted,
+    /// Lets a recovered namespace continue at the revision of its survivor.
+    RecoveriesKeepRevisions,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

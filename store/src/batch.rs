@@ -95,6 +95,19 @@ impl Batch {
         self.edits.append(&mut later.edits);
     }
 
+    /// Returns the batch without its puts to one family.
+    #[must_use]
+    pub fn without_puts(mut self, family: Family) -> Batch {
+        self.edits.retain(|edit| match edit {
+            Edit::Put(of, key, value) if *of == family => {
+                self.bytes -= key.len() + value.len();
+                false
+            }
+            _ => true,
+        });
+        self
+    }
+
     /// Returns the changes, in order.
     #[must_use]
     pub fn edits(&self) -> &[Edit] {

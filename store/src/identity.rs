@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Build, ClusterName, DiskId, Level, NodeId};
+use duet_proto::{Boot, Build, ClusterName, DiskId, Level, NodeId, recovery::Generation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Batch, Family, Store, StoreError, View, layout};
@@ -38,6 +38,8 @@ pub struct Start {
     /// The highest feature level that the cluster may have, as far as the disk knows. Builds that
     /// do not support it must not open the disk.
     pub level: Level,
+    /// The generation of the cluster, if this node has survived a recovery.
+    pub generation: Generation,
 }
 
 /// The identity record of a node whose cluster has been raised above the first feature level.
@@ -97,7 +99,7 @@ pub fn open_node(
     put_u64(&mut batch, layout::BOOT, boot.0);
     store.write(batch)?;
     store.sync()?;
-    Ok(Start { boot, disk, founders, level })
+    Ok(Start { boot, disk, founders, level, generation: read_generation(store)? })
 }
 
 /// Checks that the cluster has not refused the disk.
@@ -109,6 +111,21 @@ pub fn check_refusal(view: &dyn View) -> Result<(), StoreError> {
         Some(row) => Err(StoreError::Refused { why: parse(layout::REFUSED, &row)? }),
         None => Ok(()),
     }
+}
+
+/// Returns the generation of the cluster, as far as the disk knows it.
+fn read_generation(view: &dyn View) -> Result<Generation, StoreError> {
+    row(view, layout::GENERATION)?.map_or(Ok(Generation::default()), |row| parse(layout::GENERATION, &row))
+}
+
+/// Returns a batch that records the generation of the cluster.
+///
+/// # Errors
+/// If it cannot be encoded.
+pub fn generation_batch(generation: &Generation) -> Result<Batch, StoreError> {
+    let mut batch = Batch::new();
+    put(&mut batch, layout::GENERATION, Vec::new(), generation)?;
+    Ok(batch)
 }
 
 /// Returns a batch that records the founders of the cluster on the disk.
@@ -213,7 +230,13 @@ mod tests {
     fn starts_are_counted_durably() {
         let mut store = MemoryStore::new();
         for boot in 1..4 {
-            let start = Start { boot: Boot(boot), disk: DiskId(7), founders: None, level: Level::FIRST };
+            let start = Start {
+                boot: Boot(boot),
+                disk: DiskId(7),
+                founders: None,
+                level: Level::FIRST,
+                generation: Generation::default(),
+            };
             assert_eq!(open(&store, &identity("c", 1)), Ok(start));
             store = store.crash(boot);
         }

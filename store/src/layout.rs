@@ -32,6 +32,10 @@ pub const REFUSED: &[u8] = b"refused";
 pub const BOOT: &[u8] = b"boot";
 /// In `node`: an upper bound for all stamps in this directory.
 pub const CLOCK: &[u8] = b"clock";
+/// In `node`: the generation of the cluster, after a recovery.
+pub const GENERATION: &[u8] = b"generation";
+/// In `node`, before the id of a namespace: the progress of its restore.
+pub const STAGED: &[u8] = b"staged/";
 
 /// A key that is greater than every key of every family.
 static TOP: [u8; limits::KEY_MAX + 64] = [0xff; limits::KEY_MAX + 64];

@@ -10,6 +10,7 @@
 //! therefore a correct lower bound.
 
 mod cold;
+mod ingest;
 mod log_ends;
 mod reclaim;
 mod watermark;
@@ -91,6 +92,7 @@ pub struct RocksStore {
     /// The position in `synced`, which can be read while that file is written.
     durable: AtomicU64,
     reclaimer: Reclaimer,
+    ingester: ingest::Ingester,
     poison: OnceLock<StoreError>,
     writes: AtomicU64,
     written_bytes: AtomicU64,
@@ -148,6 +150,7 @@ impl RocksStore {
             durable: AtomicU64::new(synced.claimed),
             synced: Mutex::new(synced),
             reclaimer: Reclaimer::default(),
+            ingester: ingest::Ingester::new(path),
             poison: OnceLock::new(),
             writes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -287,6 +290,10 @@ impl Store for RocksStore {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn ingest(&self, batch: Batch) -> Batch {
+        self.ingester.ingest(&self.db, batch)
     }
 
     fn opened(&self) -> u64 {

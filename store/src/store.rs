@@ -57,6 +57,12 @@ pub trait Store: View + Send + Sync + 'static {
     /// As above. After a restart, the batch may exist or not.
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
+    /// Stores the records of a large batch durably, past the log and the caches, if it can. Returns the rest of the batch. The
+    /// records must ascend, in a range that was never read or written. This blocks the thread.
+    fn ingest(&self, batch: Batch) -> Batch {
+        batch
+    }
+
     /// Waits until everything written before the call is durable. This blocks the thread for an
     /// fsync.
     ///

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::{Build, DiskId, Process};
+use duet_proto::{Build, DiskId, Process, recovery::Generation};
 use quinn::{
     ConnectionIdGenerator, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt, crypto::HmacKey,
 };
@@ -53,13 +53,15 @@ pub struct Disk {
     pub id: DiskId,
     /// The position of its log when the node started.
     pub opened: u64,
+    /// The generation of the cluster that it has recorded.
+    pub generation: Generation,
     synced: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Disk {
     /// Describes a disk. `synced` returns the position up to which its log is durable.
     pub fn new(id: DiskId, opened: u64, synced: impl Fn() -> u64 + Send + Sync + 'static) -> Disk {
-        Disk { id, opened, synced: Arc::new(synced) }
+        Disk { id, opened, generation: Generation::default(), synced: Arc::new(synced) }
     }
 
     pub(crate) fn synced(&self) -> u64 {

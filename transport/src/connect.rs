@@ -12,6 +12,7 @@ use duet_proto::{
     ClusterName, NodeId,
     frame::{self, ALPN_CLIENT, Hello, Welcome, version_of},
     limits::{CLIENT_FRAME, INLINE_VALUE},
+    recovery::Generation,
 };
 use parking_lot::{Mutex, RwLock};
 use quinn::{ConnectionError, SendStream};
@@ -131,6 +132,8 @@ struct Inner {
     /// One for IPv4 and one for IPv6, opened when they are needed.
     endpoints: Mutex<[Option<RunningEndpoint>; 2]>,
     absent: AbsentPorts,
+    /// The latest generation of the cluster that a node has told.
+    generation: watch::Sender<Generation>,
 }
 
 /// An endpoint, with a sign that its runtime still exists.
@@ -155,7 +158,17 @@ impl Connector {
         let (identity, resolver) = (tls.identity().clone(), Resolver::new(network.clone()));
         let (tls, endpoints) = (tls.into(), Mutex::default());
         let absent = AbsentPorts::default();
-        Connector(Arc::new(Inner { tls, identity, network, resolver, limits, seed, endpoints, absent }))
+        Connector(Arc::new(Inner {
+            tls,
+            identity,
+            network,
+            resolver,
+            limits,
+            seed,
+            endpoints,
+            absent,
+            generation: watch::Sender::default(),
+        }))
     }
 
     /// Uses another certificate for new connections. Open connections remain.
@@ -169,6 +182,11 @@ impl Connector {
         }
         *self.0.tls.write() = tls;
         Ok(())
+    }
+
+    /// Disconnects and refuses the lost nodes of a generation, unless a later one is known.
+    pub fn fence(&self, generation: &Generation) {
+        self.0.generation.send_if_modified(|known| known.advance(generation));
     }
 
     /// Returns the identity of the client.
@@ -276,17 +294,25 @@ impl Connector {
             // The reason arrives a moment after the end of the stream.
             return Err(failed(connection.0.closed().await));
         };
+        let timed = |welcome: Welcome| (welcome.version, Some((welcome.now_ms, Instant::now())));
         let greeting = match version {
             1 => frame::decode::<Hello>(&hello).map(|hello| (hello.version, None)),
-            _ => frame::decode::<Welcome>(&hello).map(|hello| (hello.version, Some((hello.now_ms, Instant::now())))),
+            2 | 3 => frame::decode(&hello).map(timed),
+            _ => frame::decode(&hello)
+                .inspect(|(_, generation)| self.fence(generation))
+                .map(|(welcome, _)| timed(welcome)),
         };
+        let (server, generation) = (found.node_id().unwrap_or_default(), self.0.generation.clone());
+        if generation.borrow().is_lost(server) {
+            return Err(refused(Refusal::Lost));
+        }
         let time = match greeting {
             Ok((agreed, time)) if agreed == version => time,
             Ok(_) => return Err(refused(Refusal::Version)),
             Err(_) => return Err(refused(Refusal::Malformed)),
         };
         reader.set_limit(CLIENT_FRAME);
-        tokio::spawn(end_if_gone(connection.0.clone(), absent));
+        tokio::spawn(end_if_gone(connection.0.clone(), absent, server, generation));
         Ok(Connection::start(connection, (found, version, time), send, reader))
     }
 }
@@ -489,12 +515,19 @@ impl Drop for ConnectionState {
     }
 }
 
-/// Closes a connection if the process of its node has gone.
-async fn end_if_gone(connection: quinn::Connection, mut absent: Reports) {
+/// Closes a connection if the process of its node has gone, or the node is declared lost.
+async fn end_if_gone(
+    connection: quinn::Connection,
+    mut absent: Reports,
+    server: NodeId,
+    generation: watch::Sender<Generation>,
+) {
+    let mut generations = generation.subscribe();
     tokio::select! {
         biased;
         _ = connection.closed() => (),
         () = absent.gone(&connection) => Refusal::Timeout.close(&connection),
+        _ = generations.wait_for(|generation| generation.is_lost(server)) => Refusal::Lost.close(&connection),
     }
 }
 

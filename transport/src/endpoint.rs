@@ -6,6 +6,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use duet_proto::{
     Build,
     frame::{ALPN_CLIENT, ALPN_PEER, version_of},
+    recovery::Generation,
 };
 use quinn::Connection;
 use tokio::{
@@ -199,6 +200,13 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Refuses the lost nodes of a later generation. The clients must connect again, and thereby learn of it.
+    pub fn fence(&self, generation: &Generation) {
+        if self.shared.peers.fence(generation) {
+            self.shared.service.connections().iter().for_each(|connection| Refusal::Recovered.close(connection));
+        }
+    }
+
     /// Accepts no further connections, and asks the clients to leave. It serves them until they
     /// have left, but for a second at most. This is the first step of a clean stop.
     pub fn stop_accepting(&self) {
@@ -297,12 +305,19 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
     if identity.cluster != shared.me.cluster {
         return Err(Refusal::WrongCluster);
     }
+    let generation = shared.peers.generation();
+    if identity.node_id().is_some_and(|node| generation.is_lost(node)) {
+        return Err(Refusal::Lost);
+    }
     let protocol = tls::protocol(connection).unwrap_or_default();
     match (version_of(&ALPN_PEER, &protocol), version_of(&ALPN_CLIENT, &protocol), &identity.principal) {
         (Some(version), _, Principal::Node(node)) => shared.peers.admit(connection, *node, version).await,
         // Nodes are clients, too: for namespaces that they do not have, they ask a member.
         (_, Some(version), _) => {
-            let client = service::admit(&shared.service, connection, identity, version).await?;
+            let client = service::admit(&shared.service, connection, identity, version, &generation).await?;
+            if shared.peers.generation() != generation {
+                return Err(Refusal::Recovered);
+            }
             // `renew` does not see clients whose greeting was still under way.
             if tls::is_revoked(connection, &shared.peer_tls.revoked()) {
                 return Err(Refusal::Revoked);

@@ -71,6 +71,10 @@ refusals! {
     Copied = 17, "copied", "another process with the identity of this node is running";
     /// The disk of the node lacks data that the node had stored before.
     Behind = 18, "behind", "the disk of the node lacks data that the node had stored before";
+    /// An operator has declared the node lost.
+    Lost = 19, "lost", "the node was declared lost, and the cluster has continued without it";
+    /// The node has learned of a recovery, of which its next greeting tells.
+    Recovered = 20, "recovered", "the cluster was recovered; connect again";
     /// The other side presented no certificate.
     NoCertificate = 256, "no_certificate", "the other side has no certificate";
     /// The certificate was issued by another authority.

@@ -20,6 +20,7 @@ use duet_proto::{
     Role,
     frame::{self, Hello, Welcome},
     limits::{self, CLIENT_FRAME, INLINE_VALUE},
+    recovery::Generation,
 };
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendStream};
@@ -461,6 +462,7 @@ pub(crate) async fn admit(
     connection: &Connection,
     identity: Identity,
     version: u32,
+    generation: &Generation,
 ) -> Result<ClientConnection, Refusal> {
     let slot = service.slots.clone().try_acquire_owned().map_err(|_| Refusal::TooMany)?;
     let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
@@ -470,9 +472,11 @@ pub(crate) async fn admit(
     if hello.version != version {
         return Err(Refusal::Version);
     }
+    let welcome = Welcome { version, now_ms: service.clock.now_ms() };
     let greeting = match version {
         1 => frame::encode(&Hello { version }),
-        _ => frame::encode(&Welcome { version, now_ms: service.clock.now_ms() }),
+        2 | 3 => frame::encode(&welcome),
+        _ => frame::encode(&(welcome, generation)),
     };
 
     // Larger requests arrive on streams of their own, which have limited memory.

@@ -19,9 +19,11 @@ mod pki;
 pub(crate) mod playground;
 mod put;
 mod records;
+mod recover;
 mod restore;
 mod rights;
 mod scan;
+mod snapshot;
 mod status;
 mod switch;
 mod terms;
@@ -39,7 +41,7 @@ use std::time::Duration;
 use duet_client::Client;
 
 use crate::{
-    args::{Command, Globals},
+    args::{Command, Globals, Snapshot},
     connection::connect,
     failure::{Exit, Failure},
     output::{Printer, say},
@@ -62,6 +64,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
             return import::dry_run(&import, printer).await.map(|()| Exit::Done);
         }
         Command::Audit(verb) if !verb.files.is_empty() => return audit::of_files(&verb, printer).await,
+        Command::Snapshot(Snapshot::Verify { file }) => return snapshot::verify(&file, printer).map(|()| Exit::Done),
         Command::Top(options) => top::fits(&options, printer)?,
         _ => {}
     }
@@ -101,6 +104,8 @@ pub(crate) async fn with_cluster(
         Command::Export(verb) => export::run(client, &verb, printer).await,
         Command::Backup(verb) => backup::run(client, &verb, printer).await,
         Command::Restore(verb) => restore::run(client, &verb, printer).await,
+        Command::Snapshot(verb) => Box::pin(snapshot::run(client, &verb, printer)).await,
+        Command::Recover(verb) => Box::pin(recover::run(client, &verb, printer)).await,
         Command::Node(verb) => return node::run(client, verb, printer).await,
         Command::Balance(verb) => return balance::run(client, &verb, printer).await,
         Command::Grant(verb) => rights::grant(client, *verb, printer).await,

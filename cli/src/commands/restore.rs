@@ -69,6 +69,9 @@ fn read_list(dir: &Path) -> Result<List, Failure> {
         io::ErrorKind::NotFound => {
             Failure::failed(format!("{} contains no complete backup: {LIST} is missing", dir.display()))
         }
+        io::ErrorKind::NotADirectory => {
+            Failure::failed(format!("{} is no directory; for a snapshot, use duet snapshot restore", dir.display()))
+        }
         _ => about(&path)(error),
     })?;
     serde_json::from_slice(&text).map_err(|error| {

@@ -107,7 +107,10 @@ pub fn obstacles<'a>(blocked: impl IntoIterator<Item = &'a BlockedMove>) -> Vec<
     names
         .iter()
         .take(LISTED)
-        .map(|((node, why), names)| format!("node {node} cannot leave {}: {why}", some_of(names)))
+        .map(|((node, why), names)| match node.0 {
+            0 => format!("members are missing in {}: {why}", some_of(names)),
+            _ => format!("node {node} cannot leave {}: {why}", some_of(names)),
+        })
         .collect()
 }
 

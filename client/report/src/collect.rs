@@ -66,7 +66,8 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
             async move { (node, client.ask(node, request).await) }
         }))
     };
-    let (links, problems, nodes) = tokio::join!(ask(Request::Peers), ask(Request::Problems), ask(Request::Nodes));
+    let (snapshots, links, problems, nodes) =
+        tokio::join!(ask(Request::LastSnapshot), ask(Request::Peers), ask(Request::Problems), ask(Request::Nodes));
     let nodes = nodes
         .into_iter()
         .filter_map(|(_, answer)| if let Ok(Response::Nodes(nodes)) = answer { Some(nodes) } else { None });
@@ -86,6 +87,19 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
         }
     }
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    report.last_snapshot_ms = snapshots
+        .into_iter()
+        .filter_map(|(_, answer)| if let Ok(Response::LastSnapshot(time)) = answer { time } else { None })
+        .max();
+    let age = report
+        .last_snapshot_ms
+        .map(|time_ms| duet_proto::readable::span((now.as_millis() as u64).saturating_sub(time_ms)));
+    report.notes.extend(age.map(|age| format!("the last complete snapshot is {age} old")));
+    if report.namespaces.iter().any(|row| row.quorum == duet_proto::QuorumHealth::Lost)
+        && report.nodes.iter().any(|node| !node.reachable)
+    {
+        report.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
+    }
     report.add_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     Ok(report)
 }

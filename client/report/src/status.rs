@@ -45,6 +45,8 @@ pub struct Report {
     pub nodes: Vec<NodeRow>,
     pub namespaces: Vec<NamespaceRow>,
     pub zones: Vec<ZoneRow>,
+    /// The time at which the last complete snapshot began, in milliseconds since 1970.
+    pub last_snapshot_ms: Option<u64>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
@@ -202,6 +204,7 @@ impl Report {
             nodes,
             namespaces,
             zones: Vec::new(),
+            last_snapshot_ms: None,
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,

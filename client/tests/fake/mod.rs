@@ -284,6 +284,7 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 | Request::Storage { .. }
                 | Request::Problems
                 | Request::Nodes
+                | Request::LastSnapshot
                 | Request::Status
                 | Request::Upgrade
                 | Request::Certificates

@@ -281,7 +281,7 @@ impl Applier {
 fn change_members(raw: &mut RawNode<Log>, data: &[u8], batch: &mut Batch) -> Result<(), Fault> {
     let change = <ConfChangeV2 as prost::Message>::decode(data)
         .map_err(|_| Fault("a change of members in the log cannot be read".into()))?;
-    let conf = raw.apply_conf_change(&change)?;
+    let conf = super::members::apply(raw, change)?;
     let raft = &mut raw.raft;
     if raft.state == StateRole::Leader && !raft.promotable() {
         // This replica was elected before it learned that it is no longer a voter. raft-rs assumes
@@ -307,11 +307,7 @@ pub(super) fn publish(machine: &mut Machine, feed: &Feed) {
     }
 }
 
-/// Reads the commands of an entry. A change of members has none.
+/// Reads the commands of an entry.
 pub(super) fn decode(entry: &Entry, newest: Level) -> Result<Committed, Fault> {
-    let commands = match entry.entry_type() {
-        EntryType::EntryNormal => Command::decode(&entry.data, newest).map_err(|e| Fault(e.to_string()))?,
-        _ => Vec::new(),
-    };
-    Ok(Committed { index: entry.index, term: entry.term, level: Command::level_of(&entry.data), commands })
+    Committed::decode(entry, newest).map_err(|error| Fault(error.to_string()))
 }

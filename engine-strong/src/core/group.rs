@@ -8,6 +8,7 @@
 
 mod applying;
 mod leading;
+mod recovering;
 mod snapshots;
 
 use std::{
@@ -636,6 +637,9 @@ impl Group {
         use MessageType as T;
         for mut message in messages {
             let to = NodeId(message.to as u32);
+            if matches!(message.msg_type(), T::MsgRequestPreVote | T::MsgRequestVote) && self.is_suspended() {
+                continue;
+            }
             let kind = message.msg_type();
             match (kind, &mut self.leadership) {
                 (T::MsgSnapshot, _) => {

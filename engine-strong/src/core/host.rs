@@ -654,6 +654,19 @@ impl Host {
                 let result = self.administer(id, now, |group, cx| group.transfer(to, cx));
                 let _ = reply.send(result);
             }
+            Command::Recover { id, term, step, reply } => {
+                match self.administer(id, now, |group, cx| group.recover(term, &step, cx)) {
+                    Ok(()) => self.confirmations.push(Confirmation::Stored(reply)),
+                    refused => drop(reply.send(refused)),
+                }
+            }
+            Command::Logs { reply } => {
+                let logs = self
+                    .running()
+                    .into_iter()
+                    .filter_map(|id| self.with(id, now, |group, _| Ok((id, group.log_state()))));
+                let _ = reply.send(logs.collect());
+            }
             Command::Subscribe { namespace, wake } => self.subscribers.entry(namespace).or_default().push(wake),
             Command::Statuses { reply } => {
                 let _ = reply.send(self.statuses(now));
@@ -690,7 +703,7 @@ impl Host {
             }
             Some((existing, _)) if *existing == id => {
                 // Its creation may not be durable yet.
-                self.confirmations.push(Confirmation::Created(reply));
+                self.confirmations.push(Confirmation::Stored(reply));
                 return;
             }
             Some((existing, _)) => {
@@ -706,7 +719,7 @@ impl Host {
                 self.batch.append(batch);
                 self.groups.insert(id, Slot::Running(Box::new(group)));
                 self.dirty.insert(id);
-                self.confirmations.push(Confirmation::Created(reply));
+                self.confirmations.push(Confirmation::Stored(reply));
                 self.publish(id);
             }
             Err(fault) => {
@@ -729,7 +742,9 @@ impl Host {
         let base = if is_new { FOUNDED } else { LogPosition::default() };
         Row::put(batch, id, &spec.name);
         let log = Log::create(self.store.clone(), id, self.keep(), base, conf, batch);
-        let machine = if is_new {
+        let machine = if is_new && machine::image::is_prepared(&*self.store, id)? {
+            Machine::open(&*self.store, self.machine_group(id, spec.name.clone()))?
+        } else if is_new {
             let mut state = match spec.base {
                 Some(base) => {
                     let before = get::<State>(&*self.store, &state_key(id.namespace))?;
@@ -904,7 +919,7 @@ impl Host {
         }
         for confirmation in confirmations {
             match confirmation {
-                Confirmation::Created(reply) => {
+                Confirmation::Stored(reply) => {
                     let _ = reply.send(Ok(()));
                 }
                 Confirmation::Removed(id, reply) => {

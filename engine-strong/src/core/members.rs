@@ -16,6 +16,8 @@ use crate::{GroupError, MembersChange, Membership, log::Log};
 
 /// A learner that lacks at most this many entries has caught up.
 const CAUGHT_UP: u64 = 256;
+/// The context of a change that lists all members, whichever the group had before.
+const FORCED: &[u8] = b"forced";
 
 /// Returns all voters and learners, during a change those of both configurations.
 pub(super) fn all(conf: &ConfState) -> impl Iterator<Item = NodeId> + '_ {
@@ -63,10 +65,11 @@ pub(super) fn change_towards(
     if !unknown.is_empty() {
         return propose(raw, unknown.into_iter().map(|node| single(node, ConfChangeType::AddLearnerNode)).collect());
     }
-        let is_current = |node: NodeId| {
+    let is_current = |node: NodeId| {
         raw.raft.prs().get(u64::from(node.0)).is_some_and(|progress| progress.matched >= raw.raft.raft_log.committed)
     };
-    let answering = target.iter().filter(|node| answers(**node) && (wanted.term.is_none() || is_current(**node))).count();
+    let answering =
+        target.iter().filter(|node| answers(**node) && (wanted.term.is_none() || is_current(**node))).count();
     if answering <= target.len() / 2 || !new.iter().all(|node| has_caught_up(raw, *node)) {
         return Ok(MembersChange::Underway);
     }
@@ -84,13 +87,46 @@ pub(super) fn change_towards(
 fn propose(raw: &mut RawNode<Log>, changes: Vec<ConfChangeSingle>) -> Result<MembersChange, GroupError> {
     let mut change = ConfChangeV2 { changes, ..ConfChangeV2::default() };
     change.set_transition(ConfChangeTransition::Auto);
-    let mut entry = Entry { data: prost::Message::encode_to_vec(&change), ..Entry::default() };
-    entry.set_entry_type(EntryType::EntryConfChangeV2);
     let mut message = raft_message(MessageType::MsgPropose);
-    (message.from, message.entries) = (raw.raft.id, vec![entry]);
+    (message.from, message.entries) = (raw.raft.id, vec![entry_of(&change)]);
     match raw.step(message) {
         Ok(()) => Ok(MembersChange::Underway),
         Err(error) => Err(GroupError::Busy { why: error.to_string() }),
+    }
+}
+
+/// Returns the entry with which a recovery makes one node the only voter.
+pub(super) fn forced_entry(voter: NodeId, learners: &BTreeSet<NodeId>) -> Entry {
+    let learners =
+        learners.iter().filter(|node| **node != voter).map(|node| single(*node, ConfChangeType::AddLearnerNode));
+    let changes = std::iter::once(single(voter, ConfChangeType::AddNode)).chain(learners).collect();
+    entry_of(&ConfChangeV2 { changes, context: FORCED.into(), transition: ConfChangeTransition::Explicit as i32 })
+}
+
+/// Applies a committed change, and returns the new members.
+pub(super) fn apply(raw: &mut RawNode<Log>, mut change: ConfChangeV2) -> raft::Result<ConfState> {
+    if change.context != FORCED {
+        return raw.apply_conf_change(&change);
+    }
+    let leave_joint = ConfChangeV2::default();
+    let before = if raw.store().conf.voters_outgoing.is_empty() {
+        raw.store().conf.clone()
+    } else {
+        raw.apply_conf_change(&leave_joint)?
+    };
+    let dropped = Vec::from_iter(
+        all(&before).filter(|node| change.changes.iter().all(|kept| kept.node_id != u64::from(node.0))),
+    );
+    change.changes.extend(dropped.into_iter().map(|node| single(node, ConfChangeType::RemoveNode)));
+    raw.apply_conf_change(&change)?;
+    raw.apply_conf_change(&leave_joint)
+}
+
+fn entry_of(change: &ConfChangeV2) -> Entry {
+    Entry {
+        data: prost::Message::encode_to_vec(change),
+        entry_type: EntryType::EntryConfChangeV2 as i32,
+        ..Entry::default()
     }
 }
 

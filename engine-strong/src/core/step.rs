@@ -54,6 +54,6 @@ pub(crate) struct Persisted(pub(super) Held);
 
 /// The answer to a command that waits for a batch.
 pub(super) enum Confirmation {
-    Created(oneshot::Sender<Result<(), GroupError>>),
+    Stored(oneshot::Sender<Result<(), GroupError>>),
     Removed(EpochId, oneshot::Sender<Result<(), GroupError>>),
 }

@@ -137,6 +137,13 @@ impl Handle {
             Some(timeline) if timeline.history.is_none() => Past::None,
             Some(timeline) if timeline.compacted > first => Past::Compacted(timeline.compacted),
             Some(timeline) if timeline.revision < revision => Past::Later,
+            Some(_)
+                if let Some((_, to)) = machine::gaps(view, namespace)?
+                    .into_iter()
+                    .find(|(from, to)| *from < revision && first < *to) =>
+            {
+                Past::Compacted(to)
+            }
             Some(timeline) => Past::Found(read(view, timeline)?),
         })
     }

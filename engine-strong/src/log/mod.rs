@@ -10,6 +10,7 @@
 //! | `raft_state` | namespace, epoch, 3 | the members (protobuf), as of the applied position |
 //! | `raft_state` | namespace, epoch, 4 | the position before the first entry: index 8, term 8 |
 //! | `raft_state` | namespace, epoch, 5 | empty; the row exists if the records belong to the next epoch |
+//! | `raft_state` | namespace, epoch, 6 | the term in which a recovery has suspended the replica: 8 |
 //!
 //! The newest entries are in memory, up to a limit in bytes. Applying them, and sending them to a
 //! follower that keeps up, needs no read. Entries that are not durable yet are always in memory,
@@ -30,7 +31,7 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot},
 };
 
-pub(crate) use self::rows::{Listed, Row, decode_conf, stored_conf};
+pub(crate) use self::rows::{Listed, Row, decode_conf, entries_after, stored_conf};
 
 /// A position in a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +67,8 @@ pub(crate) struct Log {
     keep: Keep,
     pub(crate) hard: HardState,
     pub(crate) conf: ConfState,
+    /// The replica does not stand for election before it has applied an entry of this term.
+    pub(crate) suspended: u64,
     /// The applied position in the store. A snapshot would contain the state at this position.
     pub(crate) applied: LogPosition,
     /// Every member has the log durably up to this index, according to the leader. No member will
@@ -114,6 +117,7 @@ impl Log {
             keep,
             hard,
             conf,
+            suspended: 0,
             applied: base,
             replicated: 0,
             base,
@@ -164,7 +168,7 @@ impl Log {
         // Applied entries are committed, even if the hard state is older.
         hard.commit = hard.commit.max(applied.index);
         hard.term = hard.term.max(log.term_of(log.last).unwrap_or(base.term));
-        (log.hard, log.applied) = (hard, applied);
+        (log.hard, log.applied, log.suspended) = (hard, applied, rows::suspended(&*store, id)?);
         Ok(log)
     }
 
@@ -213,6 +217,11 @@ impl Log {
         self.hard = hard;
     }
 
+    pub(crate) fn suspend(&mut self, term: u64, batch: &mut Batch) {
+        rows::put_suspended(batch, self.id, term);
+        self.suspended = term;
+    }
+
     pub(crate) fn set_conf(&mut self, conf: ConfState, batch: &mut Batch) {
         rows::put_conf(batch, self.id, &conf);
         self.conf = conf;
@@ -229,7 +238,7 @@ impl Log {
         let mut fresh = Log::empty(self.store.clone(), self.id, self.keep, base, HardState::default(), conf.clone());
         fresh.set_hard(hard, batch);
         fresh.set_conf(conf, batch);
-        *self = fresh;
+        *self = Log { suspended: self.suspended, ..fresh };
     }
 
     /// Returns the end of the last complete piece up to `index`, or 0 if there is none.

@@ -13,6 +13,7 @@ const HARD: u8 = 2;
 const CONF: u8 = 3;
 const BASE: u8 = 4;
 const HANDED_OVER: u8 = 5;
+const SUSPENDED: u8 = 6;
 
 /// A group and its name, or the error if the name is damaged.
 pub(crate) type Listed = (EpochId, Result<NamespaceName, StoreError>);
@@ -88,6 +89,31 @@ pub(super) fn put_base(batch: &mut Batch, id: EpochId, base: LogPosition) {
     payload[..8].copy_from_slice(&base.index.to_be_bytes());
     payload[8..].copy_from_slice(&base.term.to_be_bytes());
     put(batch, id, BASE, &payload);
+}
+
+pub(super) fn put_suspended(batch: &mut Batch, id: EpochId, term: u64) {
+    put(batch, id, SUSPENDED, &term.to_be_bytes());
+}
+
+pub(super) fn suspended(view: &dyn View, id: EpochId) -> Result<u64, StoreError> {
+    let key = layout::state_key(id.namespace, id.epoch, SUSPENDED, &[]);
+    let Some(row) = view.get(Family::RaftState, &key)? else { return Ok(0) };
+    layout::unguard(&key, &row)?[..]
+        .try_into()
+        .map(u64::from_be_bytes)
+        .map_err(|_| StoreError::corrupt(format!("row {SUSPENDED} of group {id} has another size")))
+}
+
+/// Returns the stored entries of a group after an index.
+pub(crate) fn entries_after(
+    view: &dyn View,
+    id: EpochId,
+    index: u64,
+) -> Result<impl Iterator<Item = Result<Entry, StoreError>>, StoreError> {
+    let key = |index| layout::log_key(id.namespace, id.epoch, index);
+    Ok(view
+        .scan(Family::RaftLog, &key(index + 1), Some(&key(u64::MAX)))?
+        .map(|row| row.and_then(|(key, value)| decode_entry(&key, &value))))
 }
 
 /// Returns the hard state, the members and the base of a group.

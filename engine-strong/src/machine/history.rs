@@ -15,15 +15,20 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
 use duet_proto::{
-    Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits, portion::PAGE_BYTES,
-    portion::Portion, row,
+    Body, Error, History, KeyRange, NamespaceId, Record, Retention, ScanLimit, Stamp, limits,
+    portion::{PAGE_BYTES, Portion},
+    row,
+    snapshot::Row,
 };
 use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records};
 use duet_typed::{Fault, RowIter, Rows};
 
 use super::{
     apply::ApplyRun,
-    rows::{history_key, history_prefix, history_range, revision_key, split_history_key, split_revision_key},
+    rows::{
+        gaps_key, get, history_key, history_prefix, history_range, revision_key, split_history_key,
+        split_revision_key,
+    },
     timeline::{Changeset, Timeline},
 };
 
@@ -37,10 +42,10 @@ const PASSED: Portion = Portion::new("passed versions", if cfg!(test) { 2 } else
 #[derive(Clone, Debug)]
 pub(super) struct Replaced {
     /// The record, if it had a value.
-    old: Option<Record>,
+    pub(super) old: Option<Record>,
     /// The version that has replaced it.
-    stamp: Stamp,
-    expired: bool,
+    pub(super) stamp: Stamp,
+    pub(super) expired: bool,
 }
 
 /// Adds the rows of replaced records to a batch, in the order of the store. RocksDB then finds the place of
@@ -124,6 +129,12 @@ pub(crate) fn compaction(
     let from = from.max(revision_key(namespace, timeline.stored_from, &[]));
     let (mut last, mut upto) = (timeline.stored_from, timeline.stored_from);
     let compact_to = compact_to.max(timeline.compacted);
+    let gaps = gaps(view, namespace)?;
+    let skipped_after = |revision| {
+        gaps.iter()
+            .filter(|(from, _)| *from >= revision)
+            .fold(0, |sum: u64, (from, to)| sum.saturating_add(to.saturating_sub(*from)))
+    };
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         let (row, value) = row?;
         let (revision, _) = split_revision_key(&row)?;
@@ -132,7 +143,9 @@ pub(crate) fn compaction(
         }
         let old = match keep {
             _ if revision <= compact_to => true,
-            Retention::Revisions(count) => revision.saturating_add(count) <= timeline.revision,
+            Retention::Revisions(count) => {
+                revision.saturating_add(count).saturating_add(skipped_after(revision)) <= timeline.revision
+            }
             Retention::Millis(age) => change(&row, &value)?.0.hlc.millis().saturating_add(age) <= time_ms,
         };
         if !old || (looked >= ROWS.get() && revision > last) {
@@ -141,6 +154,40 @@ pub(crate) fn compaction(
         last = revision;
     }
     Ok(Some(last).filter(|last| *last > timeline.stored_from))
+}
+
+/// Returns the jumps of restores. The revisions between the two numbers belong to a history that was given up.
+pub(crate) fn gaps(view: &dyn View, namespace: NamespaceId) -> Result<Vec<(u64, u64)>, StoreError> {
+    Ok(get(view, &gaps_key(namespace))?.unwrap_or_default())
+}
+
+/// Returns the changes of the history from a revision and a key on.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn changes_from<'a>(
+    view: &'a dyn View,
+    namespace: NamespaceId,
+    revision: u64,
+    key: &[u8],
+) -> Result<impl Iterator<Item = Result<Row, StoreError>> + use<'a>, StoreError> {
+    let rows =
+        view.scan(Family::Namespace, &revision_key(namespace, revision, key), Some(&history_range(namespace).1))?;
+    Ok(rows.map(move |row| {
+        let (row, value) = row?;
+        let ((revision, key), Replaced { old, stamp, expired }) =
+            (split_revision_key(&row)?, replaced(view, namespace, &row, &value)?);
+        Ok(Row::Change { revision, key, stamp, expired, old })
+    }))
+}
+
+/// Reads a row of the list of changes, and the record that the change has replaced.
+fn replaced(view: &dyn View, namespace: NamespaceId, row: &Bytes, value: &Bytes) -> Result<Replaced, StoreError> {
+    let ((revision, key), (stamp, expired)) = (split_revision_key(row)?, change(row, value)?);
+    let row = history_key(namespace, &key, revision);
+    let value =
+        view.get(Family::Namespace, &row)?.ok_or_else(|| StoreError::corrupt("a row of the history is missing"))?;
+    Ok(Replaced { old: old_record(&row, &key, &value)?.filter(|old| old.live().is_some()), stamp, expired })
 }
 
 /// Reads the stamp of a change, and whether a value has ended.
@@ -351,11 +398,7 @@ pub(crate) fn changes_after(
         if !range.contains(&row::owner(&key)) {
             continue;
         }
-        let (stamp, expired) = change(&row, &value)?;
-        let row = history_key(namespace, &key, revision);
-        let value = view.get(Family::Namespace, &row)?;
-        let value = value.ok_or_else(|| StoreError::corrupt("a row of the history is missing"))?;
-        let old = old_record(&row, &key, &value)?.filter(|old| old.live().is_some());
+        let Replaced { old, stamp, expired } = replaced(view, namespace, &row, &value)?;
         let mut after = replaced_after(view, namespace, &KeyRange::key(key.clone()), revision)?;
         let new = match after.next().transpose()? {
             Some((_, record)) => record,

@@ -27,11 +27,11 @@ use super::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     /// The time after which it ends unless it is renewed, in milliseconds.
-    ttl_ms: u64,
+    pub(super) ttl_ms: u64,
     /// The index of the log entry that has granted or renewed it last.
-    renewed: u64,
+    pub(super) renewed: u64,
     /// The time of that entry, in milliseconds since 1970. Only clients that ask for it see it.
-    renewed_ms: u64,
+    pub(super) renewed_ms: u64,
 }
 
 /// The leases of a namespace.

@@ -24,6 +24,7 @@ mod apply;
 mod batch;
 mod command;
 mod history;
+pub mod image;
 mod leases;
 mod read;
 mod rows;
@@ -37,6 +38,7 @@ use duet_proto::{
 };
 use duet_store::{Batch, Family, StoreError, Table, View};
 use duet_typed::Fault;
+use raft::eraftpb::{Entry, EntryType};
 use serde::{Deserialize, Serialize};
 
 use self::{apply::Changes, leases::Leases, rows::clear_leases, sessions::Bounds};
@@ -48,7 +50,7 @@ pub use self::{
 };
 pub(crate) use self::{
     command::{RequestIds, join},
-    history::{AsOf, changes_after, compaction, page_at},
+    history::{AsOf, changes_after, compaction, gaps, page_at},
     leases::needed_leases,
     rows::{
         answer_key, answer_position, answers, clear, decode, drop_answers, drop_history, extra_range, get,
@@ -164,6 +166,18 @@ pub struct Committed {
     pub level: Level,
     /// Its commands. The first entry of a leader and changes of members have none.
     pub commands: Vec<Command>,
+}
+
+impl Committed {
+    /// Reads the commands of an entry. A change of members has none.
+    pub(crate) fn decode(entry: &Entry, newest: Level) -> Result<Committed, CommandError> {
+        let commands = if entry.entry_type() == EntryType::EntryNormal {
+            Command::decode(&entry.data, newest)?
+        } else {
+            Vec::new()
+        };
+        Ok(Committed { index: entry.index, term: entry.term, level: Command::level_of(&entry.data), commands })
+    }
 }
 
 /// The result of a write.

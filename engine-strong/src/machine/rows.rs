@@ -84,6 +84,11 @@ pub(crate) fn timeline_key(namespace: NamespaceId) -> Bytes {
     layout::namespace_key(namespace, TIMELINE, &[])
 }
 
+/// Returns the key of the revisions that restores have left out of the history.
+pub(crate) fn gaps_key(namespace: NamespaceId) -> Bytes {
+    layout::namespace_key(namespace, TIMELINE, &[1])
+}
+
 pub(crate) fn lease_key(namespace: NamespaceId, lease: LeaseId) -> Bytes {
     layout::namespace_key(namespace, LEASE, &lease.0.to_be_bytes())
 }

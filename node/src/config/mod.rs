@@ -264,6 +264,10 @@ pub fn command(version: String) -> Command {
             "check-config",
             "Check the configuration and the certificates, and exit without starting the node",
         ))
+        .arg(switch(
+            "dump",
+            "Write a snapshot of the data directory to standard output, and exit; the node must not run",
+        ))
         .arg(switch("print-config", "Print a configuration file that describes every key, and exit"))
         .arg(
             Arg::new("probe").long("probe").value_name("STATE").value_parser(["healthy", "ready", "connected"]).help(

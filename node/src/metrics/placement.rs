@@ -1,4 +1,4 @@
-//! The moves of the placement driver.
+//! The upkeep of the cluster: the moves of the placement driver, and the last snapshot.
 
 use std::fmt;
 
@@ -21,6 +21,11 @@ impl<F: Fn() -> duet_router::Metrics + Send + Sync + 'static> Collector for Plac
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let router = (self.0)();
         for (name, help, count) in [
+            (
+                "last_snapshot_timestamp_seconds",
+                "Time at which the last complete snapshot of the cluster began, or 0",
+                router.last_snapshot_ms.unwrap_or(0) / 1000,
+            ),
             ("silent_nodes", "Nodes that neither a connection nor gossip reaches", router.silent_nodes),
             (
                 "placement_blocked",

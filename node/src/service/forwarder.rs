@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_client::{BoxFuture, Client, ClientError, LocalNode};
-use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response, Zone};
+use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response, Zone, recovery::Generation};
 use duet_transport::{Network, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -47,6 +47,11 @@ impl Forwarder {
     /// Uses another certificate for new connections.
     pub(crate) fn renew(&self, tls: Tls) -> Result<(), Error> {
         self.client.renew(tls).map_err(|error| self.cause(error))
+    }
+
+    /// Sends nothing more to the lost nodes of a generation.
+    pub(crate) fn fence(&self, generation: &Generation) {
+        self.client.fence(generation);
     }
 
     /// Notes that a replica on this node has not answered a direct read.

@@ -294,6 +294,7 @@ impl<'a> Service<'a> {
             Operation::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
             Operation::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
             Operation::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
+            Operation::Query(Query::LastSnapshot) => Response::LastSnapshot(router.metrics().last_snapshot_ms),
             Operation::Query(Query::Nodes) => Response::Nodes(router.nodes()),
             Operation::Query(Query::Problems) => Response::Problems(node.problems()),
             Operation::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),

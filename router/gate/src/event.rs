@@ -144,6 +144,8 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::ReplaceNode { node, address } => {
             ("replace node", format!("{node}, at {}", address.as_deref().unwrap_or("the same address")))
         }
+        Admin::Snapshot(_) => (if admin.is_write() { "restore snapshot" } else { "save snapshot" }, String::new()),
+        Admin::Recovery(_) => ("recover", String::new()),
         Admin::ListNamespaces
         | Admin::ShowBalance
         | Admin::ShowPlacement { .. }

@@ -152,6 +152,8 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::SetLeaderZone { .. }
         | Admin::DrainNode { .. }
         | Admin::ReplaceNode { .. }
+        | Admin::Snapshot(_)
+        | Admin::Recovery(_)
         | Admin::ChangeRights { name: None, .. }
         | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
         Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,

@@ -17,8 +17,8 @@ pub(crate) use self::view::{namespace_info, phase};
 pub use self::{
     records::{
         Base, BuildRecord, ClusterLevel, Counters, Electorate, EntryError, Extension, Held, Key, LastRevision,
-        NamespaceRecord, NamespaceState, NodePlacement, NodeRecord, NodeState, Secret, StepRecord, Switch, decode,
-        encode,
+        NamespaceRecord, NamespaceState, NodePlacement, NodeRecord, NodeState, Reservation, Restored, Secret,
+        StepRecord, Switch, decode, encode,
     },
     view::{Entry, View},
 };

@@ -9,6 +9,8 @@ pub(crate) mod level;
 mod members;
 pub(crate) mod nodes;
 pub(crate) mod placement;
+pub(crate) mod recovery;
+pub(crate) mod restore;
 mod safeguards;
 mod switch;
 mod teams;
@@ -122,6 +124,13 @@ impl Plan {
         self.replace(Key::Secret, None, secret)
     }
 
+    /// Deletes the entries that belong to the id of a namespace.
+    fn delete_settings(self, id: NamespaceId) -> Plan {
+        [Key::Revision, Key::History, Key::Rights, Key::DiskQuota, Key::Policy]
+            .iter()
+            .fold(self, |plan, key| plan.delete(key(id)))
+    }
+
     fn delete(mut self, key: Key) -> Plan {
         self.then.push(Mutation::delete(key.encode()));
         self
@@ -184,6 +193,8 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         | Admin::ListUngranted { .. }
         | Admin::ListComparing { .. }
         | Admin::NoteBackup { .. }
+        | Admin::Snapshot(_)
+        | Admin::Recovery(_)
         | Admin::Recount { .. } => Ok(Plan::new(Goal::Done)),
         Admin::ShowNamespace { name } | Admin::ShowSwitch { name } => {
             find(view, name)?;
@@ -400,14 +411,7 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
     let NamespaceState::Deleting { gone } = &record.state else { return plan };
     let gone = [&gone[..], &[node]].concat();
     if record.members.len().saturating_sub(gone.len()) < record.copies as usize {
-        let plan = plan
-            .compare(key.clone(), Some(entry.stamp))
-            .delete(key)
-            .delete(Key::Revision(record.id))
-            .delete(Key::History(record.id))
-            .delete(Key::Rights(record.id))
-            .delete(Key::DiskQuota(record.id))
-            .delete(Key::Policy(record.id));
+        let plan = plan.compare(key.clone(), Some(entry.stamp)).delete(key).delete_settings(record.id);
         let plan = if view.safeguards.contains_key(name) { plan.delete(Key::Safeguards(name.clone())) } else { plan };
         return if remembers(view, name, record) { remember_revisions(plan, view, name, entry) } else { plan };
     }

@@ -8,12 +8,15 @@
 //! | `n/` and the node's id, ten digits | [`NodeRecord`] |
 //! | `s/` and the namespace's name | [`NamespaceRecord`] |
 //! | `r/` and the namespace's id, twenty digits | [`LastRevision`] |
-//! | `h/` and the namespace's id, twenty digits | [`History`](duet_proto::History) |
+//! | `h/` and the namespace's id, twenty digits | [`History`] |
 //! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::RightsTable); that of the cluster has the catalog's id |
 //! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::NamespacePolicy) |
 //! | `g/` and the name of a namespace | [`Safeguards`](duet_proto::Safeguards) |
 //! | `p/` and the node's id, ten digits | [`NodePlacement`] |
 //! | `p/held` | nothing; the key exists while an operator holds the placement driver |
+//! | `t/` and the first reserved id, twenty digits | [`Reservation`] |
+//! | `c/snapshot` | the time of the last complete snapshot |
+//! | `c/generation` | [`Generation`](duet_proto::recovery::Generation) |
 //! | `k/secret` | [`Secret`] |
 //! | `u/level` | [`ClusterLevel`] |
 //! | `u/` and the node's id, ten digits | [`BuildRecord`] |
@@ -31,8 +34,10 @@ use bytes::Bytes;
 use duet_engine_eventual::{Frontier, Members};
 use duet_engine_strong::Answers;
 use duet_proto::{
-    BaseInfo, Boot, Build, DiskId, Epoch, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase, Placement,
-    Process, Site, SwitchPast, origin,
+    BaseInfo, Boot, Build, DiskId, Epoch, History, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase,
+    Placement, Process, Site, Stamp, SwitchPast, Token, origin,
+    recovery::Recovered,
+    snapshot::{Coverage, Replication, SavedTimeline},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -193,6 +198,36 @@ pub struct Extension {
     pub returns: BTreeMap<NodeId, u32>,
     /// The rules for its members and its leader.
     pub placement: Placement,
+    /// The redundancy to which it returns as nodes are added, after a recovery or a restore on too few.
+    pub wanted: Option<Replication>,
+    /// Its beginning, if it comes from a snapshot.
+    pub restored: Option<Restored>,
+    /// Its latest recoveries, in order.
+    pub recoveries: Vec<Recovered>,
+}
+
+/// A running restore. Each renewal writes the entry again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reservation {
+    /// The number of reserved ids.
+    pub ids: u32,
+    /// The time of its beginning, in milliseconds since 1970.
+    pub began_ms: u64,
+}
+
+/// The beginning of a namespace that comes from a snapshot. Each member that has loaded all blocks derives the same state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restored {
+    /// Its first epoch.
+    pub epoch: Epoch,
+    /// The number of blocks.
+    pub blocks: u64,
+    /// Its saved revisions.
+    pub timeline: SavedTimeline,
+    /// Its saved setting of the history.
+    pub history: Option<History>,
+    /// The revision at which it continues.
+    pub revision: u64,
 }
 
 impl Extension {
@@ -422,6 +457,24 @@ impl NamespaceRecord {
         self.ended.iter().find(|(ended, _)| *ended == epoch).map(|(_, frontier)| frontier)
     }
 
+    /// Returns the redundancy that the namespace should have.
+    #[must_use]
+    pub fn replication(&self) -> Replication {
+        self.extension.wanted.unwrap_or(Replication { members: self.target().len() as u32, copies: self.copies })
+    }
+
+    /// Returns the writes up to `last`, as far as the epochs that have ended contain them. An eventual replica adds its frontier.
+    #[must_use]
+    pub fn coverage(&self, last: Stamp, frontier: Option<&Frontier>) -> Coverage {
+        let ended =
+            self.ended.iter().map(|(epoch, frontier)| (*epoch, frontier)).filter(|(epoch, _)| *epoch < last.epoch);
+        let all = ended.chain(frontier.map(|frontier| (last.epoch, frontier)));
+        Coverage {
+            last,
+            frontiers: all.map(|(epoch, frontier)| Token { epoch, seen: frontier.iter().collect() }).collect(),
+        }
+    }
+
     /// Returns the current members and copies.
     #[must_use]
     pub fn electorate(&self) -> Electorate {
@@ -454,7 +507,11 @@ impl NamespaceRecord {
     pub fn has_departed(&self, origin: NodeId) -> bool {
         let node = origin::node(origin);
         let current = self.origin(node);
-        origin < current || origin == current && self.left.contains(&node) && !self.involved().contains(&node)
+        // Lost nodes may have begun an epoch with the same number.
+        let is_lost = || self.extension.recoveries.last().is_some_and(|last| last.generation.is_lost(node));
+        origin < current
+            || is_lost()
+            || origin == current && self.left.contains(&node) && !self.involved().contains(&node)
     }
 
     /// Returns whether `node` begins the epoch with its data, rather than with an empty replica.
@@ -508,6 +565,12 @@ pub enum Key {
     Placement(NodeId),
     /// `p/held`.
     BalanceHeld,
+    /// `t/…`.
+    Restore(NamespaceId),
+    /// `c/snapshot`.
+    LastSnapshot,
+    /// `c/generation`.
+    Generation,
 }
 
 impl Key {
@@ -528,6 +591,9 @@ impl Key {
             Key::DefaultQuotas => Bytes::from_static(b"q/defaults"),
             Key::Placement(node) => format!("p/{node:010}").into(),
             Key::BalanceHeld => Bytes::from_static(b"p/held"),
+            Key::Restore(first) => format!("t/{:020}", first.0).into(),
+            Key::LastSnapshot => Bytes::from_static(b"c/snapshot"),
+            Key::Generation => Bytes::from_static(b"c/generation"),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -552,6 +618,9 @@ impl Key {
             ("g/", name) => Key::Safeguards(name.parse().ok()?),
             ("p/", "held") => Key::BalanceHeld,
             ("p/", id) => Key::Placement(id.parse().ok()?),
+            ("t/", id) => Key::Restore(id.parse().ok()?),
+            ("c/", "snapshot") => Key::LastSnapshot,
+            ("c/", "generation") => Key::Generation,
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
     DefaultQuota, History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo,
-    NodePhase, Phase, RightsTable, Safeguards, Stamp,
+    NodePhase, Phase, RightsTable, Safeguards, Stamp, recovery::Generation,
 };
 use imbl::OrdMap;
 use serde::de::DeserializeOwned;
@@ -59,6 +59,12 @@ pub struct View {
     pub placements: OrdMap<NodeId, Entry<NodePlacement>>,
     /// Whether an operator holds the placement driver.
     pub balance_held: bool,
+    /// The running restores, by their first reserved id.
+    pub restores: OrdMap<NamespaceId, Entry<records::Reservation>>,
+    /// The time of the last complete snapshot, in milliseconds since 1970.
+    pub last_snapshot: Option<Entry<u64>>,
+    /// The generation of the cluster, after a recovery.
+    pub generation: Option<Entry<Generation>>,
     /// The rights tables. The table of the cluster has the id of the catalog's namespace.
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
     /// The quotas of namespaces, and the recording of their requests.
@@ -137,6 +143,9 @@ impl View {
                 self.placements.insert(node, entry);
             }),
             Key::BalanceHeld => read::<()>(stamp, bytes).map(|_| self.balance_held = true),
+            Key::Restore(first) => read(stamp, bytes).map(|entry| drop(self.restores.insert(first, entry))),
+            Key::LastSnapshot => read(stamp, bytes).map(|entry| self.last_snapshot = Some(entry)),
+            Key::Generation => read(stamp, bytes).map(|entry| self.generation = Some(entry)),
             Key::Secret => read(stamp, bytes).map(|entry| self.secret = Some(entry)),
             Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
             Key::Build(node) => read(stamp, bytes).map(|entry| {
@@ -187,6 +196,9 @@ impl View {
                 self.placements.remove(node);
             }
             Key::BalanceHeld => self.balance_held = false,
+            Key::Restore(first) => drop(self.restores.remove(first)),
+            Key::LastSnapshot => self.last_snapshot = None,
+            Key::Generation => self.generation = None,
             Key::Secret => self.secret = None,
             Key::Level => self.level = None,
             Key::Build(node) => {
@@ -223,7 +235,13 @@ impl View {
     #[must_use]
     pub fn is_deleted(&self, id: NamespaceId) -> bool {
         let given = self.next.as_ref().is_some_and(|next| id < next.record.namespace);
-        given && !self.by_id.contains_key(&id) && self.unreadable.is_empty()
+        given && !self.by_id.contains_key(&id) && self.restore_of(id).is_none() && self.unreadable.is_empty()
+    }
+
+    /// Returns the running restore that has reserved an id.
+    #[must_use]
+    pub fn restore_of(&self, id: NamespaceId) -> Option<(&NamespaceId, &Entry<records::Reservation>)> {
+        self.restores.get_prev(&id).filter(|(first, entry)| id.0 - first.0 < entry.record.ids.into())
     }
 
     /// Returns the history that a namespace keeps while it is strong.

@@ -38,6 +38,7 @@ pub(crate) struct Moves {
 pub(crate) struct Step {
     /// The index in [`Facts::namespaces`].
     pub(crate) namespace: usize,
+    /// Node 0, which does not exist, if the namespace gains a member.
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) reason: Reason,
@@ -46,6 +47,7 @@ pub(crate) struct Step {
 /// The reason for a move, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
+    Missing,
     Dead,
     CopyFailed,
     Replaced,
@@ -60,6 +62,7 @@ pub(crate) enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Reason::Missing => "the namespace has too few members",
             Reason::Dead => "the node is dead",
             Reason::CopyFailed => "the node cannot complete its copy",
             Reason::Replaced => "the node is being replaced",

@@ -27,6 +27,9 @@ pub(super) fn plan(facts: &Facts, horizon: Horizon) -> (Vec<Step>, Vec<BlockedMo
         planner.note_awaited_writes(namespace);
         match planner.must_leave(namespace) {
             Some((reason, from)) => necessary.push((reason, namespace.current.len(), at, from)),
+            None if lacks_members(namespace) => {
+                necessary.push((Reason::Missing, namespace.current.len(), at, NodeId(0)))
+            }
             None if planner.may_improve(namespace) => optional.push(at),
             None => {}
         }
@@ -154,7 +157,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the node that takes the place of a member, or the obstacle.
     fn substitute(&self, namespace: &Namespace, from: NodeId, reason: Reason) -> Result<NodeId, String> {
-        let (record, leaver) = (&namespace.record, self.shares[&from].node);
+        let (record, leaver) =
+            (&namespace.record, self.shares.get(&from).map(|share| share.node).cloned().unwrap_or_default());
         if reason == Reason::Dead && !namespace.rules().automatic {
             return Err(format!("it is dead, but the members are fixed; to move them: duet node drain {from}"));
         }
@@ -316,6 +320,11 @@ impl<'a> Planner<'a> {
     fn others(&self, namespace: &Namespace, leaver: NodeId) -> Vec<&'a Node> {
         self.of(namespace.record.target()).filter(|member| member.id != leaver).map(|member| member.node).collect()
     }
+}
+
+/// Returns whether a namespace is ready for one of the members that a recovery has taken from it.
+fn lacks_members(Namespace { record, .. }: &Namespace) -> bool {
+    record.state == NamespaceState::Stable && record.replication().members as usize > record.members.len()
 }
 
 /// Returns whether a node can become a member, now or soon. A copy needs twice its size until it is compacted.

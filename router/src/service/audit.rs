@@ -12,7 +12,10 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{RouterState, reconcile::PLAN_TIMEOUT};
-use crate::catalog::{Key, View, plan::Plan};
+use crate::catalog::{
+    Key, View,
+    plan::{Goal, Plan},
+};
 
 /// The pause between two transactions with refusals.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -80,6 +83,24 @@ pub(super) fn own_event(
 pub(super) async fn execute_as(inner: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
     let Some(op) = with_entry(plan, event) else { return Ok(false) };
     inner.commit(op, Instant::now() + PLAN_TIMEOUT).await
+}
+
+/// Plans a change on the latest catalog and executes it with its entry, until it holds.
+pub(super) async fn change(
+    inner: &RouterState,
+    event: AuditEvent,
+    deadline: Instant,
+    mut plan: impl FnMut(&View) -> Result<Plan, Error>,
+) -> Result<(), Error> {
+    let _turn = inner.admin.lock().await;
+    loop {
+        inner.refresh(deadline).await?;
+        let plan = plan(&inner.view())?;
+        let Some(op) = with_entry(&plan, event.clone()) else { return Ok(()) };
+        if inner.commit(op, deadline).await? && plan.goal != Goal::Again {
+            return Ok(());
+        }
+    }
 }
 
 /// Returns a transaction that only appends entries.

@@ -8,7 +8,6 @@
 //! been executed. There is one exception: the exactly-once table of a strong epoch knows the result
 //! of a numbered write ([`Try`]).
 
-use super::sessions;
 use std::{sync::Arc, time::Duration};
 
 use duet_engine_strong::Recall;
@@ -18,7 +17,7 @@ use duet_proto::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{RouterState, reconcile::has_current_replica};
+use super::{RouterState, reconcile::has_current_replica, sessions};
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode};
 
 /// A held request is tried again after this time, even without a notification.
@@ -267,6 +266,12 @@ impl RouterState {
             Err(Error::EpochChanged { namespace, epoch, mode })
         };
         match &request.attempt {
+            // If the write has run, then in a namespace that a restore has replaced.
+            Some(attempt)
+                if record.extension.restored.as_ref().is_some_and(|restored| attempt.epoch < restored.epoch) =>
+            {
+                changed()
+            }
             Some(attempt) if attempt.epoch < record.epoch => match mode_of(record, attempt) {
                 // Eventual epochs have no exactly-once table.
                 Mode::Eventual => changed(),

@@ -86,7 +86,9 @@ impl LocalView {
             Some(Key::History(id)) => Some(id),
             _ => None,
         }));
-        let ids: Vec<_> = ids.collect();
+        let ended = before.restores.iter().filter(|(first, _)| !view.restores.contains_key(*first));
+        let released = ended.flat_map(|(first, entry)| (first.0..).take(entry.record.ids as usize).map(NamespaceId));
+        let ids: Vec<_> = ids.chain(released).collect();
         self.view.store(Arc::new(view));
         drop(versions);
         self.changed.notify_waiters();

@@ -33,6 +33,8 @@ pub struct Metrics {
     pub blocked_moves: u64,
     /// Nodes that are silent now.
     pub silent_nodes: u64,
+    /// The time of the last complete snapshot of the cluster, in milliseconds since 1970.
+    pub last_snapshot_ms: Option<u64>,
 }
 
 impl Metrics {

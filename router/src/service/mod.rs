@@ -14,6 +14,8 @@
 //! | `monitor`, `survey` | the facts about nodes and replicas, for the planner |
 //! | `placement_driver`, `tie_breaker` | move replicas and leaders |
 //! | `admission` | decides whether a node without a catalog may take part |
+//! | `snapshots`, `captures`, `staging` | save and restore snapshots |
+//! | `recovery` | continues without lost nodes |
 //! | `feature_level` | this node's part in raising the feature level |
 //! | `audit` | the entries of the audit log that the catalog gets |
 //! | `reservations` | the quotas of bytes and keys |
@@ -25,6 +27,7 @@
 
 mod admission;
 mod audit;
+mod captures;
 mod direct_reports;
 mod dispatch;
 mod feature_level;
@@ -34,9 +37,12 @@ mod monitor;
 mod past;
 mod placement_driver;
 mod reconcile;
+mod recovery;
 mod reservations;
 mod router;
 mod sessions;
+mod snapshots;
+mod staging;
 mod state;
 mod storage;
 mod survey;
@@ -91,5 +97,6 @@ async fn run(
         error = voters::run(&inner) => error,
         error = placement_driver::run(&inner) => error,
         error = tie_breaker::run(&inner) => error,
+        error = snapshots::clean_up(&inner) => error,
     }
 }

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use duet_engine_eventual::MachineGossip;
-use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId};
+use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, recovery::Generation};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -21,7 +21,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(10);
 const LOAD_SAMPLE: Duration = Duration::from_secs(10);
 const LOAD_AVERAGE: Duration = Duration::from_secs(180);
 
-/// The facts about its own node that the router cannot see.
+/// The parts of its own node that the router cannot reach: connections, disk and counters.
 pub trait Sensors: Send + Sync {
     /// Returns the nodes to which this one is connected.
     fn connected(&self) -> Vec<NodeId>;
@@ -31,6 +31,8 @@ pub trait Sensors: Send + Sync {
     fn is_sick(&self) -> bool;
     /// Returns the number of requests that each namespace has had since the start.
     fn requests(&self) -> Vec<(NamespaceName, u64)>;
+    /// Disconnects and refuses the lost nodes of a generation.
+    fn fence(&self, generation: &Generation);
 }
 
 #[derive(Default)]

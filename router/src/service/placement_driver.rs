@@ -128,7 +128,11 @@ impl Driver<'_> {
             self.inner,
             Some(&facts.namespaces[*namespace].name),
             action,
-            format!("from node {from} to node {to}: {reason}"),
+            if from.0 == 0 {
+                format!("to node {to}: {reason}")
+            } else {
+                format!("from node {from} to node {to}: {reason}")
+            },
         )
     }
 }
@@ -176,7 +180,7 @@ pub(super) async fn show(inner: &RouterState, deadline: Instant) -> Result<Balan
     let planned = |step: &Step, leadership| Move {
         namespace: facts.namespaces[step.namespace].name.clone(),
         leadership,
-        from: vec![step.from],
+        from: Vec::from_iter((step.from.0 > 0).then_some(step.from)),
         to: vec![step.to],
         why: step.reason.to_string(),
     };

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::Queue;
 pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{RouterState, system_group};
+use super::{RouterState, staging, system_group};
 use crate::catalog::{
     Entry, NamespaceRecord, View,
     plan::{self, Plan},
@@ -120,7 +120,11 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
     // A deleted namespace may have left only late writes.
     let late = inner.eventual.with_stash().unwrap_or_default();
     let mut queue = Queue::default();
-    groups.chain(spaces).chain(late).for_each(|id| queue.mark(id, Instant::now()));
+    groups
+        .chain(spaces)
+        .chain(late)
+        .chain(staging::list(inner).unwrap_or_default())
+        .for_each(|id| queue.mark(id, Instant::now()));
     let mut steps = FuturesUnordered::new();
     loop {
         let now = Instant::now();
@@ -170,12 +174,21 @@ async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> R
     let (view, me) = (inner.view(), inner.config.me);
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
+            staging::settle(inner, id, None).await?;
             remove_replicas(inner, id).await?;
             inner.eventual.purge(id).await?;
         }
         return Ok(Pace::Settled);
     };
     let record = &entry.record;
+    if record.extension.restored.is_some() {
+        // See `strong_replicas::reconcile`.
+        if inner.is_registered() {
+            staging::settle(inner, id, Some((name, record))).await?;
+        } else if staging::list(inner)?.contains(&id) && !has_current_replica(inner, record) {
+            return Ok(Pace::Soon);
+        }
+    }
     if !record.holds(me) {
         if !may_remove(inner, &view, id).await {
             return Ok(Pace::Later);

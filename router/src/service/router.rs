@@ -104,6 +104,7 @@ impl Router {
 
     /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
     pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
+        sensors.fence(&self.inner.generation.lock().clone());
         let _ = self.inner.monitor.sensors.set(Box::new(sensors));
     }
 
@@ -221,6 +222,14 @@ impl Router {
             Admin::ShowBalance => {
                 return Ok(Response::Balance(placement_driver::show(&self.inner, deadline).await?.into()));
             }
+            Admin::Snapshot(request) => {
+                return Ok(Response::Snapshot(
+                    Box::pin(super::snapshots::answer(self, requester, request, deadline)).await?.into(),
+                ));
+            }
+            Admin::Recovery(request) => {
+                return Box::pin(super::recovery::answer(&self.inner, requester, request, deadline)).await;
+            }
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }
@@ -308,7 +317,9 @@ impl Router {
             me: config.me,
             nodes,
             namespaces: self.namespaces(),
-            version: view.version,
+            // Clients keep the highest version, and lost nodes may have a longer log.
+            version: view.generation.as_ref().map_or(0, |generation| u64::from(generation.record.number) << 40)
+                + view.version,
         }
     }
 
@@ -332,7 +343,10 @@ impl Router {
     /// Returns the counters since the start.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        *self.inner.metrics.lock()
+        Metrics {
+            last_snapshot_ms: self.view().last_snapshot.as_ref().map(|entry| *entry.record),
+            ..*self.inner.metrics.lock()
+        }
     }
 
     /// Returns the catalog as this node knows it.
@@ -363,6 +377,13 @@ impl Router {
              and start it with the new id and an empty data directory"
         );
         super::system_group::refuse(&self.inner, why).await
+    }
+
+    /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
+    pub async fn refuse_lost(&self) -> Error {
+        let why = "this node was declared lost, and the cluster has continued without it. To list the writes that only this disk has: \
+                   duetd --dump | duet recover --compare -. To use the machine again, add it as a new node";
+        super::system_group::refuse(&self.inner, why.into()).await
     }
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does

@@ -14,7 +14,7 @@ use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy, Refresh};
 use duet_proto::{
     Admin, Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Phase,
-    Requester, Response, Try, planted_bug,
+    Requester, Response, Try, planted_bug, recovery::Generation,
 };
 use duet_store::{Committer, NodeClock};
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     Config, Founder, Metrics,
+    captures::Captures,
     direct_reports::DirectReports,
     local_view::LocalView,
     monitor::{self, Monitor},
@@ -79,6 +80,13 @@ pub(crate) struct RouterState {
     tenants: tokio::sync::Mutex<()>,
     pub(super) monitor: Monitor,
     pub(super) surveys: Surveys,
+    pub(super) captures: Captures,
+    /// Held while a block of a restore is stored.
+    pub(super) staging: tokio::sync::Mutex<()>,
+    /// Held while a generation is stored.
+    pub(super) fencing: tokio::sync::Mutex<()>,
+    /// The latest generation that the disk or the catalog has.
+    pub(super) generation: Mutex<Generation>,
 }
 
 impl RouterState {
@@ -103,6 +111,10 @@ impl RouterState {
             reservations: QuotaReservations::default(),
             meters: Meters::default(),
             tenants: tokio::sync::Mutex::default(),
+            captures: Captures::default(),
+            staging: tokio::sync::Mutex::default(),
+            fencing: tokio::sync::Mutex::default(),
+            generation: Mutex::new(config.start.generation.clone()),
             required: watch::Sender::new(config.start.level),
             timestamp_requests,
             write_ids: WriteIds::new(config.me, config.start.boot),
@@ -150,6 +162,7 @@ impl RouterState {
         // Also without a change: the task that has made it may not have told the gate yet.
         let view = self.view();
         self.gate.follow(view.clone());
+        view.generation.iter().for_each(|generation| self.advance_generation(&generation.record));
         let mut rules = view.cluster_level().level;
         planted_bug!(self, RulesOfEarlierLevel, rules = Level::TYPES);
         self.strong.set_level(rules);
@@ -336,6 +349,14 @@ impl RouterState {
     /// Refuses peers whose build does not support a feature level.
     pub(crate) fn require(&self, level: Level) {
         self.required.send_if_modified(|before| std::mem::replace(before, level) != level);
+    }
+
+    /// Refuses the lost nodes of a generation, unless a later one is known.
+    pub(super) fn advance_generation(&self, next: &Generation) {
+        if self.generation.lock().advance(next) {
+            planted_bug!(self, LostNodesAccepted, return);
+            self.monitor.sensors.get().inspect(|node| node.fence(next));
+        }
     }
 
     /// Returns the ids of the founders.

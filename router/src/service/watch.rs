@@ -13,6 +13,8 @@
 mod events;
 mod present;
 
+use std::{sync::Arc, time::Duration};
+
 use bytes::Bytes;
 use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
@@ -21,7 +23,6 @@ use duet_proto::{
     WatchStart, limits, planted_bug, portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
-use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{RouterState, router::Router};
@@ -86,7 +87,9 @@ impl Run<'_> {
     async fn answer(&self, token: Option<Token>, deadline: Instant) -> Result<WatchPage, Error> {
         let (mut known, mut cursor) = match &self.watch.start {
             WatchStart::After(cursor) if cursor.namespace != self.record.id => {
-                return Err(compacted("the cursor belongs to a namespace that was deleted"));
+                return Err(compacted(
+                    "the cursor belongs to a namespace that was deleted, or replaced by a restore",
+                ));
             }
             WatchStart::After(cursor) => match self.resume(cursor, deadline).await? {
                 Resumed::At(known) => (known, cursor.clone()),
@@ -219,11 +222,19 @@ impl Run<'_> {
             return Ok(Resumed::At(Some(local.sequence)));
         }
         self.end()?;
+        if cursor.place.epoch() > record.epoch && !record.extension.recoveries.is_empty() {
+            self.inner.refresh(deadline).await?;
+            if !self.has_moved() {
+                return Err(compacted("the watcher knows a switch that a recovery has given up"));
+            }
+        }
         match &cursor.place {
             Place::Revision { epoch, revision } => {
                 self.check_compacted(*epoch, *revision)?;
                 // This member may be behind the one that has answered before.
                 self.reach(&cursor.place, deadline).await?;
+                // A recovery may have jumped over the revision meanwhile.
+                self.check_compacted(*epoch, *revision)?;
                 Ok(Resumed::At(self.feed.find(&cursor.place)))
             }
             Place::Frontier(token) if token.epoch == record.epoch && cursor.scanned.is_none() => {

@@ -1,7 +1,7 @@
 //! `make drill`: the control plane of Kubernetes moves from an etcd to Duet and back, at a real size.
 //!
 //! ```text
-//!   etcd ─► import ─► Duet ─► fill ─► lose a disk ─► a new node ─► lose a node ─► snapshot ─► etcd
+//!   etcd ─► import ─► Duet ─► fill ─► lose a disk ─► a new node ─► restore ─► lose a node ─► lose the majority ─► recover ─► etcd
 //! ```
 //!
 //! One kube-controller-manager runs from the first step to the last. After each step, it must scale a `ReplicaSet`. A
@@ -83,9 +83,18 @@ fn drill(folder: &Path, values: usize) -> Result<()> {
     set_members(&cluster, &format!("1,2,{new}"))?;
     duet(&cluster, &["ns", "verify", NAMESPACE])?;
     kubernetes.check(&format!("copied the namespace to node {new}"))?;
+    let file = folder.join("cluster.duet").display().to_string();
+    duet(&cluster, &["snapshot", "save", &file])?;
+    kubernetes.check("saved a snapshot")?;
+    duet(&cluster, &["snapshot", "restore", &file, "--replace"])?;
+    kubernetes.check("restored it under the running API server")?;
+
     // From here on, every quorum needs the new node.
     cluster.kill(1)?;
     kubernetes.check("lost node 1")?;
+    cluster.kill(2)?;
+    duet(&cluster, &["recover", "--lost", "1,2", "--yes"])?;
+    kubernetes.check("lost node 2, and recovered")?;
 
     kubernetes.server = None;
     save(&ports[2], &snapshot)?;

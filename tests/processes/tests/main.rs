@@ -11,6 +11,7 @@ mod coordination;
 mod crashes;
 mod daemon;
 mod demo;
+mod disasters;
 mod disk;
 mod documents;
 mod etcd;

@@ -81,7 +81,7 @@ async fn a_cluster_grows_loses_a_node_and_a_zone_and_ends_even() -> Result<()> {
 }
 
 /// Runs a command that must end with an exit code, and returns its output.
-fn duet(cluster: &Cluster, line: &str, code: i32) -> Result<String> {
+pub(crate) fn duet(cluster: &Cluster, line: &str, code: i32) -> Result<String> {
     let output = cluster.duet(None, &["--timeout", "60s"])?.args(line.split(' ')).output()?;
     ensure!(output.status.code() == Some(code), "duet {line}: {output:?}");
     Ok(String::from_utf8(output.stdout)?)

@@ -283,6 +283,7 @@ impl Inner {
     pub(super) fn learn_from_refusal(&self, refusal: Refusal) {
         match refusal {
             Refusal::Copied => drop(self.copied.send_replace(true)),
+            Refusal::Lost => drop(self.lost.send_replace(true)),
             Refusal::Behind => drop(self.behind.send_replace(true)),
             _ => {}
         }
@@ -351,6 +352,9 @@ impl Inner {
             }
             if identity.node_id() != Some(node) {
                 return Err(Refusal::WrongNode);
+            }
+            if self.state().generation.is_lost(node) {
+                return Err(Refusal::Lost);
             }
             let protocol = tls::protocol(&connection).unwrap_or_default();
             let version = version_of(&ALPN_PEER, &protocol).ok_or(Refusal::Version)?;

@@ -168,6 +168,9 @@ impl Inner {
         if state.stopped {
             return Err(Refusal::Stopping);
         }
+        if state.generation.is_lost(node) {
+            return Err(Refusal::Lost);
+        }
         if state.peers.len() >= NODES && !state.peers.contains_key(&node) {
             return Err(Refusal::TooMany);
         }

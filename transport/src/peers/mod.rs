@@ -23,6 +23,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Build, ClusterName, DiskId, Flow, Level, NodeId, PeerStatus, Process, RoundTrips, limits::PEER_FRAME,
+    recovery::Generation,
 };
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendDatagramError};
@@ -181,6 +182,8 @@ struct Inner {
     copied: watch::Sender<bool>,
     /// Whether this node's disk has gone back in time.
     behind: watch::Sender<bool>,
+    /// Whether a peer has continued without this node.
+    lost: watch::Sender<bool>,
     /// Whether the catalog contains this start of the node.
     registered: AtomicBool,
     /// Tells whether the catalog contradicts a start of a node.
@@ -200,6 +203,7 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
     /// The nodes whose latest start was refused for good.
     refused: BTreeMap<NodeId, Refusal>,
+    generation: Generation,
     serial: u64,
     stopped: bool,
 }
@@ -212,9 +216,9 @@ impl Peers {
         let resolver = Resolver::new(config.network.clone());
         let (signals, signal_outlet) = mpsc::channel(SIGNALS);
         Peers(Arc::new(Inner {
+            state: Mutex::new(State { generation: config.disk.generation.clone(), ..State::default() }),
             config,
             resolver,
-            state: Mutex::default(),
             incoming,
             outlets: outlets.into(),
             sorters: Default::default(),
@@ -224,6 +228,7 @@ impl Peers {
             outdated: watch::Sender::default(),
             copied: watch::Sender::default(),
             behind: watch::Sender::default(),
+            lost: watch::Sender::default(),
             registered: AtomicBool::new(false),
             is_superseded: OnceLock::new(),
             disks: Mutex::default(),
@@ -296,6 +301,28 @@ impl Peers {
         if self.0.behind.subscribe().wait_for(|behind| *behind).await.is_err() {
             std::future::pending().await
         }
+    }
+
+    /// Waits until a peer refuses this node because it was declared lost.
+    pub async fn lost(&self) {
+        if self.0.lost.subscribe().wait_for(|lost| *lost).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Returns the generation of the cluster.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.0.state().generation.clone()
+    }
+
+    /// Disconnects and refuses the lost nodes of a generation. Returns whether it is a later one.
+    pub(crate) fn fence(&self, generation: &Generation) -> bool {
+        let mut state = self.0.state();
+        let is_later = state.generation.advance(generation);
+        let lost = state.peers.iter().filter(|(node, _)| state.generation.is_lost(**node));
+        lost.flat_map(|(_, peer)| &peer.links).for_each(|link| Refusal::Lost.close(&link.connection));
+        is_later
     }
 
     /// Tells the peers from now on that the catalog contains this start of the node.

@@ -65,6 +65,9 @@ pub(super) fn set_copies(view: &View, name: &NamespaceName, copies: u32) -> Resu
     let entry = find(view, name)?;
     let nodes = target(&entry.record).nodes;
     check_copies(copies, &nodes)?;
+    let mut record = copy(entry);
+    record.extension.wanted.iter_mut().for_each(|wanted| wanted.copies = copies);
+    let entry = &Entry { record: record.into(), ..*entry };
     if entry.record.mode == Mode::Eventual {
         return retarget(view, name, entry, Electorate { nodes, copies });
     }
@@ -118,7 +121,7 @@ fn target(record: &NamespaceRecord) -> Electorate {
     }
 }
 
-fn retarget(
+pub(super) fn retarget(
     view: &View,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
@@ -309,7 +312,7 @@ fn conclude(
     }
 }
 
-fn leave(record: &mut NamespaceRecord, gone: impl IntoIterator<Item = NodeId>) {
+pub(super) fn leave(record: &mut NamespaceRecord, gone: impl IntoIterator<Item = NodeId>) {
     let left: BTreeSet<_> = record.left.iter().copied().chain(gone).collect();
     record.left = left.into_iter().collect();
 }

@@ -1,10 +1,10 @@
 //! Plans that place namespaces: their first members, their rules, and the moves of the placement driver.
 
-use duet_proto::{Error, NamespaceName, NodeId, NodePhase, Placement, Resource, limits};
+use duet_proto::{Error, Mode, NamespaceName, NodeId, NodePhase, Placement, Resource, limits};
 
-use super::{Goal, Plan, changing, check, copy, find, invalid, protect, set_members};
+use super::{Goal, Plan, changing, check, copy, find, invalid, members, protect, set_members};
 use crate::{
-    catalog::{Entry, Key, NamespaceRecord, View},
+    catalog::{Electorate, Entry, Key, NamespaceRecord, View},
     placement::same_zone,
 };
 
@@ -57,12 +57,16 @@ pub(super) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]
 
 /// Plans the members that an operator has named. The placement driver no longer changes them.
 pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId]) -> Result<Plan, Error> {
-    let fixing = change(view, name, |rules| rules.automatic = false)?;
+    protect(name)?;
     let entry = find(view, name)?;
     let mut record = copy(entry);
-    record.extension.placement.automatic = false;
-    let plan = set_members(view, name, &Entry { record: record.into(), ..*entry }, members)?;
-    Ok(if plan.then.is_empty() { Plan { goal: plan.goal, ..fixing } } else { plan })
+    (record.extension.placement.automatic, record.extension.wanted) = (false, None);
+    let plan = set_members(view, name, &Entry { record: record.clone().into(), ..*entry }, members)?;
+    Ok(if plan.then.is_empty() && record != *entry.record {
+        plan.replace(Key::Namespace(name.clone()), Some(entry), &record)
+    } else {
+        plan
+    })
 }
 
 /// Plans other rules for a namespace.
@@ -96,6 +100,30 @@ pub(crate) fn move_replica(
     if view.balance_held || view.placement_of(to).phase != NodePhase::Serving {
         return None;
     }
+    if !seen.target().contains(&from) {
+        return add_member(view, name, entry, to).ok();
+    }
     let members = Vec::from_iter(seen.target().iter().map(|member| if *member == from { to } else { *member }));
     set_members(view, name, entry, &members).ok()
+}
+
+/// Plans one step back to the redundancy that a namespace has lost.
+fn add_member(
+    view: &View,
+    name: &NamespaceName,
+    entry: &Entry<NamespaceRecord>,
+    node: NodeId,
+) -> Result<Plan, Error> {
+    let (mut record, nodes) =
+        (copy(entry), super::checked_members(view, &[entry.record.target(), &[node]].concat())?);
+    let copies = record.replication().copies.min(nodes.len() as u32);
+    record.extension.wanted.take_if(|wanted| wanted.members as usize <= nodes.len());
+    match record.mode {
+        Mode::Strong => {
+            set_members(view, name, &Entry { record: NamespaceRecord { copies, ..record }.into(), ..*entry }, &nodes)
+        }
+        Mode::Eventual => {
+            members::retarget(view, name, &Entry { record: record.into(), ..*entry }, Electorate { nodes, copies })
+        }
+    }
 }

@@ -508,7 +508,7 @@ fn now(entry: &Entry<NamespaceRecord>, at: ReportTime) -> u64 {
 }
 
 /// Returns a new switch from `mode` to the other one.
-fn begin(mode: Mode, without: Vec<NodeId>) -> Switch {
+pub(super) fn begin(mode: Mode, without: Vec<NodeId>) -> Switch {
     Switch { step: first_step(mode), without, attempts: 0, asked_ms: 0, sealed_ms: 0 }
 }
 

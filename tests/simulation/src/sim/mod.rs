@@ -10,6 +10,7 @@
 
 mod clocks;
 mod copies;
+mod disasters;
 mod disks;
 mod distant;
 mod http;
@@ -32,6 +33,7 @@ use std::{fmt, future::Future, time::Duration};
 
 pub use clocks::run_ahead;
 pub use copies::run_copied;
+pub use disasters::{run_recovery, run_snapshots};
 pub use distant::{run_distant_copy, run_distant_switch, run_slow_links};
 pub use http::run_http;
 pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};
@@ -63,6 +65,21 @@ async fn until<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, Str
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
             result => return result,
         }
+    }
+}
+
+/// Runs a command. With `stop`, it ends after that time as if it were killed.
+async fn duet(
+    client: &duet_client::Client,
+    words: &[&str],
+    last: impl AsRef<std::ffi::OsStr>,
+    stop: Option<Duration>,
+) -> Result<(), String> {
+    let arguments = ["duet"].iter().chain(words).map(Into::into).chain([last.as_ref().into()]);
+    let command = Box::pin(duet_cli::simulate(client, arguments.collect()));
+    match stop {
+        Some(stop) => tokio::time::timeout(stop, command).await.map_err(text)?,
+        None => command.await,
     }
 }
 

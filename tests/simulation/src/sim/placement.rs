@@ -89,6 +89,8 @@ pub fn run_removals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let learners = Vec::from_iter((1..=7).filter(|node| !voting.contains(node)));
         run.world.crash(learners[0]);
         run.world.boot(learners[0]).await?;
+        until(async || run.client.ask(NodeId(learners[0]), duet_proto::Request::Topology).await.map_err(text))
+            .await?;
         run.create("kept", NewNamespace { members: vec![NodeId(learners[0])], ..NewNamespace::strong() }).await?;
         for (at, node) in voting.into_iter().chain([learners[1]]).enumerate() {
             if at == 4 {
@@ -226,15 +228,20 @@ pub fn run_large_cluster(seed: u64, nodes: u32) -> Result<(), Finding> {
 }
 
 /// A cluster with its operator. Each namespace has one key.
-struct Run {
-    world: World,
-    client: Client,
-    admin: Admin,
+pub(super) struct Run {
+    pub(super) world: World,
+    pub(super) client: Client,
+    pub(super) admin: Admin,
     names: Vec<String>,
 }
 
 impl Run {
-    async fn start(seed: u64, nodes: u32, zones: &'static str, planted: Option<Bug>) -> Result<Run, String> {
+    pub(super) async fn start(
+        seed: u64,
+        nodes: u32,
+        zones: &'static str,
+        planted: Option<Bug>,
+    ) -> Result<Run, String> {
         let mut world =
             World::start(&Plan { nodes, zones, dead_after: Some(DEAD_AFTER), ..Plan::scripted(seed) }, planted)
                 .await?;
@@ -243,7 +250,7 @@ impl Run {
         Ok(Run { world, admin: client.admin(), client, names: Vec::new() })
     }
 
-    async fn create(&mut self, name: &str, new: NewNamespace) -> Result<(), String> {
+    pub(super) async fn create(&mut self, name: &str, new: NewNamespace) -> Result<(), String> {
         self.admin.timeout(RECOVERY).create_namespace(name, new).await.map_err(text)?;
         self.names.push(name.into());
         until(async || self.client.namespace(name).map_err(text)?.put("first", "v").await.map_err(text))
@@ -251,16 +258,16 @@ impl Run {
             .map(drop)
     }
 
-    async fn grow(&mut self, machine: u32) -> Result<(), String> {
+    pub(super) async fn grow(&mut self, machine: u32) -> Result<(), String> {
         let new = until(async || self.admin.add_node(address(machine).to_string()).await.map_err(text)).await?;
         self.world.add(machine, new.id).await
     }
 
-    async fn members(&self, name: &str) -> Result<Vec<u32>, String> {
+    pub(super) async fn members(&self, name: &str) -> Result<Vec<u32>, String> {
         Ok(self.admin.namespace(name).await.map_err(text)?.members.iter().map(|node| node.0).collect())
     }
 
-    async fn reads(&self, name: &str, key: &'static str) -> Result<(), String> {
+    pub(super) async fn reads(&self, name: &str, key: &'static str) -> Result<(), String> {
         let namespace = self.client.namespace(name).map_err(text)?;
         until(async || check(namespace.get(key).await.map_err(text)?.is_some(), &format!("{key} in {name} is lost")))
             .await
@@ -273,7 +280,7 @@ impl Run {
         Ok(())
     }
 
-    async fn finish(mut self) -> Result<(), String> {
+    pub(super) async fn finish(mut self) -> Result<(), String> {
         self.reads_all().await?;
         self.world.agree(Instant::now() + RECOVERY).await?;
         self.world.stop();
@@ -289,6 +296,6 @@ fn voters(balance: &Balance) -> Vec<u32> {
     balance.nodes.iter().filter(|share| share.node.voter).map(|share| share.node.id.0).collect()
 }
 
-fn check(holds: bool, violation: &str) -> Result<(), String> {
+pub(super) fn check(holds: bool, violation: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| violation.into())
 }

@@ -79,6 +79,10 @@ planted! {
     a_driver_that_moves_fixed_members: dead_node, Router::FixedMembersMove, ["fixed members have moved"];
     a_voter_that_is_removed: removals, Router::RemovedWithVote, ["lost its majority"];
     a_return_with_the_old_replica: returning_node, Router::ReturnsWithOldReplica, ["has returned reads"];
+    a_snapshot_of_many_moments: snapshots, Router::SnapshotsOfManyMoments, ["no single moment", "does not fit its namespace"];
+    a_restore_that_keeps_its_revision: snapshots, Router::RestoresKeepRevisions, ["timestamp fall"];
+    a_recovery_that_keeps_its_revision: recovery, Router::RecoveriesKeepRevisions, ["timestamp fall"];
+    lost_nodes_that_are_accepted: recovery, Router::LostNodesAccepted, ["is not refused"];
     heartbeats_behind_entries: slow_links, Strong::HeartbeatsBehindEntries, ["deposed leaders"];
     more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 

@@ -91,6 +91,8 @@ simulations! {
     two_sites, 1 of 4: |seed, _| sim::run_two_sites(seed).map(scripted), [];
     growth, 1 of 2: |seed, _| sim::run_large_cluster(seed, 12).map(scripted), [];
     sixty_four_nodes: |seed, _| sim::run_large_cluster(seed, 64).map(scripted), [];
+    snapshots, 3 of 12: |seed, bug| sim::run_snapshots(seed, bug).map(scripted), [];
+    recovery, 3 of 12: |seed, bug| sim::run_recovery(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }

@@ -1,32 +1,21 @@
-//! `duet import`, `duet backup` and `duet restore`, with real files. Each is interrupted at a random moment, and repeated.
+//! `duet import`, `backup`, `restore` and `snapshot`, with real files. Each is interrupted at a random moment, and repeated.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use bytes::Bytes;
 use duet_client::{ActionResult, Client, ClientError, Element, Item, KeyRange, NamespacePolicy, Retention};
 use duet_proto::{Mode, RightsTable, Role};
 use futures::TryStreamExt;
 use rand::Rng;
-use tokio::time::timeout;
 
 use super::{
     ADMIN, Task,
     model::{Model, Outcome},
 };
-use crate::sim::{World, text, until};
+use crate::sim::{World, duet, text, until};
 
 /// The number of records of each type in the file of an import.
 const RECORDS: i64 = 3;
-
-/// Runs a command. With `stop`, it ends after that time as if it were killed.
-async fn duet(client: &Client, words: &[&str], path: &Path, stop: Option<Duration>) -> Result<(), String> {
-    let arguments = ["duet"].iter().chain(words).map(Into::into).chain([path.into()]);
-    let command = Box::pin(duet_cli::simulate(client, arguments.collect()));
-    match stop {
-        Some(stop) => timeout(stop, command).await.map_err(text)?,
-        None => command.await,
-    }
-}
 
 fn moment(rng: &mut impl Rng, longest_ms: u64) -> Option<Duration> {
     Some(Duration::from_millis(rng.random_range(0..longest_ms)))
@@ -193,6 +182,8 @@ impl Backup {
             duet(client, &["backup"], folder.path(), None).await.map(|()| folder)
         })
         .await?;
+        until(async || duet(client, &["snapshot", "save", "--history"], folder.path().join("snapshot"), None).await)
+            .await?;
         let (contents, revisions) = until(async || contents(client).await.map_err(text)).await?;
         Ok(Backup { folder, contents, revisions })
     }
@@ -206,7 +197,17 @@ impl Backup {
             drop(duet(&client, &["restore", "--yes"], path, moment(rng, longest_ms)).await);
         }
         until(async || duet(&client, &["restore", "--yes"], path, None).await).await?;
-        until(async || match contents(&client).await.map_err(text)? {
+        self.compare(&client).await?;
+        let replace = async |stop| {
+            duet(&client, &["snapshot", "restore", "--replace", "--ignore-time"], path.join("snapshot"), stop).await
+        };
+        drop(replace(moment(rng, 300)).await);
+        replace(None).await?;
+        self.compare(&client).await.map_err(|error| format!("from a snapshot: {error}"))
+    }
+
+    async fn compare(&self, client: &Client) -> Result<usize, String> {
+        until(async || match contents(client).await.map_err(text)? {
             (found, _) if found != self.contents => Err(format!("{:?} was restored as {found:?}", self.contents)),
             (_, found) if found.iter().zip(&self.revisions).any(|(now, before)| now < before) => {
                 Err(format!("a restore has lowered the revisions from {:?} to {found:?}", self.revisions))

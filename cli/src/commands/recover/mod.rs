@@ -1,0 +1,185 @@
+//! `duet recover`: continues without lost nodes. It surveys the survivors and takes the steps that are due, until none is. So it
+//! keeps no state, and an interrupted recovery continues when the command runs again. `specs/recovery.md` has the rules.
+
+mod compare;
+mod losses;
+mod steps;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use duet_client::{Client, ClientError};
+use duet_proto::{
+    Admin, Class, Error, NodeId, Request, Response,
+    recovery::{Generation, RecoveryRequest},
+};
+use duet_report::{past::nodes, text::some_of};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use self::{losses::Losses, steps::Survey};
+use super::snapshot::unexpected;
+use crate::{
+    args::Recover,
+    failure::{Exit, Failure},
+    output::{Printer, say},
+    prompt::agree,
+};
+
+const PAUSE: Duration = Duration::from_millis(200);
+/// The time in which the survivors notice that a node has just crashed.
+const NOTICE_TIME: Duration = Duration::from_secs(15);
+/// The command ends if the same namespaces have waited for this long.
+const STALL_TIME: Duration = Duration::from_secs(60);
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Result<(), Failure> {
+    if let Some(file) = &verb.compare {
+        return compare::run(client, file, printer).await;
+    }
+    let lost = BTreeSet::from_iter(verb.lost.iter().copied());
+    let survey = check(client, &lost).await?;
+    let generation = survey.next_generation();
+    let mut losses = Losses::new(&survey, &generation, lost);
+    if verb.plan {
+        return printer.answer(&losses, || losses.render());
+    }
+    say(losses.render());
+    if !verb.yes {
+        agree("If the lost nodes still run elsewhere, the cluster splits in two. Are they switched off for good?")?;
+        check(client, &losses.lost).await?;
+    }
+    let mut recovery = Recovery {
+        client,
+        generation,
+        survivors: survey.0.keys().copied().collect(),
+        waiting: Vec::new(),
+        since: Instant::now(),
+    };
+    let after = recovery
+        .complete()
+        .await
+        .map_err(|failure| failure.context("the recovery is not complete; run the command again"))?;
+    losses.complete(&after);
+    printer.answer(&losses, || losses.conclusion())
+}
+
+/// Surveys the survivors. Fails unless all of them answer, and no lost node does.
+async fn check(client: &Client, lost: &BTreeSet<NodeId>) -> Result<Survey, Failure> {
+    let refuse = |message| Err(Failure { exit: Exit::Unhealthy, code: "not_lost", message, class: None });
+    let deadline = Instant::now() + NOTICE_TIME;
+    // With many silent nodes, the first attempts may reach no survivor.
+    let topology = loop {
+        match client.topology().await {
+            Err(_) if Instant::now() < deadline => sleep(PAUSE).await,
+            answer => break answer?,
+        }
+    };
+    for (node, answer) in lost.iter().zip(join_all(lost.iter().map(|node| client.ask(*node, Request::Upgrade))).await)
+    {
+        if answer.is_ok() {
+            return refuse(format!("node {node} still answers, so it is not lost; nothing was done"));
+        }
+    }
+    let mut survivors = BTreeSet::from_iter(
+        topology.nodes.iter().filter(|node| node.boot.0 > 0 && !lost.contains(&node.id)).map(|node| node.id),
+    );
+    loop {
+        let survey = survey(client, &survivors)
+            .await
+            .map_err(|failure| failure.context("each node must answer, or be named in --lost"))?;
+        let newest = survey.newest();
+        if let Some(&node) =
+            lost.iter().find(|node| !newest.nodes.contains_key(node) && !newest.generation.is_lost(**node))
+        {
+            return Err(Error::NodeNotFound { node }.into());
+        }
+        // The node that was asked first may have an old catalog.
+        let all = BTreeSet::from_iter(
+            newest.nodes.iter().filter(|(node, started)| **started && !lost.contains(node)).map(|(node, _)| *node),
+        );
+        if !all.is_subset(&survivors) {
+            survivors.extend(all);
+            continue;
+        }
+        let reached = Vec::from_iter(
+            &BTreeSet::from_iter(survey.0.values().flat_map(|inventory| inventory.connected.clone())) - &survivors,
+        );
+        if reached.is_empty() {
+            return Ok(survey);
+        }
+        if Instant::now() >= deadline {
+            return refuse(format!("the other nodes still reach {}; nothing was done", nodes(&reached)));
+        }
+        sleep(5 * PAUSE).await;
+    }
+}
+
+async fn survey(client: &Client, nodes: &BTreeSet<NodeId>) -> Result<Survey, Failure> {
+    let mut all = BTreeMap::new();
+    for (node, answer) in
+        nodes.iter().zip(join_all(nodes.iter().map(|node| ask(client, *node, RecoveryRequest::Survey))).await)
+    {
+        let Response::Inventory(inventory) =
+            answer.map_err(|error| Failure::from(error).context(format!("node {node}")))?
+        else {
+            return Err(unexpected().into());
+        };
+        all.insert(*node, *inventory);
+    }
+    if all.is_empty() {
+        Err(Failure::failed("no node with a catalog is left; restore a snapshot into a new cluster"))
+    } else {
+        Ok(Survey(all))
+    }
+}
+
+async fn ask(client: &Client, node: NodeId, request: RecoveryRequest) -> Result<Response, ClientError> {
+    client.admin().step(Some(node), Admin::Recovery(request.into())).await
+}
+
+/// A recovery that the operator has confirmed.
+struct Recovery<'a> {
+    client: &'a Client,
+    generation: Generation,
+    survivors: BTreeSet<NodeId>,
+    /// The namespaces that do not serve yet.
+    waiting: Vec<String>,
+    /// The time of the last progress.
+    since: Instant,
+}
+
+impl Recovery<'_> {
+    async fn complete(&mut self) -> Result<Survey, Failure> {
+        loop {
+            let failure = match self.round().await {
+                Ok(survey) if self.waiting.is_empty() => return Ok(survey),
+                Ok(_) => Failure {
+                    exit: Exit::Unknown,
+                    ..Failure::failed(format!("it waits for {}; see duet status", some_of(&self.waiting)))
+                },
+                Err(failure) => failure,
+            };
+            if failure.class == Some(Class::Caller)
+                || self.since.elapsed() >= STALL_TIME.max(self.client.options().timeout)
+            {
+                return Err(failure);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn round(&mut self) -> Result<Survey, Failure> {
+        let survey = survey(self.client, &self.survivors).await?;
+        let (requests, waiting) = survey.steps(&self.generation);
+        if waiting != self.waiting {
+            (self.waiting, self.since) = (waiting, Instant::now());
+        }
+        for answer in join_all(requests.into_iter().map(|(node, request)| ask(self.client, node, request))).await {
+            answer?;
+        }
+        Ok(survey)
+    }
+}

@@ -1,0 +1,236 @@
+//! Plans that restore snapshots. A restore reserves ids, under which the members load the data. One transaction then gives an
+//! id its name and its settings, and drops the namespace that had the name.
+
+use std::collections::BTreeMap;
+
+use duet_gate::Policy;
+use duet_proto::{
+    BaseInfo, Epoch, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase, Pattern, Placement,
+    Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
+    readable::span,
+    revision,
+    snapshot::{Header, Publication, Replication, SavedNamespace},
+};
+
+use super::{Goal, Plan, check, checked_members, counters, invalid, level, placement, protect, user_namespaces};
+use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
+
+/// The saved time can advance that of the cluster, so it may be only this far ahead, in milliseconds.
+const AHEAD_MS: u64 = 60_000;
+/// The time for which the members of a replaced namespace may still give out lock tokens, in milliseconds.
+const OVERLAP_MS: u64 = 2000;
+
+/// Plans the note that a snapshot is complete.
+pub(crate) fn note_saved(view: &View, time_ms: u64) -> Plan {
+    let (plan, last) = (Plan::new(Goal::Done), view.last_snapshot.as_ref());
+    let is_new = view.cluster_level().level >= Level::DISASTERS && last.is_none_or(|last| *last.record < time_ms);
+    if is_new { plan.replace(Key::LastSnapshot, last, &time_ms) } else { plan }
+}
+
+/// Plans to reserve ids, and returns the first one.
+pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan, NamespaceId), Error> {
+    level::needs(view, Level::DISASTERS, "restores of snapshots")?;
+    check(Resource::Namespaces, namespaces as usize, limits::NAMESPACES)?;
+    let (next, count) = (counters(view)?, namespaces.max(1));
+    let first = next.record.namespace;
+    let after = Counters { namespace: NamespaceId(first.0 + u64::from(count)), ..*next.record };
+    Ok((
+        Plan::new(Goal::Done).put(Key::Restore(first), &Reservation { ids: count, began_ms }).replace(
+            Key::Next,
+            Some(next),
+            &after,
+        ),
+        first,
+    ))
+}
+
+/// Plans a sign of life of the restore that has reserved an id.
+pub(crate) fn renew(view: &View, id: NamespaceId) -> Result<Plan, Error> {
+    let (first, entry) = running(view, id)?;
+    Ok(Plan::new(Goal::Done).replace(Key::Restore(*first), Some(entry), &entry.record))
+}
+
+pub(crate) fn end(view: &View, first: NamespaceId) -> Plan {
+    view.restores.get(&first).into_iter().fold(Plan::new(Goal::Done), |plan, entry| {
+        plan.compare(Key::Restore(first), Some(entry.stamp)).delete(Key::Restore(first))
+    })
+}
+
+/// Returns the restore that has reserved an id.
+pub(crate) fn running(view: &View, id: NamespaceId) -> Result<(&NamespaceId, &Entry<Reservation>), Error> {
+    view.restore_of(id).ok_or_else(|| {
+        invalid("the cluster has given the restore up, because it was interrupted; run it again".into())
+    })
+}
+
+/// Refuses a saved time that is far ahead of the cluster's.
+pub(crate) fn check_time(saved_ms: u64, last: Hlc, now_ms: u64) -> Result<(), Error> {
+    if last.millis() > now_ms + limits::LIFETIME_MS {
+        return Err(invalid("the snapshot has an impossible time".into()));
+    }
+    match saved_ms.saturating_sub(now_ms) {
+        ..=AHEAD_MS => Ok(()),
+        ahead => Err(invalid(format!(
+            "the snapshot is {} ahead of the time of this cluster; correct the clocks, wait, or add --ignore-time",
+            span(ahead)
+        ))),
+    }
+}
+
+/// Chooses the members. If the namespace replaces one with fixed members, it gets those.
+pub(crate) fn place(
+    view: &View,
+    name: &NamespaceName,
+    members: u32,
+    staged: &BTreeMap<NodeId, u32>,
+    away: &[NodeId],
+) -> Result<Vec<NodeId>, Error> {
+    protect(name)?;
+    if let Some(fixed) = fixed(view, name) {
+        return Ok(fixed.target().to_vec());
+    }
+    let mut view = view.clone();
+    staged.iter().for_each(|(node, count)| *view.replica_counts.entry(*node).or_default() += *count as usize);
+    let serving = view.started().filter(|node| view.placement_of(*node).phase == NodePhase::Serving).count();
+    placement::choose_members(&view, Some(members.min(serving.max(1) as u32)), away)
+}
+
+fn fixed<'a>(view: &'a View, name: &NamespaceName) -> Option<&'a NamespaceRecord> {
+    view.namespace(name).map(|entry| &*entry.record).filter(|record| !record.extension.placement.automatic)
+}
+
+/// Returns a revision above all that the saved namespace, and those with the new name, may have given out.
+pub(crate) fn next_revision(view: &View, new: &Publication, now_ms: u64) -> u64 {
+    revision::above(
+        new.saved.timeline.revision.max(view.last_revision(&new.name)).max(view.reached(&new.name)),
+        now_ms,
+    )
+}
+
+/// Plans to give a loaded namespace its name.
+pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<Plan, Error> {
+    let (id, name, settings) = (new.id, &new.name, &new.saved.settings);
+    protect(name)?;
+    let old = view.namespace(name);
+    match view.id(name) {
+        Some(old) if old == id => return Ok(Plan::new(Goal::Done)),
+        // Clients take the higher id for the later namespace.
+        Some(old) if Some(old) != new.replaces || old > id => {
+            return Err(Error::NamespaceExists { name: name.clone() });
+        }
+        _ if view.by_id(id).is_some() => return Err(invalid(format!("the id {id} has another name already"))),
+        Some(_) => {}
+        None => check(Resource::Namespaces, user_namespaces(view) + 1, limits::NAMESPACES)?,
+    }
+    let before = view.safeguards_of(name);
+    let safeguards = Safeguards { pinned: settings.pinned, restoring: false, first_revision: revision, ..before };
+    let mut plan = renew(view, id)?
+        .exclusive(view)?
+        .replace(Key::Namespace(name.clone()), old, &record(view, new, revision, now_ms)?)
+        .replace(Key::Safeguards(name.clone()), view.safeguards.get(name), &safeguards)
+        .note_revision(id, revision);
+    if let Some(old) = view.id(name) {
+        plan = plan.compare(Key::Rights(old), view.realms.get(&old).map(|entry| entry.stamp)).delete_settings(old);
+    }
+    plan = put_some(plan, Key::History(id), settings.history);
+    plan = put_some(plan, Key::DiskQuota(id), settings.disk_quota);
+    plan = put_some(plan, Key::Policy(id), Some(settings.policy).filter(|policy| *policy != Default::default()));
+    Ok(put_some(plan, Key::Rights(id), Some(own_rights(view, new)?).filter(|rights| rights.revision > 0)))
+}
+
+fn put_some(plan: Plan, key: Key, value: Option<impl serde::Serialize>) -> Plan {
+    if let Some(value) = value { plan.put(key, &value) } else { plan }
+}
+
+fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<NamespaceRecord, Error> {
+    let (saved, members) = (&new.saved, checked_members(view, &new.members)?);
+    check_time(0, saved.coverage.last.hlc, now_ms)?;
+    if 2 * new.absent.len() >= members.len() {
+        return Err(invalid("a majority of the members must have the data".into()));
+    }
+    let old = view.namespace(&new.name).map(|entry| &*entry.record);
+    let epoch = next_epoch(saved, old)
+        .filter(|_| revision < 1 << 62)
+        .ok_or_else(|| invalid("the saved epoch or revision is impossible".into()))?;
+    let overlap_ms = if old.is_some() && saved.mode == Mode::Strong { OVERLAP_MS } else { 0 };
+    let last = Stamp {
+        epoch: Epoch(epoch.0 - 1),
+        hlc: saved.coverage.last.hlc.max(Hlc::from_millis(now_ms + overlap_ms)),
+        node: NodeId(0),
+    };
+    let data = BaseInfo { last, digest: new.contents.summary.digest, keys: new.contents.summary.keys };
+    let (fixed, count) = (fixed(view, &new.name), members.len() as u32);
+    let wanted = Replication {
+        members: fixed.map_or(saved.settings.replication, NamespaceRecord::replication).members,
+        ..saved.settings.replication
+    };
+    let extension = Extension {
+        placement: Placement { automatic: fixed.is_none(), leader_zone: saved.settings.leader_zone.clone() },
+        wanted: (wanted.members > count).then_some(wanted),
+        restored: Some(Restored {
+            epoch,
+            blocks: new.contents.blocks,
+            timeline: saved.timeline.clone(),
+            history: saved.settings.history,
+            revision,
+        }),
+        ..Extension::default()
+    };
+    let left = if saved.mode == Mode::Strong { new.absent.clone() } else { Vec::new() };
+    let base = Some(Base { data, answers: false, keep_tombstones: false });
+    Ok(NamespaceRecord {
+        epoch,
+        left,
+        base,
+        extension,
+        ..NamespaceRecord::new(new.id, saved.mode, members, wanted.copies.clamp(1, count))
+    })
+}
+
+/// Returns an epoch above those of all stamps. Clients take each epoch for a change of the mode, so they must arrive at the right one.
+fn next_epoch(saved: &SavedNamespace, old: Option<&NamespaceRecord>) -> Option<Epoch> {
+    let (known, mode) = old.map_or((saved.epoch, saved.mode), |old| (old.epoch, old.mode));
+    (known.max(saved.epoch).0..u32::MAX / 2)
+        .skip(1)
+        .find(|epoch| (epoch - known.0).is_multiple_of(2) == (mode == saved.mode))
+        .map(Epoch)
+}
+
+/// Returns the rights table of a restored namespace. If it was closed, it stays closed.
+fn own_rights(view: &View, new: &Publication) -> Result<RightsTable, Error> {
+    let (settings, pattern) = (&new.saved.settings, Pattern::new(new.name.as_str())?);
+    let present = view.id(&new.name).and_then(|id| view.rights_table(id)).cloned().unwrap_or_default();
+    let mut table = chosen(&present, &settings.rights, new.replace_rights);
+    table.closed |=
+        settings.rights.closed || settings.cluster_closed && !view.cluster().is_some_and(|cluster| cluster.closed);
+    table.roles.values_mut().flatten().for_each(|grant| grant.namespaces = pattern.clone());
+    duet_gate::changed(&present, Some(&new.name), &RightsChange::Replace(table))
+}
+
+/// A table that was ever changed stays by default, because the saved one could bring back revoked rights.
+fn chosen(present: &RightsTable, saved: &RightsTable, replace: bool) -> RightsTable {
+    let table = if present.revision == 0 || replace { saved } else { present };
+    RightsTable { closed: table.closed || present.closed, ..table.clone() }
+}
+
+/// Plans to restore the rights of the cluster, and the default quotas of the patterns that have none.
+pub(crate) fn settings(view: &View, header: &Header, replace_rights: bool) -> Result<Plan, Error> {
+    level::needs(view, Level::DISASTERS, "restores of snapshots")?;
+    let table = chosen(&view.cluster().cloned().unwrap_or_default(), &header.rights, replace_rights);
+    let plan = super::teams::change_rights(view, None, &RightsChange::Replace(table))?;
+    let all = BTreeMap::from_iter(
+        header.default_quotas.iter().chain(view.defaults()).map(|default| (&default.pattern, default)),
+    );
+    let all = Vec::from_iter(all.into_values().cloned());
+    if all.len() > limits::DEFAULT_QUOTAS {
+        return Err(invalid(format!(
+            "more than {} patterns would have default quotas; remove some",
+            limits::DEFAULT_QUOTAS
+        )));
+    }
+    Ok(if all == view.defaults() {
+        plan
+    } else {
+        plan.replace(Key::DefaultQuotas, view.default_quotas.as_ref(), &all)
+    })
+}

@@ -1,0 +1,264 @@
+//! A stored replica as the blocks of a snapshot, for a running node and for the disk of a stopped one.
+
+use std::{collections::BTreeMap, io::Write, sync::Arc};
+
+use bytes::Bytes;
+use duet_engine_eventual::{Frontier, image as eventual};
+use duet_engine_strong::machine::{MachineError, image as strong};
+use duet_gate::Policy;
+use duet_proto::{
+    ClusterName, Digest, Epoch, EpochId, Hlc, KeyRange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Stamp,
+    audit,
+    snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings},
+};
+use duet_snapshot::{Frame, Writer, block};
+use duet_store::{Overlay, Snapshot, StoreError, read_identity, read_record, records};
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{NamespaceRecord, NamespaceState, View};
+
+pub(crate) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, epoch: Epoch::FIRST };
+
+/// A replica as of one moment.
+#[derive(Clone)]
+pub(crate) struct Export {
+    pub(crate) store: Arc<dyn Snapshot>,
+    id: EpochId,
+    last: Stamp,
+    /// Only an eventual replica has one.
+    pub(crate) frontier: Option<Frontier>,
+    pub(crate) digest: Option<Digest>,
+    timeline: SavedTimeline,
+    leases: BTreeMap<LeaseId, u64>,
+    unwritten: Overlay,
+}
+
+/// The first row of a block.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cursor {
+    Record(Bytes),
+    Lease(LeaseId),
+    Change(u64, Bytes),
+}
+
+impl Cursor {
+    pub(crate) const START: Cursor = Cursor::Record(Bytes::new());
+}
+
+impl Export {
+    pub(crate) fn strong(store: &Arc<dyn Snapshot>, id: EpochId, image: strong::Image) -> Export {
+        let strong::Image { state, timeline, leases, unwritten } = image;
+        Export {
+            store: store.clone(),
+            id,
+            last: Stamp { epoch: id.epoch, ..state.last },
+            frontier: None,
+            digest: Some(state.summary.digest),
+            timeline,
+            leases,
+            unwritten,
+        }
+    }
+
+    pub(crate) fn eventual(store: &Arc<dyn Snapshot>, id: EpochId) -> Result<Option<Export>, StoreError> {
+        Ok(eventual::Image::read(&**store, id)?.map(|eventual::Image { frontier, last, summary }| {
+            let (timeline, leases, unwritten) = Default::default();
+            Export {
+                store: store.clone(),
+                id,
+                last,
+                frontier: Some(frontier),
+                digest: summary.map(|summary| summary.digest),
+                timeline,
+                leases,
+                unwritten,
+            }
+        }))
+    }
+
+    /// Returns the state and the settings. The replica on `source` has all writes of the members in `covers`.
+    pub(crate) fn describe(
+        &self,
+        view: &View,
+        (name, record): (&NamespaceName, &NamespaceRecord),
+        source: NodeId,
+        mut covers: Vec<NodeId>,
+        time_ms: u64,
+    ) -> SavedNamespace {
+        covers.retain(|node| record.owed.iter().all(|(owed, _)| owed != node));
+        let settings = Settings {
+            replication: record.replication(),
+            leader_zone: record.extension.placement.leader_zone.clone(),
+            history: view.history(record.id),
+            policy: view.namespace_policy(record.id),
+            disk_quota: view.disk_quota(record.id),
+            pinned: view.safeguards_of(name).pinned,
+            rights: view.rights_table(record.id).cloned().unwrap_or_default(),
+            cluster_closed: view.cluster().is_some_and(|cluster| cluster.closed),
+        };
+        let (mode, timeline) = match self.frontier {
+            Some(_) => {
+                (Mode::Eventual, SavedTimeline { revision: view.last_revision(name), ..SavedTimeline::default() })
+            }
+            None => (Mode::Strong, self.timeline.clone()),
+        };
+        let has_served = |node: &NodeId| {
+            record.members.contains(node) || record.before().iter().any(|earlier| earlier.nodes.contains(node))
+        };
+        let may_lack =
+            record.involved().into_iter().filter(|node| has_served(node) && !covers.contains(node)).collect();
+        SavedNamespace {
+            name: name.clone(),
+            mode,
+            epoch: self.id.epoch,
+            settings,
+            source,
+            time_ms,
+            coverage: record.coverage(self.last, self.frontier.as_ref()),
+            covers,
+            may_lack,
+            timeline,
+        }
+    }
+
+    /// Returns a block, and the cursor of the next one.
+    pub(crate) fn block(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
+        let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
+        let (mut block, mut rows) = (block::Builder::default(), self.rows(from)?);
+        while !block.is_full()
+            && let Some(row) = rows.next()
+        {
+            block.push(&row?).map_err(failed)?;
+        }
+        let next = rows.next().transpose()?.map(|row| match row {
+            Row::Record(key, _) => Cursor::Record(key),
+            Row::Lease { id, .. } => Cursor::Lease(id),
+            Row::Change { revision, key, .. } => Cursor::Change(revision, key),
+        });
+        Ok((block.finish().map_err(failed)?, next))
+    }
+
+    fn rows(&self, from: &Cursor) -> Result<impl Iterator<Item = Result<Row, StoreError>>, StoreError> {
+        let history = self.timeline.history_from.map(|first| (first, Bytes::new()));
+        let (key, lease, change) = match from.clone() {
+            Cursor::Record(key) => (Some(key), Some(LeaseId(0)), history),
+            Cursor::Lease(id) => (None, Some(id), history),
+            Cursor::Change(revision, key) => (None, None, Some((revision, key))),
+        };
+        let stored = key.map(|start| {
+            let unwritten = self.unwritten.clone().split_off(&start);
+            records(&*self.store, self.id.namespace, &KeyRange { start, end: None }, unwritten)
+        });
+        let stored = stored.transpose()?.into_iter().flatten().map(|found| match found? {
+            (key, Ok(record)) => Ok(Row::Record(key, record)),
+            (key, Err(error)) => {
+                Err(StoreError::corrupt(format!("the record of key {} is damaged: {error}", key.escape_ascii())))
+            }
+        });
+        let leases = lease
+            .into_iter()
+            .flat_map(|first| self.leases.range(first..))
+            .map(|(&id, &ttl_ms)| Ok(Row::Lease { id, ttl_ms }));
+        let changes = change
+            .map(|(revision, key)| strong::changes_from(&*self.store, self.id.namespace, revision, &key))
+            .transpose()?;
+        Ok(stored.chain(leases).chain(changes.into_iter().flatten()).fuse())
+    }
+}
+
+/// Returns the header for all namespaces that are complete.
+pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, time_ms: u64) -> Header {
+    let complete = view.namespaces.iter().filter(|(name, entry)| {
+        !name.is_system()
+            && !view.is_restoring(name)
+            && !matches!(entry.record.state, NamespaceState::Deleting { .. })
+    });
+    Header {
+        cluster,
+        time_ms,
+        last_timestamp,
+        rights: view.cluster().cloned().unwrap_or_default(),
+        default_quotas: view.defaults().to_vec(),
+        namespaces: complete.map(|(name, _)| name.clone()).collect(),
+    }
+}
+
+/// The reason why a disk cannot be saved.
+#[derive(Debug, thiserror::Error)]
+pub enum DiskError {
+    /// No node has used it.
+    #[error("the data directory contains no catalog")]
+    Blank,
+    /// It cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A log cannot be applied.
+    #[error(transparent)]
+    Log(#[from] MachineError),
+    /// The snapshot cannot be written.
+    #[error(transparent)]
+    File(#[from] duet_snapshot::Error),
+}
+
+/// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes.
+///
+/// # Errors
+/// [`DiskError`].
+pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Result<(), DiskError> {
+    let identity = read_identity(&**store)?.ok_or(DiskError::Blank)?;
+    let catalog = strong::Image::applied(&**store, CATALOG, false)?.ok_or(DiskError::Blank)?;
+    let mut view = View::default();
+    for found in records(
+        &**store,
+        NamespaceId::SYSTEM,
+        &KeyRange { start: Bytes::new(), end: Some(audit::PREFIX.into()) },
+        Overlay::new(),
+    )? {
+        let (key, record) = found?;
+        let record = record.map_err(|error| MachineError::Record { key: key.clone(), error })?;
+        view.apply(&key, record.live().map(|value| (record.stamp, &value[..])));
+    }
+    let header = header(&view, identity.cluster, catalog.state.last.hlc, time_ms);
+    let mut writer = Writer::new(out, &header)?;
+    for name in &header.namespaces {
+        let record = &*view.namespaces[name].record;
+        let Some(export) = last_replica(store, name, record, identity.node)? else { continue };
+        writer.write(&Frame::Begin(
+            export.describe(&view, (name, record), identity.node, vec![identity.node], time_ms).into(),
+        ))?;
+        let mut next = Some(Cursor::START);
+        while let Some(cursor) = next {
+            let block;
+            (block, next) = export.block(&cursor)?;
+            writer.write(&Frame::Block(block))?;
+        }
+        writer.write(&Frame::End(writer.contents()))?;
+    }
+    Ok(writer.finish().map(drop)?)
+}
+
+/// Returns the replica of the latest epoch that a disk has.
+fn last_replica(
+    store: &Arc<dyn Snapshot>,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    node: NodeId,
+) -> Result<Option<Export>, DiskError> {
+    for epoch in (1..=record.epoch.0).rev().map(Epoch) {
+        let id = EpochId { namespace: record.id, epoch };
+        let group = strong::Image::replayed(&**store, id, name, node)?.map(|image| Export::strong(store, id, image));
+        let Some(mut export) = group.or(Export::eventual(store, id)?) else { continue };
+        for (key, late) in eventual::late_writes(&**store, record.id)? {
+            let present = export
+                .unwritten
+                .get(&key)
+                .cloned()
+                .unwrap_or_else(|| read_record(&**store, record.id, &key).ok().flatten());
+            if present.is_none_or(|present| present.rank(&key) < late.rank(&key)) {
+                export.unwritten.insert(key, Some(late));
+            }
+        }
+        return Ok(Some(export));
+    }
+    Ok(None)
+}

@@ -1,0 +1,160 @@
+//! The replicas that this node keeps as of one moment, while a client saves them. A capture needs only the store, so it outlives
+//! a switch, a move and a deletion.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duet_engine_eventual::Frontier;
+use duet_engine_strong::machine::image::Image;
+use duet_proto::{
+    Boot, Consistency, Constraint, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit,
+    Token, frame, planted_bug, snapshot::Capture,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::RouterState;
+use crate::export::{Cursor, Export};
+
+/// A capture that is not read for this long ends, because it keeps replaced records on the disk.
+const IDLE_LIMIT: Duration = Duration::from_secs(300);
+/// The time for which an eventual replica waits for the writes of the other members.
+const CATCH_UP: Duration = Duration::from_secs(2);
+/// Beyond this number, the capture that was read longest ago ends.
+const CAPTURES: usize = 64;
+
+/// The open captures by number, each with the time of its last use.
+#[derive(Default)]
+pub(super) struct Captures {
+    next: AtomicU64,
+    open: Mutex<BTreeMap<u64, (Arc<Export>, Instant)>>,
+}
+
+impl Captures {
+    pub(super) fn drop_idle(&self) {
+        self.open.lock().retain(|_, (_, used)| used.elapsed() < IDLE_LIMIT);
+    }
+
+    fn add(&self, export: Export) -> u64 {
+        let (number, mut open) = (self.next.fetch_add(1, Ordering::Relaxed), self.open.lock());
+        if open.len() >= CAPTURES
+            && let Some((&oldest, _)) = open.iter().min_by_key(|(_, (_, used))| *used)
+        {
+            open.remove(&oldest);
+        }
+        open.insert(number, (export.into(), Instant::now()));
+        number
+    }
+
+    fn get(&self, number: u64) -> Option<Arc<Export>> {
+        self.open.lock().get_mut(&number).map(|(export, used)| {
+            *used = Instant::now();
+            export.clone()
+        })
+    }
+}
+
+/// Returns the frontier of this node's eventual replica.
+pub(super) fn frontier(inner: &RouterState, name: &NamespaceName) -> Result<Token, Error> {
+    let view = inner.view();
+    let record = &view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?.record;
+    let export =
+        Export::eventual(&inner.strong.store().snapshot(), EpochId { namespace: record.id, epoch: record.epoch })
+            .map_err(|error| error.at(inner.config.me))?;
+    let frontier =
+        export.and_then(|export| export.frontier).ok_or_else(|| Error::NotHere { members: view.members(record) })?;
+    Ok(Token { epoch: record.epoch, seen: frontier.iter().collect() })
+}
+
+/// Captures the local replica, once it has the writes that were acknowledged before.
+pub(super) async fn open(
+    inner: &RouterState,
+    name: &NamespaceName,
+    (history, local): (bool, bool),
+    frontiers: &[(NodeId, Token)],
+    deadline: Instant,
+) -> Result<Capture, Error> {
+    // Before a scan, a strong replica writes all applied entries to the store.
+    let scan = Op::Scan {
+        range: KeyRange::key(Bytes::from_static(&[0])),
+        limit: ScanLimit { entries: 1, bytes: 1, keys_only: true },
+        cursor: None,
+    };
+    let consistency = if local { Consistency::Local } else { Consistency::Linearizable };
+    let epoch = inner
+        .dispatch(&DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, Constraint::None, deadline)
+        .await?
+        .meta
+        .epoch;
+    let (view, me) = (inner.view(), inner.config.me);
+    let changing =
+        || Error::Changing { namespace: name.clone(), why: "its replica on this node is being replaced".into() };
+    let record = &*view.namespace(name).ok_or_else(changing)?.record;
+    let frontiers = Vec::from_iter(
+        frontiers
+            .iter()
+            .filter(|(_, token)| token.epoch == epoch)
+            .map(|(node, token)| (*node, Frontier::from_iter(token.seen.iter().copied()))),
+    );
+    if record.mode == Mode::Eventual {
+        let seen = Frontier::from_iter(frontiers.iter().flat_map(|(_, frontier)| frontier.iter())).iter().collect();
+        // If the time does not suffice, the snapshot says whose writes it may lack.
+        let _ = inner
+            .await_seen(
+                record,
+                name,
+                Some(Token { epoch, seen }),
+                consistency,
+                deadline.min(Instant::now() + CATCH_UP),
+            )
+            .await;
+    }
+    let (store, id) = (inner.strong.store().snapshot(), EpochId { namespace: record.id, epoch });
+    let export = match record.mode {
+        Mode::Strong => Image::applied(&*store, id, history).map(|image| Some(Export::strong(&store, id, image?))),
+        Mode::Eventual => Export::eventual(&store, id),
+    };
+    // The next epoch changes the records in place, but only after the view has it.
+    let is_current = inner.view().by_id(record.id).is_some_and(|(_, now)| now.epoch == epoch);
+    let export = export.map_err(|error| error.at(me))?.filter(|_| is_current).ok_or_else(changing)?;
+    let is_covered = |node: &NodeId| {
+        *node == me
+            || export
+                .frontier
+                .as_ref()
+                .map_or(!local, |own| frontiers.iter().any(|(of, theirs)| of == node && own.covers(theirs)))
+    };
+    Ok(Capture {
+        saved: export.describe(
+            &view,
+            (name, record),
+            me,
+            record.members.iter().copied().filter(is_covered).collect(),
+            inner.clock.now_ms(),
+        ),
+        digest: export.digest.filter(|_| !inner.has_planted(crate::Planted::SnapshotsOfManyMoments)),
+        recoveries: record.extension.recoveries.clone(),
+        cursor: frame::encode(&(inner.config.start.boot, inner.captures.add(export), Cursor::START)),
+    })
+}
+
+/// Returns a block, and the cursor of the next one.
+pub(super) async fn read(inner: &RouterState, cursor: &[u8]) -> Result<(Bytes, Option<Bytes>), Error> {
+    let (boot, number, from): (Boot, u64, Cursor) = frame::decode(cursor)?;
+    let ended =
+        || Error::Compacted { why: "the node no longer keeps the moment of this snapshot".into(), first: None };
+    let mut export = inner.captures.get(number).filter(|_| boot == inner.config.start.boot).ok_or_else(ended)?;
+    planted_bug!(inner, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = inner.strong.store().snapshot());
+    let (block, next) = inner.off_thread(move |_| export.block(&from)).await?;
+    if next.is_none() {
+        inner.captures.open.lock().remove(&number);
+    }
+    Ok((block, next.map(|next| frame::encode(&(boot, number, next)))))
+}

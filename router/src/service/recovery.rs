@@ -1,0 +1,166 @@
+//! A survivor's part in `duet recover`. The command decides each step, so no node ever begins or continues one by itself.
+
+use std::collections::BTreeMap;
+
+use duet_engine_eventual::image::Image;
+use duet_engine_strong::{RecoveryStep, machine::image as strong};
+use duet_proto::{
+    Boot, EpochId, Error, Level, Mode, Requester, Response, Stamp,
+    audit::AuditEvent,
+    limits, planted_bug,
+    recovery::{Generation, GroupTerm, Inventory, RecoveryRequest, Replica, SurveyedNamespace},
+    revision,
+};
+use duet_store::{StoreError, generation_batch};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{RouterState, audit};
+use crate::catalog::{NamespaceRecord, namespace_info, plan};
+
+pub(super) async fn answer(
+    inner: &RouterState,
+    requester: &Requester,
+    request: &RecoveryRequest,
+    deadline: Instant,
+) -> Result<Response, Error> {
+    let (view, generation) = (inner.view(), inner.generation.lock().clone());
+    plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
+    match request {
+        RecoveryRequest::Survey => {
+            return Ok(Response::Inventory(
+                inventory(inner).await.map_err(|error| error.at(inner.config.me))?.into(),
+            ));
+        }
+        RecoveryRequest::Fence(next) => fence(inner, requester, next).await?,
+        _ if generation.number == 0 => return Err(Error::InvalidRequest { why: "no node was declared lost".into() }),
+        RecoveryRequest::Suspend(groups) => {
+            drop(join_all(groups.iter().map(|group| take_step(inner, *group, RecoveryStep::Suspend))).await)
+        }
+        RecoveryRequest::Force(groups) => {
+            let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
+                let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
+                let mut revision = revision::above(last, inner.clock.now_ms());
+                planted_bug!(inner, RecoveriesKeepRevisions, revision = 0);
+                take_step(inner, *group, RecoveryStep::Force { learners: learners.clone(), revision })
+            }));
+            join_all(steps).await;
+        }
+        RecoveryRequest::Repair(copies) => {
+            let lost = Vec::from_iter(
+                view.active().map(|(node, _)| node.0).filter(|node| generation.is_lost(duet_proto::NodeId(*node))),
+            );
+            let event = AuditEvent {
+                detail: Some(format!("generation {}, lost nodes {lost:?}", generation.number)),
+                ..inner.gate.event(requester, None, "recover")
+            };
+            audit::change(inner, event, deadline, |view| {
+                plan::recovery::repair(view, &generation, copies, inner.clock.now_ms())
+            })
+            .await?;
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// Records a generation on the disk, and then refuses its lost nodes.
+async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
+    let (_turn, me) = (inner.fencing.lock().await, inner.config.me);
+    let known = inner.generation.lock().clone();
+    let refuse = |why: String| Err(Error::InvalidRequest { why });
+    if known == *next {
+        return Ok(());
+    }
+    if next.number <= known.number
+        || !next.survivors.contains(&me)
+        || next.survivors.len() > limits::NODES
+        || next.survivors.iter().any(|node| known.is_lost(*node))
+    {
+        return refuse(format!("node {me} has taken part in another recovery, with other survivors"));
+    }
+    if let Some(node) = connected(inner).into_iter().find(|node| next.is_lost(*node)) {
+        return refuse(format!("node {node} is not lost: node {me} is connected to it"));
+    }
+    async { inner.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
+    tracing::warn!(by = %requester, generation = next.number, survivors = ?next.survivors, "an administrator has declared the other nodes lost");
+    inner.advance_generation(next);
+    Ok(())
+}
+
+/// Takes a step for one replica. The next survey shows whether it has worked.
+async fn take_step(inner: &RouterState, GroupTerm { namespace, epoch, term }: GroupTerm, step: RecoveryStep) {
+    if let Err(error) = inner.strong.recover(EpochId { namespace, epoch }, term, step).await {
+        tracing::info!(%namespace, %error, "a step of the recovery must be repeated");
+    }
+}
+
+fn connected(inner: &RouterState) -> Vec<duet_proto::NodeId> {
+    inner.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
+}
+
+async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
+    let (mut logs, view, mut namespaces) = (inner.strong.logs().await, inner.view(), BTreeMap::new());
+    for (name, entry) in &view.namespaces {
+        let record = &entry.record;
+        let id = EpochId { namespace: record.id, epoch: record.epoch };
+        let log = logs.remove(&id);
+        namespaces.insert(
+            record.id,
+            SurveyedNamespace {
+                info: namespace_info(name, record, None),
+                version: record.version,
+                involved: record.involved(),
+                owed: record.owed.iter().map(|(node, _)| *node).collect(),
+                repaired: record.extension.recoveries.last().map_or(0, |last| last.generation.number),
+                replica: replica(inner, record, id, log.as_ref().map(|log| log.last))?,
+                log,
+            },
+        );
+    }
+    Ok(Inventory {
+        generation: inner.generation.lock().clone(),
+        version: view.version,
+        nodes: view.active().map(|(node, entry)| (node, entry.record.boot > Boot(0))).collect(),
+        next_node: view.next.as_ref().map(|next| next.record.node).unwrap_or_default(),
+        connected: connected(inner),
+        namespaces,
+    })
+}
+
+/// Returns the state of the local replica. `last` is the end of its log.
+fn replica(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    id: EpochId,
+    last: Option<u64>,
+) -> Result<Replica, StoreError> {
+    let has_failed = inner.strong.group(id.namespace, id.epoch).is_some_and(|group| group.failed.is_some())
+        || inner.eventual.replicas_of(id.namespace).iter().any(|replica| replica.failed.is_some());
+    Ok(match (record.mode, last) {
+        _ if has_failed => Replica::Failed,
+        (Mode::Strong, Some(0)) => Replica::Empty,
+        (Mode::Strong, Some(last)) if let Some(applied) = inner.strong.state(id.namespace, id.epoch)? => {
+            // Without a leader, the end of the log is not applied, but a recovery keeps it.
+            let waiting = inner
+                .strong
+                .group(id.namespace, id.epoch)
+                .filter(|group| group.leader.is_none() && last > applied.applied.index);
+            let replayed = waiting.and_then(|group| {
+                strong::Image::replayed(&*inner.strong.store().snapshot(), id, &group.name, inner.config.me).ok()?
+            });
+            let state = replayed.map_or(applied, |image| image.state);
+            Replica::Whole {
+                keys: state.summary.keys,
+                sealed: applied.sealed.is_some(),
+                coverage: record.coverage(Stamp { epoch: id.epoch, ..state.last }, None),
+            }
+        }
+        (Mode::Eventual, _) if inner.eventual.replica(id).is_some() => Image::read(&**inner.strong.store(), id)?
+            .map_or(Replica::Empty, |image| Replica::Whole {
+                keys: image.summary.unwrap_or_default().keys,
+                sealed: false,
+                coverage: record.coverage(image.last, Some(&image.frontier)),
+            }),
+        _ => Replica::Missing,
+    })
+}

@@ -1,0 +1,174 @@
+//! The data of a restore on this node, from its first block until it becomes a replica or is deleted.
+//!
+//! The records are in their final place from the start, under an id that has no name yet. One row counts the blocks.
+
+use bytes::Bytes;
+use duet_engine_eventual::{Base, EventualReplicaSpec, Start};
+use duet_engine_strong::{
+    GroupSpec,
+    machine::{Machine, image},
+};
+use duet_proto::{EpochId, Error, Mode, NamespaceId, NamespaceName, Summary, frame};
+use duet_store::{Batch, Family, StoreError, layout};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{RouterState, reconcile::EngineError};
+use crate::catalog::{NamespaceRecord, plan};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Progress {
+    blocks: u64,
+    summary: Summary,
+}
+
+/// Stores the next block of a namespace, durably.
+pub(super) async fn load(
+    inner: &RouterState,
+    id: NamespaceId,
+    number: u64,
+    block: Bytes,
+    deadline: Instant,
+) -> Result<(), Error> {
+    if inner.view().restore_of(id).is_none() {
+        inner.refresh(deadline).await?;
+    }
+    let (_turn, view, node) = (inner.staging.lock().await, inner.view(), inner.config.me);
+    // All members must store the same time with a lease.
+    let time_ms = plan::restore::running(&view, id)?.1.record.began_ms;
+    let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
+    let mut progress = progress(inner, id).map_err(|error| error.at(node))?.unwrap_or_default();
+    if view.by_id(id).is_some() || number > progress.blocks {
+        return Err(refuse("it is not the next one"));
+    }
+    let mut batch = Batch::new();
+    if number == progress.blocks {
+        if inner.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
+            return Err(refuse("its disk is full"));
+        }
+        let loading = inner.off_thread(move |strong| {
+            let rows = duet_snapshot::block::decode(&block)
+                .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
+            let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, time_ms)?;
+            batch.put(
+                Family::Node,
+                key(id),
+                layout::guard(&key(id), &frame::encode(&Progress { blocks: number + 1, ..progress })),
+            );
+            // The first block stays with its row, so that a crash leaves no records without one.
+            Ok(if number == 0 { batch } else { strong.store().ingest(batch) })
+        });
+        batch = loading.await?;
+    }
+    inner.committer.submit(batch).await.map_err(|error| error.at(node))
+}
+
+/// Returns the namespaces with loaded blocks.
+pub(super) fn list(inner: &RouterState) -> Result<Vec<NamespaceId>, StoreError> {
+    let (from, to) = layout::prefix_range(layout::STAGED);
+    inner
+        .strong
+        .store()
+        .scan(Family::Node, &from, Some(&to))?
+        .map(|row| Ok(layout::split_data_key(&row?.0.slice(from.len()..))?.0))
+        .collect()
+}
+
+/// Creates the replica of a restored namespace over its loaded data. If blocks are missing, or the namespace has moved on,
+/// deletes that data, so that the node joins like any new member.
+pub(super) async fn settle(
+    inner: &RouterState,
+    id: NamespaceId,
+    entry: Option<(&NamespaceName, &NamespaceRecord)>,
+) -> Result<(), EngineError> {
+    let has_replica = || !inner.strong.groups_of(id).is_empty() || !inner.eventual.replicas_of(id).is_empty();
+    if !has_replica() {
+        // No block is accepted any more, but one may still be on its way to the store.
+        drop(inner.staging.lock().await);
+        inner.committer.submit(Batch::new()).await?;
+    }
+    let Some(progress) = progress(inner, id)? else { return Ok(()) };
+    if let Some((name, record)) = entry.filter(|_| !has_replica()) {
+        found(inner, name, record, progress).await?;
+    }
+    let mut batch = Batch::new();
+    if !has_replica() {
+        Machine::destroy(id, &mut batch);
+    }
+    batch.delete(Family::Node, key(id));
+    Ok(inner.committer.submit(batch).await?)
+}
+
+/// Creates the replica, if this node has the data with which the present epoch begins.
+async fn found(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    Progress { blocks, summary }: Progress,
+) -> Result<(), EngineError> {
+    let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, inner.config.me) else {
+        return Ok(());
+    };
+    if (restored.epoch, restored.blocks, base.data.digest) != (record.epoch, blocks, summary.digest)
+        || !record.starts(me)
+        || !record.holds(me)
+    {
+        return Ok(());
+    }
+    let (namespace, epoch, name, last) = (record.id, record.epoch, name.clone(), base.data.last);
+    tracing::info!(namespace = %name, keys = summary.keys, "creating a replica from a snapshot");
+    match record.mode {
+        Mode::Strong => {
+            inner
+                .committer
+                .submit(image::prepare(
+                    EpochId { namespace, epoch },
+                    last,
+                    summary,
+                    &restored.timeline,
+                    restored.history,
+                    restored.revision,
+                ))
+                .await?;
+            let voters = record.initial.iter().copied().collect();
+            inner
+                .strong
+                .create(GroupSpec {
+                    namespace,
+                    epoch,
+                    name,
+                    voters,
+                    learners: Default::default(),
+                    base: None,
+                    counts: true,
+                })
+                .await?;
+        }
+        Mode::Eventual => {
+            inner
+                .eventual
+                .create(EventualReplicaSpec {
+                    namespace,
+                    epoch,
+                    name,
+                    start: Start::Founder,
+                    members: record.engine_members(),
+                    base: Some(Base { last, summary }),
+                })
+                .await?
+        }
+    }
+    inner.replicas_changed.notify_waiters();
+    Ok(())
+}
+
+fn progress(inner: &RouterState, id: NamespaceId) -> Result<Option<Progress>, StoreError> {
+    let Some(row) = inner.strong.store().get(Family::Node, &key(id))? else { return Ok(None) };
+    frame::decode(&layout::unguard(&key(id), &row)?)
+        .map(Some)
+        .map_err(|_| StoreError::corrupt("the progress of a restore cannot be read"))
+}
+
+fn key(id: NamespaceId) -> Bytes {
+    [layout::STAGED, &id.0.to_be_bytes()].concat().into()
+}

@@ -1,0 +1,138 @@
+//! Snapshots and recoveries, with real daemons, files and pipes.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use duet_client::Client;
+use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_proto::Role;
+use serde_json::Value;
+
+use crate::placement::duet;
+
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../store/snapshot/samples/format-1.duet");
+
+/// Runs a command, and returns the fields of its listing that a restore must keep.
+fn listed(cluster: &Cluster, line: &str) -> Result<Vec<[Value; 6]>> {
+    let listing: Value = serde_json::from_str(&duet(cluster, &format!("-o json snapshot {line}"), 0)?)?;
+    let all = listing["namespaces"].as_array().context("a list")?;
+    Ok(all
+        .iter()
+        .map(|one| ["mode", "keys", "bytes", "leases", "changes", "digest"].map(|field| one[field].clone()))
+        .collect())
+}
+
+fn expect(cluster: &Cluster, lines: &[(&str, &str)]) -> Result<()> {
+    for (line, wanted) in lines {
+        let output = duet(cluster, line, 0)?;
+        ensure!(output.contains(wanted), "duet {line}: {output}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sample_of_format_1_is_restored_exactly_and_a_damaged_one_not_at_all() -> Result<()> {
+    Cluster::with(Layout::local(3), async |cluster| {
+        let (saved, file) = (listed(cluster, &format!("verify {SAMPLE}"))?, cluster.path("file"));
+        fs::write(&file, fs::read(SAMPLE)?.split_last().context("a byte")?.1)?;
+        ensure!(
+            duet(cluster, &format!("-o json snapshot restore --ignore-time {}", file.display()), 1)?
+                .contains("invalid_snapshot")
+        );
+        ensure!(duet(cluster, "ns list", 0)?.lines().count() == 2);
+
+        duet(cluster, &format!("snapshot restore --ignore-time {SAMPLE}"), 0)?;
+        assert_eq!(listed(cluster, &format!("save --history {}", file.display()))?, saved);
+        ensure!(fs::metadata(&file)?.permissions().mode() & 0o077 == 0);
+        expect(
+            cluster,
+            &[
+                ("get orders o/1", "paid"),
+                ("get orders o/1 --at 2", "new"),
+                ("add carts visits 1", "8"),
+                ("ns show orders", "pinned"),
+                ("ns quota orders", "1,000"),
+                ("grant list orders", "shop"),
+                ("status", "last complete snapshot"),
+            ],
+        )?;
+        cluster.wait_metric(2, "duet_last_snapshot_timestamp_seconds", |time| time > 0.0)?;
+
+        duet(cluster, "revoke orders --from shop", 0)?;
+        ensure!(
+            duet(cluster, &format!("-o json snapshot restore --ignore-time {SAMPLE} orders"), 1)?
+                .contains("--replace")
+        );
+        for (options, has_rights) in [("--replace", false), ("--replace --replace-rights", true)] {
+            duet(cluster, &format!("snapshot restore --ignore-time {SAMPLE} orders {options}"), 0)?;
+            assert_eq!(
+                duet(cluster, "grant list orders", 0)?
+                    .lines()
+                    .any(|line| line.contains("shop") && line.contains("read")),
+                has_rights
+            );
+        }
+
+        let mut save = cluster.duet(None, &["snapshot", "save", "-", "orders"])?.stdout(Stdio::piped()).spawn()?;
+        let copied = cluster
+            .duet(None, &["snapshot", "restore", "-", "orders", "--as", "copy"])?
+            .stdin(save.stdout.take().context("a pipe")?)
+            .output()?;
+        ensure!(save.wait()?.success() && copied.status.success(), "{copied:?}");
+        assert_eq!(duet(cluster, "get copy o/1 --version", 0)?, duet(cluster, "get orders o/1 --version", 0)?);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_deletes_only_the_oldest_snapshots_of_the_cluster() -> Result<()> {
+    Cluster::with(Layout::local(1), async |cluster| {
+        let (folder, name) = (cluster.path("kept"), cluster.client().await?.topology().await?.cluster.clone());
+        fs::create_dir(&folder)?;
+        let files = ["-20200101T000000Z", "-20210101T000000Z", "-2-20200101T000000Z", "-by-hand"]
+            .map(|end| folder.join(format!("{name}{end}.duet")));
+        files.iter().try_for_each(|file| fs::write(file, "notes"))?;
+        duet(cluster, &format!("snapshot save {}", files[3].display()), 1)?;
+        duet(cluster, &format!("snapshot save {} --keep 2", folder.display()), 0)?;
+        assert_eq!((files.map(|file| file.exists()), fs::read_dir(&folder)?.count()), ([false, true, true, true], 4));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_continues_and_the_majority_that_wakes_up_is_refused() -> Result<()> {
+    Cluster::with(Layout::local(3), async |cluster| {
+let all = |cluster: &Cluster, lines: &str| lines.split(", ").try_for_each(|line| duet(cluster, line, 0).map(drop));
+all(cluster, "upgrade --raise, ns create s, ns create e --mode eventual --copies 2, put s kept 1, put s deleted 1, put s brief 1 --ttl 9h, put s old 1, add e n 5, ns verify s, ns verify e")?;
+duet(cluster, "recover --lost 2,3 --yes", 5)?;
+cluster.kill(1)?;
+all(cluster, "put s only 2, expire s brief --never, del s deleted, add e n 3")?;
+[2, 3].into_iter().try_for_each(|node| cluster.kill(node))?;
+cluster.spawn(1)?;
+cluster.wait_http(1, "/healthz", 200)?;
+// This client connects only after the recovery, so it keeps the addresses of the lost nodes.
+let client = Client::builder().endpoints(cluster.endpoints()).tls(cluster.client_tls("late", Role::Admin)?).build()?;
+expect(cluster, &[("recover --lost 2,3 --plan", "writes after"), ("recover --lost 2,3 --yes", "serves again"), ("recover --lost 2,3 --yes", "serves again"), ("get s kept", "1"), ("put s old 3", "")])?;
+client.namespace("e")?.timeout(PATIENCE).put("after", "v").await?;
+
+cluster.kill(1)?;
+[2, 3].into_iter().try_for_each(|node| cluster.spawn(node))?;
+[2, 3].into_iter().try_for_each(|node| cluster.wait_ready(node))?;
+let found = client.namespace("s")?.get("only").await;
+ensure!(found.as_ref().is_err_and(|error| error.to_string().contains("declared lost")), "{found:?}");
+cluster.revive(1)?;
+assert_eq!([cluster.wait_end(2)?.code(), cluster.wait_end(3)?.code()], [Some(2); 2]);
+
+let (file, program) = (cluster.path("disk"), std::path::Path::new(cluster.duet(None, &[])?.get_program()).with_file_name("duetd"));
+ensure!(Command::new(program).arg("--config").arg(cluster.node_folder(2).join("duetd.toml")).arg("--dump").stdout(fs::File::create(&file)?).status()?.success());
+assert_eq!(duet(cluster, &format!("recover --compare {}", file.display()), 0)?, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
+assert_eq!(cluster.replace(2)?, 101);
+expect(cluster, &[("get s old", "3")])
+}).await
+}
