@@ -41,6 +41,8 @@
               install -Dm644 packaging/prometheus/duet.rules.yml -t $out/share/duet/prometheus
               install -Dm644 packaging/grafana/duet.json -t $out/share/duet/grafana
               install -Dm644 packaging/duet.tmpfiles $out/lib/tmpfiles.d/duet.conf
+              install -Dm644 packaging/duet-snapshot.* -t $out/lib/systemd/system
+              substituteInPlace $out/lib/systemd/system/duet-snapshot.service --replace-fail /usr/bin/duet $out/bin/duet
               install -Dm644 packaging/duetd.service -t $out/lib/systemd/system
               substituteInPlace $out/lib/systemd/system/duetd.service \
                 --replace-fail /usr/bin/duetd $out/bin/duetd \

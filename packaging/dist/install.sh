@@ -6,7 +6,7 @@ usage() {
     cat <<'TEXT'
 usage: install.sh [--prefix FOLDER] [--systemd] [--uninstall]
   --prefix FOLDER  the place of bin/ and share/ [default: /usr/local for root, otherwise ~/.local]
-  --systemd        also the unit duetd, its user, /etc/duet and larger UDP buffers; needs root
+  --systemd        also the units, their user, /etc/duet and larger UDP buffers; needs root
   --uninstall      removes what the same options have installed
 TEXT
 }
@@ -42,6 +42,8 @@ places() {
     find bin share -type f | while read -r file; do printf '%s %s\n' "$file" "$prefix/$file"; done
     [ -z "$systemd" ] || printf '%s\n' \
         "systemd/duetd.service /etc/systemd/system/duetd.service" \
+        "systemd/duet-snapshot.service /etc/systemd/system/duet-snapshot.service" \
+        "systemd/duet-snapshot.timer /etc/systemd/system/duet-snapshot.timer" \
         "systemd/duet.sysusers /etc/sysusers.d/duet.conf" \
         "systemd/duet.tmpfiles /etc/tmpfiles.d/duet.conf" \
         "systemd/duet.sysctl /etc/sysctl.d/10-duet.conf"
@@ -61,7 +63,7 @@ places | while read -r file place; do
     mkdir -p "$(dirname "$root$place")" || fail "cannot write to $prefix; run as root, or choose another --prefix"
     # A running program cannot be overwritten, but it can be replaced.
     case $file in
-        *.service) sed "s|/usr/bin/duetd|$prefix/bin/duetd|; s|/usr/share/duet|$prefix/share/duet|" "$file" >"$root$place.new" ;;
+        *.service) sed "s|/usr/bin/duet|$prefix/bin/duet|; s|/usr/share/duet|$prefix/share/duet|" "$file" >"$root$place.new" ;;
         *) cp "$file" "$root$place.new" ;;
     esac
     mv -f "$root$place.new" "$root$place"

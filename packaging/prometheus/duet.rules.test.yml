@@ -100,6 +100,21 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: DuetSnapshotOld
+    interval: 5m
+    input_series:
+      - series: 'duet_last_snapshot_timestamp_seconds{job="duet", instance="a:7401"}'
+        values: '60+0x336 100000+0x12'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetSnapshotOld", alertstate="firing"}'
+        eval_time: 27h30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetSnapshotOld", alertstate="firing", severity="warning", job="duet"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetSnapshotOld", alertstate="firing"}'
+        eval_time: 28h30m
+        exp_samples: []
+
   - name: DuetMovesBlocked
     interval: 1m
     input_series:

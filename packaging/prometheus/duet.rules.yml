@@ -54,6 +54,15 @@ groups:
           summary: "{{ $value }} replicas cannot leave a dead or drained node"
           description: "The cluster cannot complete a repair or a drain by itself. `duet balance` names each obstacle, and the command that removes it."
 
+      - alert: DuetSnapshotOld
+        expr: time() - max by (job) (duet_last_snapshot_timestamp_seconds) > 26 * 3600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has no complete snapshot from the last 26 hours"
+          description: "Look at the log of `duet-snapshot.service` or of the CronJob. If there is neither, set one up."
+
       - alert: DuetPacketsLost
         expr: avg_over_time(duet_peer_loss_ratio[10m]) > 0.05
         for: 10m

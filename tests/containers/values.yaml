@@ -6,6 +6,7 @@ storage: { size: 100Gi, className: fast }
 settings: { DUETD_LOG_LEVEL: debug, DUETD_LIMITS_VALUE_BYTES: 4194304 }
 ports: { etcd: 2379 }
 secrets: [etcd-tls]
+snapshots: { schedule: "0 */6 * * *", claim: snapshots, history: true }
 sidecars: [{ name: agent, image: registry.example/agent }]
 nodeSelector: { disk: ssd }
 tolerations: [{ key: store, operator: Exists }]

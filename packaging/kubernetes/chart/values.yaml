@@ -48,5 +48,12 @@ topologyKey: kubernetes.io/hostname
 nodeSelector: {}
 tolerations: []
 
+# A CronJob that saves snapshots, such as with "0 */6 * * *". You create the PersistentVolumeClaim, so it outlives the release.
+snapshots:
+  schedule: ""
+  claim: ""
+  keep: 28
+  history: false
+
 # A pod with the administrator's certificate, for `kubectl exec` and the console.
 admin: true

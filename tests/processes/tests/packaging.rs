@@ -131,7 +131,13 @@ fn a_broken_sandbox_is_no_reason_to_skip_the_unit() {
 /// Returns a root file system with only the programs of the unit.
 fn root() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
-    for (path, mode) in [("usr/bin/duetd", 0o755), ("bin/sh", 0o755), ("etc/passwd", 0o644), ("etc/group", 0o644)] {
+    for (path, mode) in [
+        ("usr/bin/duetd", 0o755),
+        ("usr/bin/duet", 0o755),
+        ("bin/sh", 0o755),
+        ("etc/passwd", 0o644),
+        ("etc/group", 0o644),
+    ] {
         let path = root.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "").unwrap();
@@ -148,9 +154,12 @@ fn systemd_understands_the_unit() {
     for unit in ["multi-user.target", "network-online.target", "time-sync.target", "sysinit.target", "basic.target"] {
         fs::write(units.join(unit), "[Unit]\nDescription=A target\n").unwrap();
     }
-    fs::copy(packaging("duetd.service"), units.join("duetd.service")).unwrap();
+    let own = ["duetd.service", "duet-snapshot.service", "duet-snapshot.timer"];
+    for unit in own {
+        fs::copy(packaging(unit), units.join(unit)).unwrap();
+    }
     let mut analyze = Command::new("systemd-analyze");
-    analyze.args(["verify", "--man=no", "--recursive-errors=no", "--root"]).arg(root.path()).arg("duetd.service");
+    analyze.args(["verify", "--man=no", "--recursive-errors=no", "--root"]).arg(root.path()).args(own);
     let output = analyze.output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{}", stderr(&output));
 }

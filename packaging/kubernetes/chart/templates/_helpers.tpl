@@ -40,6 +40,18 @@ env:
         fieldPath: metadata.namespace
 {{- end }}
 
+{{/* The variables with which the command line connects as the administrator. */}}
+{{- define "duet.client" -}}
+- name: DUET_ENDPOINTS
+  value: {{ range $node := list 1 2 3 }}{{ if gt $node 1 }},{{ end }}{{ include "duet.address" (dict "root" $ "node" $node) }}{{ end }}
+- name: DUET_CACERT
+  value: /etc/duet/tls/ca.pem
+- name: DUET_CERT
+  value: /etc/duet/tls/admin.pem
+- name: DUET_KEY
+  value: /etc/duet/tls/admin.key
+{{- end }}
+
 {{/* The id of the node in each pod, as JSON. It fails if the values would take a node of the running cluster. */}}
 {{- define "duet.nodes" -}}
 {{- $files := (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data | default dict }}

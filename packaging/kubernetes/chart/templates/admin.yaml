@@ -18,14 +18,7 @@ spec:
         - name: duet
           command: [duet, web, --port, "7480"]
           {{- include "duet.container" . | nindent 10 }}
-            - name: DUET_ENDPOINTS
-              value: {{ range $node := list 1 2 3 }}{{ if gt $node 1 }},{{ end }}{{ include "duet.address" (dict "root" $ "node" $node) }}{{ end }}
-            - name: DUET_CACERT
-              value: /etc/duet/tls/ca.pem
-            - name: DUET_CERT
-              value: /etc/duet/tls/admin.pem
-            - name: DUET_KEY
-              value: /etc/duet/tls/admin.key
+            {{- include "duet.client" . | nindent 12 }}
           resources:
             requests:
               cpu: 10m
