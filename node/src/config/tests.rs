@@ -280,7 +280,7 @@ fn the_example_file_has_the_real_defaults() {
         etcd: None,
         web: None,
         api: None,
-                api_users: crate::ApiUsers::default(),
+        api_users: crate::ApiUsers::default(),
         site: duet_proto::Site { zone: None, ..whole.site },
         audit,
         ..whole.clone()
