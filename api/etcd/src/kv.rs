@@ -270,8 +270,8 @@ impl EtcdNamespace {
         }
         let mut rest = key_range(&request.key, &request.range_end);
         self.free();
-        let member =
-            if rest.only_key().is_none() && self.is_eventual() { Box::pin(self.gather()).await } else { None };
+        let mut has_gathered = rest.only_key().is_none() && self.is_eventual();
+        let mut member = if has_gathered { Box::pin(self.gather()).await } else { None };
         let (mut deleted, mut prev_kvs) = (0, Vec::new());
         loop {
             // A client must not take the error of a later part for a refusal of the whole request.
@@ -295,6 +295,13 @@ impl EtcdNamespace {
             deleted += i64::from(keys);
             if let Some(read) = done.results.pop() {
                 prev_kvs.extend(self.values_beside_writes(read, done.at.before())?);
+            }
+            if deleted == 0 && !has_gathered && self.is_eventual() {
+                // The put may still be on its way, and would win if the clock of this member is behind.
+                (has_gathered, member) = (true, Box::pin(self.gather()).await);
+                if member.is_some() {
+                    continue;
+                }
             }
             if !more && part == rest {
                 return Ok(DeleteRangeResponse { header: self.header(done.at), deleted, prev_kvs });
