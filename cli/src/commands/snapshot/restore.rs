@@ -115,8 +115,7 @@ impl Restorer<'_> {
         }
         let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.verb.file, self.header) };
         for (done, new) in loaded.iter().enumerate() {
-            let published = ask(&self.admin, None, SnapshotRequest::Publish(new.clone().into())).await;
-            published.map_err(|error| {
+            self.publish(new.clone()).await.map_err(|error| {
                 Failure::from(error).context(format!(
                     "{done} of {} namespaces are restored, up to {}",
                     loaded.len(),
@@ -132,6 +131,17 @@ impl Restorer<'_> {
         Ok(listing)
     }
 
+    /// Gives a namespace its name. The last request of an interrupted restore may have taken the name since this one began.
+    async fn publish(&self, new: Publication) -> Result<SnapshotAnswer, ClientError> {
+        let publish = |new: Publication| ask(&self.admin, None, SnapshotRequest::Publish(new.into()));
+        match publish(new.clone()).await {
+            Err(ClientError::Cluster(Error::NamespaceExists { .. })) if self.verb.replace => {
+                let present = self.admin.namespaces().await?.into_iter().find(|info| info.name == new.name);
+                publish(Publication { replaces: present.map(|info| info.id), ..new }).await
+            }
+            published => published,
+        }
+    }
     async fn load_all(&mut self, input: &mut Input) -> Result<Vec<Publication>, Failure> {
         let mut loaded = Vec::new();
         while let Some(saved) = input.next_namespace()? {
