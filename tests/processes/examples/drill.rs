@@ -79,6 +79,7 @@ fn drill(folder: &Path, values: usize) -> Result<()> {
     kubernetes.check("lost the disk of node 3")?;
     set_members(&cluster, "1,2")?;
     duet(&cluster, &["node", "remove", "3"])?;
+    let address = cluster.address(3)?;
     let new = cluster.replace(3)?;
     set_members(&cluster, &format!("1,2,{new}"))?;
     duet(&cluster, &["ns", "verify", NAMESPACE])?;
@@ -93,7 +94,7 @@ fn drill(folder: &Path, values: usize) -> Result<()> {
     cluster.kill(1)?;
     kubernetes.check("lost node 1")?;
     cluster.kill(2)?;
-    duet(&cluster, &["recover", "--lost", "1,2", "--yes"])?;
+    duet(&cluster, &["--endpoints", &address, "recover", "--lost", "1,2", "--yes"])?;
     kubernetes.check("lost node 2, and recovered")?;
 
     kubernetes.server = None;
