@@ -42,7 +42,12 @@ impl Namespace {
                 state.last_answered = own.filter(|own| state.members.contains(own)).or(state.last_answered);
             });
         }
-        Namespace { shared: self.shared.clone(), state: Arc::new(self.state.separate(tokens)), options: self.options }
+        Namespace {
+            shared: self.shared.clone(),
+            state: Arc::new(self.state.separate(tokens)),
+            options: self.options,
+            oldest: None,
+        }
     }
 
     /// Returns the position, unless the client does not know the namespace yet.

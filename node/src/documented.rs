@@ -78,6 +78,7 @@ fn replica(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 pub(crate) fn asks(namespace: &str, op: Op) -> Operation {
     Operation::Data(
         DataRequest {
+            tuning: Default::default(),
             namespace: namespace.parse().unwrap(),
             epoch: Epoch(1),
             op,
