@@ -25,7 +25,6 @@ mod failure;
 mod files;
 mod output;
 mod prompt;
-mod reading;
 mod run;
 mod session;
 mod signals;

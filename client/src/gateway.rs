@@ -42,12 +42,7 @@ impl Namespace {
                 state.last_answered = own.filter(|own| state.members.contains(own)).or(state.last_answered);
             });
         }
-        Namespace {
-            shared: self.shared.clone(),
-            state: Arc::new(self.state.separate(tokens)),
-            options: self.options,
-            oldest: None,
-        }
+        Namespace { shared: self.shared.clone(), state: Arc::new(self.state.separate(tokens)), options: self.options }
     }
 
     /// Returns the position, unless the client does not know the namespace yet.

@@ -7,10 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
+    Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
     NamespaceId, NamespaceName, NodeId, Op, Outcome, Request, Resource, Response, ScanLimit, Stamp, Token,
 };
-use parking_lot::Mutex;
 
 use crate::{
     CallOptions, ClientError, NewWatch, Scan, SessionToken, Txn,
@@ -65,8 +64,6 @@ pub struct Namespace {
     pub(crate) shared: Arc<Shared>,
     pub(crate) state: Arc<SharedNamespace>,
     pub(crate) options: CallOptions,
-    /// The age of the oldest answer since [`Namespace::track_age`].
-    pub(crate) oldest: Option<Arc<Mutex<Age>>>,
 }
 
 impl Namespace {
@@ -243,8 +240,7 @@ impl Namespace {
         match self
             .shared
             .data(&self.state, Precondition::NONE, Op::Get { key: key.into_bytes() }, self.options)
-            .await
-            .map(self.noting_age())?
+            .await?
         {
             (Outcome::Value(found), meta) => Ok((found.map(|(stamp, value)| Value { value, stamp }), meta.epoch)),
             (other, _) => Err(self.unexpected(&other)),
@@ -379,7 +375,6 @@ impl Namespace {
                 .shared
                 .data(&self.state, Precondition::id(id), scan, self.options)
                 .await
-                .map(self.noting_age())
                 .map(|(outcome, _)| outcome)
             {
                 // The node has skipped deleted keys, and continues after them.
@@ -407,8 +402,7 @@ impl Namespace {
     /// [`ClientError`].
     #[doc(hidden)]
     pub async fn run(&self, op: Op) -> Result<Answer, ClientError> {
-        let (outcome, meta) =
-            self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?;
+        let (outcome, meta) = self.shared.data(&self.state, Precondition::NONE, op, self.options).await?;
         Ok(Answer { outcome, meta })
     }
 
@@ -427,7 +421,7 @@ impl Namespace {
     }
 
     pub(crate) async fn call(&self, op: Op) -> Result<Outcome, ClientError> {
-        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?.0)
+        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await?.0)
     }
 
     pub(crate) fn unexpected(&self, outcome: &Outcome) -> ClientError {

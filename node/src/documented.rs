@@ -78,7 +78,6 @@ fn replica(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 pub(crate) fn asks(namespace: &str, op: Op) -> Operation {
     Operation::Data(
         DataRequest {
-            tuning: Default::default(),
             namespace: namespace.parse().unwrap(),
             epoch: Epoch(1),
             op,

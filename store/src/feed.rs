@@ -8,7 +8,6 @@
 //! one of them, and need not read the changes before that. So thousands of idle watchers cost
 //! nothing, however many other keys change.
 
-mod ends;
 mod packed;
 mod waiting;
 
@@ -29,9 +28,7 @@ use duet_proto::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-pub use self::ends::End;
 use self::{
-    ends::Ends,
     packed::{Packed, Packer},
     waiting::Waiting,
 };
@@ -175,7 +172,7 @@ struct FeedState {
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
-    ends: Ends,
+    ended_ms: u64,
 }
 
 /// Changes that [`Feed::prepare`] has copied, and their size. The default has none.
@@ -228,7 +225,7 @@ impl Feed {
             indexed: 0,
             waiting: Waiting::default(),
             amount: Amount::default(),
-            ends: Ends::default(),
+            ended_ms: 0,
         };
         Feed { state: state.into(), room }
     }
@@ -248,21 +245,20 @@ impl Feed {
         self.lock().amount
     }
 
-    /// Notes the ends of values in an eventual epoch. An engine calls this before it publishes them.
-    pub fn note_ends(&self, ends: &[End]) {
-        ends.iter().for_each(|end| self.lock().ends.add(end, self.room.load(Relaxed) / 8));
+    /// Notes that a value of an eventual epoch may have ended at a time. An engine calls this before it publishes the end.
+    pub fn note_end(&self, time_ms: u64) {
+        if time_ms > 0 {
+            let mut state = self.lock();
+            state.ended_ms = state.ended_ms.max(time_ms);
+        }
     }
 
-    /// Notes that any value may have ended up to a time.
-    pub fn note_unknown_ends(&self, time_ms: u64) {
-        self.lock().ends.forget(time_ms);
-    }
-
-    /// Returns the values of a range that may have ended after the time of a frontier, unless the feed has forgotten some.
+    /// Returns whether a value may have ended after the time of a frontier. The end keeps the stamp of the value, so it is
+    /// not among the records beyond the frontier.
     #[must_use]
-    pub fn ends_after(&self, frontier: &Token, range: &KeyRange) -> Option<Vec<End>> {
+    pub fn has_end_after(&self, frontier: &Token) -> bool {
         let time_ms = frontier.seen.iter().map(|(_, hlc)| hlc.millis()).max();
-        self.lock().ends.after(time_ms.unwrap_or(0), range)
+        self.lock().ended_ms > time_ms.unwrap_or(0)
     }
 
     /// Adds changes, and wakes the watchers of their keys.

@@ -26,7 +26,7 @@ export type Request = {
     /**
      * Whether it is sent again after it may have run. Default: only a GET.
      */
-    repeat?: "always" | "numbered" | "idempotent" | "never";
+    repeat?: "always" | "numbered" | "never";
     timeout?: number;
     /**
      * The time for which the server may hold it.
@@ -37,10 +37,6 @@ export type Request = {
      */
     streams?: boolean;
     signal?: AbortSignal;
-    /**
-     * Gets each answer, also that with an error.
-     */
-    onAnswer?: (answer: Answer) => void;
 };
 export type Answer = {
     status: number;

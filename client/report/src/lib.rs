@@ -11,7 +11,6 @@
 
 #![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
 
-mod advice;
 pub mod balance;
 pub mod collect;
 pub mod costs;

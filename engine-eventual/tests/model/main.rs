@@ -6,7 +6,6 @@
 
 mod checks;
 mod clients;
-mod conflicts;
 mod cost;
 mod faults;
 mod scenarios;

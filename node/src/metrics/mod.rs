@@ -5,7 +5,6 @@
 //! `duet_` and use base units.
 
 mod busy;
-mod conflicts;
 mod durable;
 mod eventual;
 mod gossip;
@@ -45,7 +44,7 @@ pub(crate) use teams::Teams;
 use tokio::time::Instant;
 use transport::Transport;
 
-pub(crate) use self::{conflicts::Conflicts, placement::Placement};
+pub(crate) use self::placement::Placement;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Replica {

@@ -34,7 +34,6 @@ mod permit;
 mod policy;
 mod privileges;
 mod rate;
-mod recent;
 mod recorder;
 mod refusals;
 mod rights_table;
@@ -49,5 +48,3 @@ pub use permit::Permit;
 pub use policy::{Planted, Policy};
 pub use recorder::Files;
 pub use rights_table::changed;
-
-pub use recent::RECENT_PERIOD;

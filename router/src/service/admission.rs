@@ -36,9 +36,10 @@ use tokio::{
 };
 
 use super::{
-    RouterState, calls,
+    RouterState,
     direct_reports::DirectReport,
     reconcile::{LATER, SOON, execute},
+    survey,
     system_group::refuse,
 };
 use crate::catalog::plan::{self, Plan, Registration, Started};
@@ -78,8 +79,8 @@ enum Message {
     Load(Vec<(u32, u64)>),
     /// The sender's state in a short attempt to switch. From feature level 4 on.
     Report(Box<DirectReport>),
-    /// A call, or its answer. From feature level 4 on.
-    Call(calls::Message),
+    /// A message of the placement driver. From feature level 4 on.
+    Survey(survey::Message),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -181,12 +182,12 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
     let (start, mut due) = (inner.started(), Instant::now());
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
-    let mut open_calls = FuturesUnordered::new();
+    let mut surveys = FuturesUnordered::new();
     loop {
         let (from, message) = tokio::select! {
             biased;
             Some(_) = registering.next() => continue,
-            Some(()) = open_calls.next() => continue,
+            Some(()) = surveys.next() => continue,
             message = link.incoming.recv() => match message {
                 Some(message) => message,
                 None => return disconnected(inner),
@@ -194,7 +195,7 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
             () = sleep_until(due) => {
                 due = Instant::now() + LATER;
                 if has_no_leader(inner) {
-                    let _ = link.out.try_send((None, frame::encode(&Message::Still(start.clone()))));
+                    let _ = link.out.send((None, frame::encode(&Message::Still(start.clone())))).await;
                 }
                 continue;
             }
@@ -213,8 +214,8 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
-            Ok(Message::Call(message)) if open_calls.len() < limits::IN_FLIGHT => {
-                open_calls.push(calls::receive(inner, from, message));
+            Ok(Message::Survey(message)) if surveys.len() < limits::NODES => {
+                surveys.push(survey::receive(inner, from, message));
                 continue;
             }
             Ok(Message::Report(report)) => {
@@ -224,8 +225,7 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
 
             _ => continue,
         };
-        // The open calls may hold all room in the channel, and only this loop polls them. The node asks again.
-        let _ = link.out.try_send((Some(from), frame::encode(&answer)));
+        let _ = link.out.send((Some(from), frame::encode(&answer))).await;
     }
 }
 
@@ -234,9 +234,9 @@ pub(super) fn encode_report(report: DirectReport) -> Bytes {
     frame::encode(&Message::Report(Box::new(report)))
 }
 
-/// Returns the bytes of a call, or of its answer.
-pub(super) fn encode_call(message: calls::Message) -> Bytes {
-    frame::encode(&Message::Call(message))
+/// Returns the bytes of a message of the placement driver.
+pub(super) fn encode_survey(message: survey::Message) -> Bytes {
+    frame::encode(&Message::Survey(message))
 }
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as

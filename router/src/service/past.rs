@@ -75,7 +75,10 @@ impl RouterState {
             match past {
                 Past::Found(found) => {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
-                    return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
+                    return Ok(Answer {
+                        outcome: outcome(found)?,
+                        meta: Meta { epoch, position: 0, leader, token: None },
+                    });
                 }
                 Past::None if self.view().history(id).is_none() => return Err(no_history(record.mode)),
                 // Right after a switch to strong, the leader begins the history.

@@ -15,11 +15,10 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    RouterState, audit,
-    calls::{self, Question},
-    monitor,
+    RouterState, audit, monitor,
     reconcile::{PLAN_TIMEOUT, execute},
-    survey, voters,
+    survey::{self, Message},
+    voters,
 };
 use crate::{
     catalog::{NamespaceState, View, phase, plan},
@@ -118,7 +117,7 @@ impl Driver<'_> {
             self.transfers.insert(record.id, (step.to, Instant::now()));
         }
         for (leader, groups) in by_leader {
-            calls::notify(self.inner, leader, Question::Transfer(groups)).await;
+            survey::send(self.inner, leader, Message::Transfer(groups)).await;
         }
         self.inner.count(|metrics| metrics.leader_moves += steps.len() as u64);
         Ok(())

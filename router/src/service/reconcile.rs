@@ -247,7 +247,6 @@ async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), Eng
     }
     inner.strong.end_feed(id);
     inner.meters.forget(id);
-    inner.freshness.forget(id);
     Ok(())
 }
 

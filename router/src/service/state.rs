@@ -25,17 +25,14 @@ use tokio::{
 
 use super::{
     Config, Founder, Metrics,
-    calls::Calls,
     captures::Captures,
-    conflicts::ConflictLists,
     direct_reports::DirectReports,
-    freshness::Trackers,
     local_view::LocalView,
     monitor::{self, Monitor},
     reconcile::EngineError,
     reservations::QuotaReservations,
     storage::Meters,
-    survey::SurveyedSizes,
+    survey::Surveys,
     timestamps::TimestampRequest,
     voters,
     write_ids::WriteIds,
@@ -82,10 +79,7 @@ pub(crate) struct RouterState {
     /// Held before that by the administrators of namespaces, so that one of the cluster waits for one of them at most.
     tenants: tokio::sync::Mutex<()>,
     pub(super) monitor: Monitor,
-    pub(super) surveyed_sizes: SurveyedSizes,
-    pub(super) calls: Calls,
-    pub(super) conflicts: ConflictLists,
-    pub(super) freshness: Trackers,
+    pub(super) surveys: Surveys,
     pub(super) captures: Captures,
     /// Held while a block of a restore is stored.
     pub(super) staging: tokio::sync::Mutex<()>,
@@ -139,10 +133,7 @@ impl RouterState {
             level: AtomicU32::new(0),
             admin: tokio::sync::Mutex::default(),
             monitor: Monitor::default(),
-            surveyed_sizes: SurveyedSizes::default(),
-            calls: Calls::new(&link.out),
-            conflicts: ConflictLists::default(),
-            freshness: Trackers::default(),
+            surveys: Surveys::new(&link.out),
         }
     }
 

@@ -17,7 +17,6 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod cluster;
-mod conflict;
 mod direct;
 mod disk;
 mod etcd;
@@ -34,7 +33,6 @@ mod wait;
 use std::time::Duration;
 
 pub use cluster::{Cluster, Host, Layout};
-pub use conflict::contest;
 pub use direct::{Answered, Direct};
 pub use disk::Disk;
 pub use etcd::{EtcdApi, etcd_program, post};

@@ -12,7 +12,6 @@
 //! ```
 
 mod cart;
-mod conflict;
 mod eventual;
 mod load;
 mod strong;

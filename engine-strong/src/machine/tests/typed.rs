@@ -118,9 +118,7 @@ impl Naive {
                     };
                     Vec::new()
                 }
-                Action::Update { .. }
-                | Action::Abort { .. }
-                | Action::Typed(TypedAction::Restore(..) | TypedAction::AddOnce { .. }) => {
+                Action::Update { .. } | Action::Abort { .. } | Action::Typed(TypedAction::Restore(..)) => {
                     unreachable!()
                 }
             };
