@@ -1,6 +1,7 @@
 //! The definition of the command line: commands, options and their help.
 
 mod bench;
+mod conflicts;
 mod disasters;
 mod formats;
 mod ns;
@@ -24,6 +25,7 @@ use rustls_pki_types::ServerName;
 
 pub(crate) use self::{
     bench::Bench,
+    conflicts::Conflicts,
     disasters::{Recover, RestoreSnapshot, SaveSnapshot, Snapshot},
     formats::{ExportFormat, ImportFormat},
     ns::{Ns, Switch, Verify},
@@ -31,7 +33,7 @@ pub(crate) use self::{
     teams::{
         Audit, DefaultQuota, Grant, Limit, Limits, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole,
     },
-    typed::{Add, Ends, Expire, Map, Reading, Set, Target},
+    typed::{Add, Addition, Ends, Expire, Map, Reading, Set, Target, Writing},
 };
 use crate::text::unescape;
 
@@ -148,6 +150,8 @@ pub(crate) enum Command {
     Txn(Txn),
     /// Print the changes of a namespace as they happen
     Watch(Watch),
+    /// List or follow the writes that have lost a conflict, or put one back
+    Conflicts(Conflicts),
     /// Run a command while this machine holds a lock (strong namespaces)
     Lock(Lock),
     /// Write the records of a file into a namespace
@@ -295,6 +299,7 @@ impl Command {
             Command::Cas(verb) => &verb.namespace,
             Command::Txn(verb) => &verb.namespace,
             Command::Watch(verb) => &verb.namespace,
+            Command::Conflicts(verb) => &verb.namespace,
             Command::Import(verb) => &verb.namespace,
             Command::Export(verb) => &verb.namespace,
             _ => return None,
@@ -340,6 +345,8 @@ pub(crate) struct Put {
     /// Set a counter to the value, which must be a whole number
     #[arg(long)]
     pub(crate) counter: bool,
+    #[command(flatten)]
+    pub(crate) writing: Writing,
     #[command(flatten)]
     pub(crate) escapes: Escapes,
 }
@@ -410,12 +417,8 @@ pub(crate) struct Get {
     /// Print the version before the value, for use with `duet cas --expect`
     #[arg(long)]
     pub(crate) version: bool,
-    /// Read from any member of a strong namespace; the answer may be out of date
-    #[arg(long)]
-    pub(crate) local: bool,
-    /// Read the value as of this revision, in a namespace with a history
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) at: Option<u64>,
+    #[command(flatten)]
+    pub(crate) reading: Reading,
     #[command(flatten)]
     pub(crate) escapes: Escapes,
 }
@@ -436,6 +439,8 @@ pub(crate) struct Del {
     pub(crate) keys: Vec<OsString>,
     #[command(flatten)]
     pub(crate) range: Range,
+    #[command(flatten)]
+    pub(crate) writing: Writing,
     /// Delete nothing; print the keys
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -475,12 +480,8 @@ pub(crate) struct Scan {
     /// Print only the keys
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// List the keys as of this revision, in a namespace with a history
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) at: Option<u64>,
-    /// Read from any member of a strong namespace; the answer may be out of date
-    #[arg(long)]
-    pub(crate) local: bool,
+    #[command(flatten)]
+    pub(crate) reading: Reading,
 }
 
 #[derive(Debug, Args)]

@@ -4,7 +4,10 @@ use duet_client::{Builder, Client, Consistency, Namespace};
 use duet_proto::NamespaceName;
 use duet_transport::Part;
 
-use crate::{args::Globals, failure::Failure};
+use crate::{
+    args::{Globals, Writing},
+    failure::Failure,
+};
 
 /// Connects to the first node that answers.
 pub(crate) async fn connect(globals: &Globals) -> Result<Client, Failure> {
@@ -37,6 +40,13 @@ pub(crate) fn builder(globals: &Globals) -> Result<Builder, Failure> {
 pub(crate) fn open(client: &Client, name: &NamespaceName, local: bool) -> Result<Namespace, Failure> {
     let namespace = client.namespace(name.as_str())?;
     Ok(if local { namespace.consistency(Consistency::Local) } else { namespace })
+}
+
+impl Writing {
+    /// Returns a handle for these writes.
+    pub(crate) fn open(self, client: &Client, name: &NamespaceName) -> Result<Namespace, Failure> {
+        Ok(client.namespace(name.as_str())?.copies(self.copies.unwrap_or_default()))
+    }
 }
 
 impl Globals {

@@ -25,6 +25,7 @@ mod failure;
 mod files;
 mod output;
 mod prompt;
+mod reading;
 mod run;
 mod session;
 mod signals;

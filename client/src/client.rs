@@ -105,7 +105,7 @@ impl Client {
     /// [`Error::InvalidName`](crate::Error::InvalidName) if `name` is not a valid name.
     pub fn namespace(&self, name: impl AsRef<str>) -> Result<Namespace, ClientError> {
         let state = self.shared.namespace(&NamespaceName::new(name)?);
-        Ok(Namespace { shared: self.shared.clone(), state, options: self.shared.options.call })
+        Ok(Namespace { shared: self.shared.clone(), state, options: self.shared.options.call, oldest: None })
     }
 
     /// Returns a handle for administration, which needs a certificate with the role admin.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Consistency, Cursor, Error, Hlc, ItemScan, KeyRange, Meta, Mode, NamespaceId,
-    Op, Outcome, Place, Response, ScanLimit, TypedAction, WatchStart,
+    Action, ActionResult, Age, BatchResult, Consistency, Cursor, Error, Freshness, Hlc, ItemScan, KeyRange, Meta,
+    Mode, NamespaceId, Op, Outcome, Place, Response, ScanLimit, Tuning, TypedAction, WatchStart,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -26,10 +26,12 @@ pub(crate) struct Precondition {
     pub(crate) id: Option<NamespaceId>,
     /// The only mode in which the operation may run.
     pub(crate) mode: Option<Mode>,
+    /// Whether an eventual member may decide its condition alone.
+    pub(crate) compares_locally: bool,
 }
 
 impl Precondition {
-    pub(crate) const NONE: Precondition = Precondition { id: None, mode: None };
+    pub(crate) const NONE: Precondition = Precondition { id: None, mode: None, compares_locally: false };
 
     pub(crate) fn id(id: Option<NamespaceId>) -> Precondition {
         Precondition { id, ..Precondition::NONE }
@@ -98,11 +100,22 @@ impl Shared {
             };
             stamp_after = after.max(stamp_after);
         }
-        let session = options.exactly_once.then_some(self.session);
+        let is_idempotent = op.is_idempotent();
+        let session = (options.exactly_once && !is_idempotent).then_some(self.session);
+        let tuning = match op {
+            Op::Watch(_) | Op::WatchAll(_) => Tuning::default(),
+            _ if write => Tuning {
+                copies: options.copies,
+                compares_locally: precondition.compares_locally,
+                ..Tuning::default()
+            },
+            _ => Tuning { freshness: options.freshness, ..Tuning::default() },
+        };
         // A second copy of an addition would count again.
         let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
-        let repeatable = write && options.repeatable && !op.is_conditional() && !adds;
-        let (plan, request) = RequestPlan::new(namespace, session, options.session, op, options.consistency);
+        let repeatable = is_idempotent || write && options.repeatable && !op.is_conditional() && !adds;
+        let (plan, mut request) = RequestPlan::new(namespace, session, options.session, op, options.consistency);
+        request.tuning = tuning;
         let policy = RequestPolicy {
             namespace: Some(namespace),
             write,
@@ -128,9 +141,14 @@ impl Shared {
                     run.restart_at_new_position();
                     continue;
                 }
-                result => (result?, run.shown_tokens()),
+                result => (run.or_fallback(result)?, run.shown_tokens()),
             };
-            let Response::Data(answer) = answered.response else { return Err(unexpected(&answered)) };
+            let Response::Data(mut answer) = answered.response else { return Err(unexpected(&answered)) };
+            // Earlier releases do not tell the age.
+            let may_be_old = answer.meta.token.is_some() || options.consistency == Consistency::Local;
+            if !write && may_be_old && (tuning.freshness, answer.meta.age) == (Freshness::Default, Age::Current) {
+                answer.meta.age = Age::Unknown;
+            }
             if run.went_back(&answer.meta) {
                 // The name belongs to another namespace now, and what the client knows of the old one is wrong.
                 Box::pin(self.refresh(deadline)).await;

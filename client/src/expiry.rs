@@ -41,7 +41,8 @@ impl Namespace {
             },
             _ => (Mode::Strong, Action::Update { key, value: None, lifetime: Some(lifetime) }),
         };
-        let (precondition, op) = (Precondition { id: None, mode: Some(mode) }, Op::Batch { actions: vec![action] });
+        let (precondition, op) =
+            (Precondition { mode: Some(mode), ..Precondition::NONE }, Op::Batch { actions: vec![action] });
         match self.shared.data(&self.state, precondition, op, self.repeatable(false).options).await {
             Err(ClientError::Cluster(Error::CompareFailed { .. })) => Ok(false),
             result => result.map(|_| true),

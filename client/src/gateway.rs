@@ -42,7 +42,12 @@ impl Namespace {
                 state.last_answered = own.filter(|own| state.members.contains(own)).or(state.last_answered);
             });
         }
-        Namespace { shared: self.shared.clone(), state: Arc::new(self.state.separate(tokens)), options: self.options }
+        Namespace {
+            shared: self.shared.clone(),
+            state: Arc::new(self.state.separate(tokens)),
+            options: self.options,
+            oldest: None,
+        }
     }
 
     /// Returns the position, unless the client does not know the namespace yet.
@@ -67,7 +72,8 @@ impl Namespace {
             Some(size) => Some(shared.room_for(size, deadline, timeout).await?),
             None => None,
         };
-        let (plan, request) = RequestPlan::numbered(namespace, op, number);
+        let (plan, mut request) = RequestPlan::numbered(namespace, op, number);
+        request.tuning.copies = self.options.copies;
         let hold = large.map(time_for).unwrap_or_default();
         let policy =
             RequestPolicy { namespace: Some(namespace), write: true, hold, ..shared.policy(deadline, timeout) };

@@ -35,7 +35,12 @@ impl Namespace {
     }
 
     async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<ItemPage, ClientError> {
-        match self.shared.data(&self.state, Precondition::id(id), Op::Items(Box::new(scan)), self.options).await? {
+        match self
+            .shared
+            .data(&self.state, Precondition::id(id), Op::Items(Box::new(scan)), self.options)
+            .await
+            .map(self.noting_age())?
+        {
             (Outcome::Items(page), _) => Ok(page),
             (other, _) => Err(self.unexpected(&other)),
         }

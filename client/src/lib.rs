@@ -100,10 +100,12 @@ mod admin;
 mod batch;
 mod builder;
 mod client;
+mod conflicts;
 mod connection;
 mod data;
 mod error;
 mod expiry;
+mod freshness;
 mod gateway;
 mod items;
 mod large;
@@ -135,18 +137,20 @@ pub use batch::Batch;
 pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
+pub use conflicts::Conflicts;
 pub use duet_proto::{
-    ActionResult, Amount, Answered, Attributes, Balance, BaseInfo, BatchResult, BlockedMove, Boot, Build,
-    Certificate, CertificateEnd, CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName,
-    Consistency, Cursor, DefaultQuota, Denial, Digest, Element, ElementChange, Entry, Epoch, Error, EventualCounters,
-    EventualStatus, Expect, Expiry, Grant, Grantee, GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange,
-    KeyRange, Kind, LateState, LateWrite, LeaseId, Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode,
-    Move, NamedRightsTable, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild,
-    NodeFacts, NodeId, NodeInfo, NodePhase, NodeShare, NodeStatus, PasswordHash, Pattern, Phase, Placement,
-    QuorumHealth, QuorumView, Quota, QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention, Revisions,
-    Right, RightsChange, RightsFault, RightsTable, Role, Safeguards, ScanLimit, Site, Stamp, Storage, SwitchInfo,
-    SwitchPast, SwitchProgress, SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User,
-    WhenFull, Whoami, Zone, audit, limits,
+    ActionResult, Age, Amount, Answered, Attributes, Balance, BaseInfo, BatchResult, BlockedMove, Boot, Build,
+    Certificate, CertificateEnd, CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Conflict,
+    ConflictCause, ConflictId, ConflictWrite, Consistency, Cursor, DefaultQuota, Denial, Digest, Element,
+    ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Freshness, Grant, Grantee,
+    GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId,
+    Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, Move, NamedRightsTable, NamespaceId,
+    NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeFacts, NodeId, NodeInfo,
+    NodePhase, NodeShare, NodeStatus, PasswordHash, Pattern, Phase, Placement, QuorumHealth, QuorumView, Quota,
+    QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault,
+    RightsTable, Role, Safeguards, ScanLimit, Site, Stamp, Storage, SwitchInfo, SwitchPast, SwitchProgress,
+    SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, Zone, audit,
+    limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};

@@ -7,9 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
+    Age, Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
     NamespaceId, NamespaceName, NodeId, Op, Outcome, Request, Resource, Response, ScanLimit, Stamp, Token,
 };
+use parking_lot::Mutex;
 
 use crate::{
     CallOptions, ClientError, NewWatch, Scan, SessionToken, Txn,
@@ -64,6 +65,8 @@ pub struct Namespace {
     pub(crate) shared: Arc<Shared>,
     pub(crate) state: Arc<SharedNamespace>,
     pub(crate) options: CallOptions,
+    /// The age of the oldest answer since [`Namespace::track_age`].
+    pub(crate) oldest: Option<Arc<Mutex<Age>>>,
 }
 
 impl Namespace {
@@ -240,7 +243,8 @@ impl Namespace {
         match self
             .shared
             .data(&self.state, Precondition::NONE, Op::Get { key: key.into_bytes() }, self.options)
-            .await?
+            .await
+            .map(self.noting_age())?
         {
             (Outcome::Value(found), meta) => Ok((found.map(|(stamp, value)| Value { value, stamp }), meta.epoch)),
             (other, _) => Err(self.unexpected(&other)),
@@ -375,6 +379,7 @@ impl Namespace {
                 .shared
                 .data(&self.state, Precondition::id(id), scan, self.options)
                 .await
+                .map(self.noting_age())
                 .map(|(outcome, _)| outcome)
             {
                 // The node has skipped deleted keys, and continues after them.
@@ -402,7 +407,8 @@ impl Namespace {
     /// [`ClientError`].
     #[doc(hidden)]
     pub async fn run(&self, op: Op) -> Result<Answer, ClientError> {
-        let (outcome, meta) = self.shared.data(&self.state, Precondition::NONE, op, self.options).await?;
+        let (outcome, meta) =
+            self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?;
         Ok(Answer { outcome, meta })
     }
 
@@ -421,7 +427,7 @@ impl Namespace {
     }
 
     pub(crate) async fn call(&self, op: Op) -> Result<Outcome, ClientError> {
-        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await?.0)
+        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?.0)
     }
 
     pub(crate) fn unexpected(&self, outcome: &Outcome) -> ClientError {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Consistency, NodeId, limits};
+use duet_proto::{Consistency, Freshness, NodeId, limits};
 
 use crate::ClientError;
 
@@ -118,6 +118,11 @@ pub struct CallOptions {
     /// The only node that may answer. With [`Consistency::Local`], it answers with its own data.
     /// Default: any member.
     pub node: Option<NodeId>,
+    /// How fresh reads must be. Any other level than the default overrides `consistency`, and needs feature level 4.
+    pub freshness: Freshness,
+    /// The members that must sync an eventual write before its answer, if the namespace asks for fewer. A strong write
+    /// always waits for a majority. Needs feature level 4. Default: 0.
+    pub copies: u32,
 }
 
 impl Default for CallOptions {
@@ -130,6 +135,8 @@ impl Default for CallOptions {
             repeatable: false,
             revision: None,
             node: None,
+            freshness: Freshness::Default,
+            copies: 0,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The plan of a request: the epoch for which it is meant, and the number of a write in that epoch.
 
 use bytes::Bytes;
-use duet_proto::{Action, Consistency, DataRequest, Epoch, Mode, NamespaceId, Op, SessionId, Try};
+use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, Try, Tuning};
 
 use crate::state::SharedNamespace;
 
@@ -41,8 +41,7 @@ impl<'a> RequestPlan<'a> {
     ) -> (RequestPlan<'a>, DataRequest) {
         let mut plan =
             RequestPlan { namespace, session, in_session, id: NamespaceId::default(), number: None, is_fixed: false };
-        let (name, epoch) = (namespace.name.clone(), Epoch::default());
-        let mut request = DataRequest { namespace: name, epoch, op, attempt: None, tokens: Vec::new(), consistency };
+        let mut request = DataRequest { consistency, ..DataRequest::new(namespace.name.clone(), op) };
         plan.renew(&mut request);
         (plan, request)
     }
@@ -89,7 +88,10 @@ impl<'a> RequestPlan<'a> {
     }
 
     pub(crate) fn prefers_leader(&self, request: &DataRequest) -> bool {
-        let linearizable = request.consistency == Consistency::Linearizable;
+        let linearizable = match request.tuning {
+            Tuning { freshness: Freshness::Default, .. } => request.consistency == Consistency::Linearizable,
+            Tuning { freshness, .. } => !matches!(freshness, Freshness::Within(_)),
+        };
         let strong = self.namespace.with(|state| state.mode == Some(Mode::Strong));
         strong && (request.op.is_write() || linearizable)
     }

@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    DataRequest, Epoch, Error, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response, Token,
+    Age, DataRequest, Epoch, Error, Freshness, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response, Token,
     frame::RequestFrame, readable::span,
 };
 use duet_transport::{NO_ANSWER, NotSent, Room};
@@ -188,6 +188,10 @@ pub(crate) struct RequestRun<'a> {
     no_quorum: bool,
     /// Whether the connection to the home has broken, and the home was asked again.
     home_again: bool,
+    /// The local copy of a member without a quorum. It counts unless another member has a quorum.
+    fallback: Option<Box<NodeAnswer>>,
+    /// Whether a copy of a repeatable write may have run in an earlier epoch.
+    ran_before: bool,
     last_error: Option<Error>,
     connect_failures: Vec<ConnectFailure>,
 }
@@ -211,6 +215,8 @@ impl<'a> RequestRun<'a> {
             give_up: policy.deadline,
             no_quorum: false,
             home_again: false,
+            fallback: None,
+            ran_before: false,
             last_error: None,
             connect_failures: Vec::new(),
             policy,
@@ -316,7 +322,7 @@ impl<'a> RequestRun<'a> {
             candidates.retain(|candidate| candidate.target == Target::Node(node));
         }
         let holds_request = self.oldest_sent().is_some_and(|since| now < since + MEMBER_HOLD_TIME + self.policy.hold);
-        if holds_request || (self.no_quorum && self.policy.write) {
+        if holds_request || (self.no_quorum && self.policy.write) || self.fallback.is_some() {
             candidates.retain(|candidate| candidate.health != Health::Suspect);
         }
         let home = self.policy.home.map(Target::Node).filter(|_| self.round == 0);
@@ -527,8 +533,29 @@ impl<'a> RequestRun<'a> {
                 self.wait_for_change().await;
                 None
             }
+            Event::Replied(from, Ok(response), _) if self.is_fallback(&response) => {
+                self.fallback.get_or_insert_with(|| Box::new(NodeAnswer { response, from }));
+                self.ask_others_briefly(Instant::now());
+                None
+            }
             Event::Replied(from, Ok(response), _) => Some(Ok(NodeAnswer { response, from })),
         }
+    }
+
+    fn is_fallback(&self, response: &Response) -> bool {
+        matches!(response, Response::Data(answer) if answer.meta.age != Age::Current)
+            && self.data_request().is_some_and(|request| request.tuning.freshness == Freshness::IfPossible)
+    }
+
+    /// Returns the answer of a member without a quorum in the place of an error.
+    pub(crate) fn or_fallback(&mut self, result: Result<NodeAnswer, ClientError>) -> Result<NodeAnswer, ClientError> {
+        result.or_else(|error| self.fallback.take().map(|answer| *answer).ok_or(error))
+    }
+
+    fn ask_others_briefly(&mut self, now: Instant) {
+        self.no_quorum = true;
+        self.give_up = self.give_up.min(now + self.shared.options.no_quorum_grace);
+        self.next_attempt = Some(now);
     }
 
     /// Returns a time before the stamp of the first copy of an eventual write, if that copy may have run. The
@@ -593,11 +620,7 @@ impl<'a> RequestRun<'a> {
                 let expired = self.last_error.take().filter(|last| matches!(last, Error::SessionExpired { .. }));
                 return Some(Err(self.final_error(expired.unwrap_or(error)).into()));
             }
-            ErrorAction::AskOthersBriefly => {
-                self.no_quorum = true;
-                self.give_up = self.give_up.min(now + self.shared.options.no_quorum_grace);
-                self.next_attempt = Some(now);
-            }
+            ErrorAction::AskOthersBriefly => self.ask_others_briefly(now),
             ErrorAction::Redirect => {
                 self.follow_redirect(&error);
                 self.next_attempt = Some(now);
@@ -704,8 +727,10 @@ impl<'a> RequestRun<'a> {
             numbered: request.is_some_and(|request| request.attempt.is_some()),
             mode,
             uncertain: self.is_uncertain() && !self.policy.repeatable,
-            conditional: request.is_some_and(|request| request.op.is_conditional()),
+            conditional: request
+                .is_some_and(|request| request.op.is_conditional() && !request.tuning.compares_locally),
         };
+        self.ran_before |= !write.numbered && self.is_uncertain();
         match after_switch(write) {
             AfterSwitch::SendAgain => self.restart_with_new_plan(),
             AfterSwitch::OutcomeUnknown => return Some(Err(final_error(error.clone(), true).into())),
@@ -854,11 +879,14 @@ impl<'a> RequestRun<'a> {
     // Errors for the caller.
 
     fn final_error(&self, error: Error) -> Error {
-        final_error(error, self.is_uncertain())
+        // An old position ends no request: it is sent again with a new one.
+        let ran_before = self.ran_before && !matches!(error, Error::SessionExpired { .. });
+        final_error(error, self.is_uncertain() || ran_before)
     }
 
     fn time_is_up(&mut self) -> ClientError {
         let after = self.policy.timeout;
+        self.uncertain |= self.ran_before;
         match self.last_error.take() {
             // A node has named the members, but they cannot be reached.
             Some(Error::NotHere { .. })

@@ -183,6 +183,10 @@ pub(crate) fn decide(error: &Error, context: RetryContext) -> ErrorAction {
         (Error::Changing { .. }, _) => ErrorAction::WaitForChange,
         // The name may belong to a new namespace, which can never cover the token of the old one.
         (Error::TokenNotCovered { .. }, _) if !context.untried_members => ErrorAction::LearnTopology,
+        // This member has no table of an earlier epoch, but another one may.
+        (Error::SessionExpired { floor: 0, .. }, _) if context.uncertain && context.untried_members => {
+            ErrorAction::AskAnother
+        }
         (Error::SessionExpired { .. }, _) if context.uncertain => ErrorAction::Fail,
         (Error::SessionExpired { .. }, _) => ErrorAction::LearnPosition,
         (_, Class::Retry) if context.untried_members => ErrorAction::AskAnother,

@@ -37,7 +37,7 @@ impl SeenTokens {
 
     /// Adds a token of another session.
     pub(crate) fn join(&mut self, token: &Token) {
-        join(self.0.entry(token.epoch).or_insert_with(|| Token { epoch: token.epoch, seen: Vec::new() }), token);
+        self.0.entry(token.epoch).or_insert_with(|| Token { epoch: token.epoch, seen: Vec::new() }).join(token);
     }
 
     /// Learns from an answer in `epoch` to a request that showed `shown`. A strong answer has no
@@ -50,16 +50,6 @@ impl SeenTokens {
         }
         if let Some(token) = token {
             self.join(token);
-        }
-    }
-}
-
-/// Adds the times of another token of the same epoch.
-fn join(mine: &mut Token, other: &Token) {
-    for &(node, hlc) in &other.seen {
-        match mine.seen.binary_search_by_key(&node, |(n, _)| *n) {
-            Ok(at) => mine.seen[at].1 = mine.seen[at].1.max(hlc),
-            Err(at) => mine.seen.insert(at, (node, hlc)),
         }
     }
 }

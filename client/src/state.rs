@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn a_member_that_names_no_leader_is_the_leader() {
         let mut state = NamespaceState::default();
-        let meta = |leader| Meta { epoch: Epoch(1), position: 5, leader, token: None };
+        let meta = |leader| Meta { age: Default::default(), epoch: Epoch(1), position: 5, leader, token: None };
         state.learn(NodeId(3), &meta(Some(NodeId(2))));
         assert_eq!(state.leader, Some(NodeId(2)));
         state.learn(NodeId(2), &meta(None));

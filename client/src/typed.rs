@@ -130,7 +130,17 @@ impl Counter {
     /// # Errors
     /// As [`Namespace::put`], and `WrongType`. An addition is never sent twice unless it certainly runs only once.
     pub async fn add(&self, amount: i64) -> Result<i64, ClientError> {
-        self.0.add(Bytes::new(), amount).await
+        self.0.add(Bytes::new(), amount, None).await
+    }
+
+    /// Adds an amount unless the counter has had an addition with this id, and returns the present number. A retry within an
+    /// hour is safe in both modes, through any member and from any process. Needs feature level 4.
+    ///
+    /// # Errors
+    ///
+    /// As [`Counter::add`], and `InvalidRequest` if the id was used for another amount.
+    pub async fn add_once(&self, id: impl IntoBytes, amount: i64) -> Result<i64, ClientError> {
+        self.0.add(Bytes::new(), amount, Some(id.into_bytes())).await
     }
 
     /// Adds an amount, and lets the counter end after `length` unless it has an end already. This counts the events of a time
@@ -240,7 +250,16 @@ impl Map {
     /// # Errors
     /// As [`Counter::add`], and `InvalidRequest` if the value is not a whole number.
     pub async fn add(&self, field: impl IntoBytes, amount: i64) -> Result<i64, ClientError> {
-        self.0.add(field.into_bytes(), amount).await
+        self.0.add(field.into_bytes(), amount, None).await
+    }
+
+    /// Adds to the number in a field, like [`Counter::add_once`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Map::add`] and [`Counter::add_once`].
+    pub async fn add_once(&self, field: impl IntoBytes, id: impl IntoBytes, amount: i64) -> Result<i64, ClientError> {
+        self.0.add(field.into_bytes(), amount, Some(id.into_bytes())).await
     }
 
     /// Removes a field, and returns whether the map had it.
@@ -337,8 +356,8 @@ impl Typed {
         Ok(found.filter(|item| item.element == element).map(|item| Value { value: item.value, stamp: item.stamp }))
     }
 
-    async fn add(&self, name: Bytes, amount: i64) -> Result<i64, ClientError> {
-        let sum = first_value(self.run(TypedAction::Add(self.element(name), amount)).await?);
+    async fn add(&self, name: Bytes, amount: i64, id: Option<Bytes>) -> Result<i64, ClientError> {
+        let sum = first_value(self.run(TypedAction::addition(self.element(name), amount, id)).await?);
         self.amount(&sum.map(|sum| sum.value).unwrap_or_default())
     }
 
@@ -367,6 +386,11 @@ impl Batch {
     /// Adds to a counter, and reads its new number.
     pub fn add(self, key: impl IntoBytes, amount: i64) -> Batch {
         self.typed(TypedAction::Add(Element::counter(key), amount))
+    }
+
+    /// Adds to a counter or a field like [`Counter::add_once`], and reads its number.
+    pub fn add_once(self, element: Element, id: impl IntoBytes, amount: i64) -> Batch {
+        self.typed(TypedAction::addition(element, amount, Some(id.into_bytes())))
     }
 
     /// Reads a counter.

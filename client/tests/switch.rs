@@ -87,6 +87,7 @@ impl State {
         let strong = self.mode(self.epoch) == Mode::Strong;
         let token = Token { epoch: Epoch(self.epoch), seen: vec![(NodeId(1), Hlc(self.position))] };
         Meta {
+            age: Default::default(),
             epoch: Epoch(self.epoch),
             position: if strong { self.position } else { 0 },
             leader: None,

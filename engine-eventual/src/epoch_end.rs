@@ -144,7 +144,7 @@ impl Handle {
         stash::count(&*self.store, namespace, limit)
     }
 
-    /// Returns the namespaces that have late writes, or a history of them, on this disk. Some of
+    /// Returns the namespaces that have late writes, a history of them, or conflicts on this disk. Some of
     /// these namespaces may be deleted.
     ///
     /// # Errors
@@ -163,7 +163,7 @@ impl Handle {
         frontiers(&*self.store, namespace)
     }
 
-    /// Records the result of late writes: `brought` into the strong epoch, or refused. They stop
+    /// Records the result of late writes: `brought` into a later epoch, or refused. They stop
     /// waiting, and the latest 1,000 results per namespace are kept. Stamps without a waiting write
     /// are ignored, so `stamps` may be empty. If `over` is true, the frontiers of all epochs
     /// without waiting writes are removed.

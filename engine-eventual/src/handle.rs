@@ -13,15 +13,15 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId,
-    Op, Stamp, StampWindow, Token,
+    Age, Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus,
+    NodeId, Op, Stamp, StampWindow, Token, Tuning,
 };
-use duet_store::{Committer, DiskGuard, Drivers, Store, StoreError, Update, prefetch};
+use duet_store::{Committer, DiskGuard, Drivers, End, NodeClock, Store, StoreError, Update, prefetch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    Base, EngineConfig, Frontier, MachineGossip, Members, Order, Start,
+    Base, EngineConfig, Frontier, LateWrites, MachineGossip, Members, Order, Start,
     core::unsupported,
     gossip::{NodeGossip, ReplicaGossip},
     rows::beyond,
@@ -215,57 +215,25 @@ impl Sum for Metrics {
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, EventualReplicaError>>;
 
+/// A change of a replica's records.
+pub(crate) enum Write {
+    Client(Op, Option<Token>, StampWindow, Tuning),
+    Late(Box<LateWrites>),
+}
+
 pub(crate) enum Command {
-    Write {
-        id: EpochId,
-        request: DataRequest,
-        window: StampWindow,
-        deadline: Instant,
-        reply: oneshot::Sender<Result<Answer, Error>>,
-    },
-    Create {
-        spec: EventualReplicaSpec,
-        reply: Reply<()>,
-    },
-    SetMembers {
-        id: EpochId,
-        members: Members,
-        reply: Reply<()>,
-    },
-    Remove {
-        id: EpochId,
-        reply: Reply<()>,
-    },
-    Retire {
-        id: EpochId,
-        reply: Reply<()>,
-    },
-    Order {
-        id: EpochId,
-        order: Order,
-        reply: Reply<Option<Stamp>>,
-    },
-    Recount {
-        id: EpochId,
-        reply: Reply<()>,
-    },
-    Hurry {
-        id: EpochId,
-    },
-    Damaged {
-        id: EpochId,
-        key: Bytes,
-    },
-    Standing {
-        id: EpochId,
-        reply: oneshot::Sender<Option<Standing>>,
-    },
-    Statuses {
-        reply: oneshot::Sender<Vec<NamespaceStatus>>,
-    },
-    Shutdown {
-        reply: oneshot::Sender<()>,
-    },
+    Write { id: EpochId, write: Write, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
+    Create { spec: EventualReplicaSpec, reply: Reply<()> },
+    SetMembers { id: EpochId, members: Members, reply: Reply<()> },
+    Remove { id: EpochId, reply: Reply<()> },
+    Retire { id: EpochId, reply: Reply<()> },
+    Order { id: EpochId, order: Order, reply: Reply<Option<Stamp>> },
+    Recount { id: EpochId, reply: Reply<()> },
+    Hurry { id: EpochId },
+    Damaged { id: EpochId, key: Bytes },
+    Standing { id: EpochId, reply: oneshot::Sender<Option<Standing>> },
+    Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
+    Shutdown { reply: oneshot::Sender<()> },
 }
 
 /// The state that the drivers, the handles and gossip share.
@@ -279,6 +247,8 @@ pub(crate) struct Board {
     own_state: Mutex<BTreeMap<NamespaceId, ReplicaGossip>>,
     pub(crate) machine: Mutex<Option<MachineGossip>>,
     peers: Mutex<BTreeSet<NodeId>>,
+    /// The namespaces with new conflicts.
+    pub(crate) conflicted: Mutex<BTreeSet<NamespaceId>>,
 }
 
 /// Counters that the drivers do not update.
@@ -331,6 +301,7 @@ pub struct Handle {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) disk: DiskGuard,
     pub(crate) committer: Committer,
+    clock: Arc<NodeClock>,
     /// Serializes changes of rows that outlive replicas, because each change reads the result of
     /// the previous one.
     pub(crate) retained_rows: Arc<tokio::sync::Mutex<()>>,
@@ -350,9 +321,10 @@ impl Handle {
         store: Arc<dyn Store>,
         committer: Committer,
         disk: DiskGuard,
+        clock: Arc<NodeClock>,
     ) -> Handle {
         let (node, token_wait) = (config.replica.node, config.token_wait);
-        Handle { node, token_wait, drivers, board, store, disk, committer, retained_rows: Arc::default() }
+        Handle { node, token_wait, drivers, board, store, disk, committer, clock, retained_rows: Arc::default() }
     }
 
     /// Reads or writes. Always answers by `deadline`.
@@ -401,7 +373,12 @@ impl Handle {
         if request.op.is_write() {
             self.write(id, request, stamps, deadline).await
         } else {
-            let answer = self.read(&window, &request, deadline).await;
+            let complete_ms = window.complete_ms.load(Ordering::Acquire);
+            let mut answer = self.read(&window, &request, deadline).await;
+            if let Ok(answer) = &mut answer {
+                let age = Duration::from_millis(self.clock.now_ms().saturating_sub(complete_ms));
+                answer.meta.age = if complete_ms == 0 { Age::Unknown } else { Age::AtMost(age) };
+            }
             let counts = &self.board.counts;
             count(&counts.reads);
             if matches!(answer, Err(Error::TokenNotCovered { .. })) {
@@ -418,21 +395,38 @@ impl Handle {
         window: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        if request.op.is_conditional() {
+        if request.op.is_conditional() && !request.tuning.compares_locally {
             return Err(unsupported());
         }
         self.disk.check_write(&request.op).map_err(|full| full.at(self.node))?;
+        let DataRequest { op, mut tokens, tuning, .. } = *request;
+        self.submit(id, Write::Client(op, tokens.pop(), window, tuning), deadline).await
+    }
+
+    /// Merges late writes of this node, and waits for their copies.
+    ///
+    /// # Errors
+    ///
+    /// Those of a write, and `InvalidRequest` if the namespace does not wait for late writes.
+    pub async fn merge_late(&self, id: EpochId, late: LateWrites, deadline: Instant) -> Result<(), Error> {
+        self.submit(id, Write::Late(Box::new(late)), deadline).await.map(drop)
+    }
+
+    fn submit(&self, id: EpochId, write: Write, deadline: Instant) -> impl Future<Output = Result<Answer, Error>> {
         let (reply, answer) = oneshot::channel();
-        let command = Command::Write { id, request: *request, window, deadline, reply };
-        if self.drivers.of(id.namespace).send(command).is_err() {
-            return Err(self.stopped());
+        // Sent at once, so that the future need not hold the write.
+        let is_sent = self.drivers.of(id.namespace).send(Command::Write { id, write, deadline, reply }).is_ok();
+        async move {
+            if !is_sent {
+                return Err(self.stopped());
+            }
+            let why = match tokio::time::timeout_at(deadline, answer).await {
+                Ok(Ok(answer)) => return answer,
+                Ok(Err(_)) => "the node stopped while it processed the write",
+                Err(_) => "the disk has not stored the write in time",
+            };
+            Err(Error::OutcomeUnknown { why: why.into() })
         }
-        let why = match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => return answer,
-            Ok(Err(_)) => "the node stopped while it processed the write",
-            Err(_) => "the disk has not stored the write in time",
-        };
-        Err(Error::OutcomeUnknown { why: why.into() })
     }
 
     async fn read(&self, window: &Window, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
@@ -483,7 +477,7 @@ impl Handle {
         }
     }
 
-    /// Returns the latest changes of a range beyond a frontier, as the index lists them. `None` if the
+    /// Returns the latest changes of a range beyond a frontier, and those of `ends`. `None` if the
     /// index no longer has all of them, or if they are larger than `bytes`.
     ///
     /// # Errors
@@ -492,13 +486,26 @@ impl Handle {
         &self,
         id: EpochId,
         known: &Token,
+        ends: Vec<End>,
         range: &KeyRange,
         bytes: usize,
     ) -> Result<Option<Vec<Update>>, StoreError> {
         let Some(window) = self.board.windows().get(&id).cloned() else { return Ok(None) };
-        let Ok(ReadView { view, .. }) = window.read_view(&*self.store) else { return Ok(None) };
+        let Ok(ReadView { view, reader }) = window.read_view(&*self.store) else { return Ok(None) };
         let known: Frontier = known.seen.iter().copied().collect();
-        beyond(&*view, id, &known, range, bytes)
+        beyond(&*view, id, (&known, &reader.written), ends, range, bytes)
+    }
+
+    /// Returns the durable frontier of a replica. Does not wait for the driver.
+    #[must_use]
+    pub fn frontier(&self, id: EpochId) -> Option<Frontier> {
+        self.board.windows().get(&id).cloned()?.frontier()
+    }
+
+    /// Returns the namespaces that have stored conflicts since the last call.
+    #[must_use]
+    pub fn take_conflicted(&self) -> BTreeSet<NamespaceId> {
+        std::mem::take(&mut self.board.conflicted.lock())
     }
 
     fn stopped(&self) -> Error {

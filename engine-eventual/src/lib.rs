@@ -63,6 +63,7 @@ mod frontier;
 mod gossip;
 mod handle;
 pub mod image;
+mod marker;
 mod members;
 pub mod message;
 mod planted;
@@ -81,5 +82,6 @@ pub use message::{Envelope, Message, MessageError};
 pub use planted::Planted;
 
 pub use self::core::{
-    Base, Clock, Cx, Effects, Input, Order, Persisting, Refused, Replica, Start, Status, Ticket, Unpersisted,
+    Base, Clock, Cx, Effects, Input, LateWrites, Order, Persisting, Refused, Replica, Start, Status, Ticket,
+    Unpersisted,
 };

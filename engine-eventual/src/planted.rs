@@ -60,6 +60,14 @@ pub enum Planted {
     EndWithoutTombstone,
     /// Sweeps the rows of typed values without waiting for the other members (rule 12).
     SweepAlone,
+    /// Reports a conflict only if the record that arrives wins.
+    ArrivingLosersUnreported,
+    /// Lets an addition count twice that two members have run with the same id.
+    NoReversals,
+    /// Pushes the marker of a late write without the write (rule 13).
+    EmptyMarkers,
+    /// Acknowledges a write with the copies of its namespace, although it asks for more.
+    AskedCopiesIgnored,
     /// Breaks a rule of typed values.
     Typed(duet_typed::Planted),
 }
@@ -71,6 +79,6 @@ impl Config {
 
     /// Returns the bug for typed values, if one is planted.
     pub(crate) fn typed_bug(&self) -> Option<duet_typed::Planted> {
-        duet_typed::Planted::ALL.into_iter().find(|bug| self.has_planted(Planted::Typed(*bug)))
+        if let Some(Planted::Typed(bug)) = self.planted { Some(bug) } else { None }
     }
 }

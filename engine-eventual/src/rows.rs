@@ -5,12 +5,14 @@
 //! | `namespace` | namespace 8, `0x20`, epoch 4 | guarded postcard of [`Meta`] |
 //! | `origin` | namespace 8, epoch 4, origin 4, hlc 8 | the key of the live record with that stamp, unless every member has it |
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use duet_proto::{Epoch, EpochId, Hlc, KeyRange, NamespaceId, NodeId, Record, Stamp, Summary, row};
-use duet_store::{Batch, Family, Scan, StoreError, Update, View, layout};
+use duet_store::{Batch, End, Family, Scan, StoreError, Update, View, layout, read_record};
 use serde::{Deserialize, Serialize};
 
-use crate::{Frontier, Members};
+use crate::{Frontier, Members, marker};
 
 const META: u8 = 0x20;
 
@@ -155,28 +157,32 @@ pub(crate) fn next_beyond(
     Beyond::new(view, id, frontier, at)?.next().transpose()
 }
 
-/// Returns the changes of a range beyond a frontier. `None` if the index was trimmed beyond it, or if
-/// they are larger than `bytes`.
+/// Returns the changes of a range beyond a frontier, and those of `ends`. `None` if the index has lost a record beyond the
+/// frontier, or if they are larger than `bytes`. No record is beyond `written`.
 pub(crate) fn beyond(
     view: &dyn View,
     id: EpochId,
-    known: &Frontier,
+    (known, written): (&Frontier, &Frontier),
+    ends: Vec<End>,
     range: &KeyRange,
     bytes: usize,
 ) -> Result<Option<Vec<Update>>, StoreError> {
     let (namespace, epoch) = (id.namespace, id.epoch);
     let meta = Meta::read(view, namespace, epoch)?;
-    if !meta.is_some_and(|meta| known.covers(&meta.trimmed) && known.covers(&meta.floor)) {
+    let is_listed =
+        |trimmed: &Frontier| trimmed.iter().all(|(origin, hlc)| hlc.min(written.get(origin)) <= known.get(origin));
+    if !meta.is_some_and(|meta| is_listed(&meta.trimmed) && known.covers(&meta.floor)) {
         return Ok(None);
     }
-    let (mut updates, mut size) = (Vec::new(), 0);
+    let (mut updates, mut size, mut keys) = (Vec::new(), 0, BTreeSet::new());
     for row in Beyond::new(view, (namespace, epoch), known, (NodeId(0), Hlc::ZERO))? {
-        let (node, hlc, key) = row?;
+        let (.., key) = row?;
+        let key = marker::subject(&key).unwrap_or(key);
         size += key.len() + 64;
-        if range.contains(&row::owner(&key)) {
+        if range.contains(&row::owner(&key)) && keys.insert(key.clone()) {
             let Some(value) = view.get(Family::Data, &layout::data_key(namespace, &key))? else { return Ok(None) };
             let record = Record::decode(&key, value).map_err(|error| StoreError::corrupt(error.to_string()))?;
-            let stamp = Stamp { epoch, hlc, node };
+            let stamp = record.stamp;
             size += record.body.size();
             let new = Some(record.body).filter(|body| body.value().is_some());
             let update = Update { key, stamp, old: None, new, expired: false };
@@ -187,7 +193,14 @@ pub(crate) fn beyond(
             return Ok(None);
         }
     }
-    Ok(Some(updates))
+    for End { key, stamp, .. } in ends.into_iter().rev().filter(|end| keys.insert(end.key.clone())) {
+        let Ok(record) = read_record(view, namespace, &key) else { return Ok(None) };
+        if row::is_life(&key) || record.is_none_or(|record| record == Record::tombstone(stamp)) {
+            size += key.len() + 64;
+            updates.push(Update { key, stamp, old: None, new: None, expired: true });
+        }
+    }
+    Ok((size <= bytes).then_some(updates))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Epoch, LateState, LateWrite, NamespaceId, Record, Stamp, row};
-use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_store::{Batch, Family, StoreError, View, conflicts, layout};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Frontier;
@@ -89,14 +89,16 @@ pub(crate) fn count(view: &dyn View, namespace: NamespaceId, limit: usize) -> Re
     Ok(view.scan(Family::Namespace, &from, Some(&to))?.take(limit).count())
 }
 
-/// Returns the namespaces with late writes or their results on this disk. This takes a few seeks
+/// Returns the namespaces with late writes, their results or conflicts on this disk. This takes a few seeks
 /// for each namespace with rows.
 pub(crate) fn namespaces(view: &dyn View) -> Result<Vec<NamespaceId>, StoreError> {
     let (mut found, mut at) = (Vec::new(), Bytes::new());
     while let Some(row) = view.scan(Family::Namespace, &at, None)?.next() {
         let (namespace, _) = layout::split_data_key(&row?.0)?;
         let ((from, _), (_, to)) = (range(namespace, WAITING), range(namespace, RESULT));
-        found.extend(view.scan(Family::Namespace, &from, Some(&to))?.next().map(|_| namespace));
+        if view.scan(Family::Namespace, &from, Some(&to))?.next().is_some() || conflicts::exist(view, namespace)? {
+            found.push(namespace);
+        }
         let Some(next) = namespace.0.checked_add(1) else { break };
         at = layout::namespace_prefix(NamespaceId(next));
     }

@@ -6,7 +6,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use duet_proto::{EpochId, Error, NamespaceName, Token};
@@ -30,6 +30,8 @@ pub(crate) struct Window {
     news: Arc<Notify>,
     /// Whether the driver was already notified that a reader waits for the next step.
     hurried: AtomicBool,
+    /// [`Replica::complete_ms`], or 0.
+    pub(crate) complete_ms: AtomicU64,
 }
 
 struct Shown {
@@ -46,7 +48,14 @@ impl Window {
     pub(crate) fn new(id: EpochId, name: NamespaceName, state: Result<&Replica, String>) -> Window {
         let state = state.map(|replica| Arc::new(replica.reader()));
         let shown = Mutex::new(Shown { state, before: None, frozen: false });
-        Window { id, name, shown, news: Arc::default(), hurried: AtomicBool::new(false) }
+        Window {
+            id,
+            name,
+            shown,
+            news: Arc::default(),
+            hurried: AtomicBool::new(false),
+            complete_ms: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn id(&self) -> EpochId {
@@ -63,6 +72,11 @@ impl Window {
         let reader = shown.state.clone()?;
         let view = shown.before.clone().unwrap_or_else(|| store.snapshot());
         Ok(ReadView { reader, view })
+    }
+
+    /// Returns the durable frontier, unless the replica has failed.
+    pub(crate) fn frontier(&self) -> Option<Frontier> {
+        Some(self.lock().state.as_ref().ok()?.frontier.clone())
     }
 
     /// Checks whether the durable data covers a token. Many readers may do so after each step, so

@@ -27,7 +27,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Busy, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    metrics::{Busy, Conflicts, Drivers, Durable, Metrics, Placement, Seen, Teams},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -78,6 +78,7 @@ fn replica(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 pub(crate) fn asks(namespace: &str, op: Op) -> Operation {
     Operation::Data(
         DataRequest {
+            tuning: Default::default(),
             namespace: namespace.parse().unwrap(),
             epoch: Epoch(1),
             op,
@@ -108,6 +109,7 @@ fn text() -> String {
     metrics.collect(ClockMetrics(clock));
     metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
     metrics.collect(Placement(duet_router::Metrics::default));
+    metrics.collect(Conflicts(|| vec![("carts".parse().unwrap(), 1)]));
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });

@@ -260,6 +260,8 @@ impl Node {
         metrics.collect(clocks::ClockMetrics(clock.clone()));
         let of_moves = router.clone();
         metrics.collect(Placement(move || of_moves.metrics()));
+        let of_conflicts = router.clone();
+        metrics.collect(crate::metrics::Conflicts(move || of_conflicts.conflict_counts()));
         let of_teams = router.clone();
         metrics.collect(Teams(move || (of_teams.gate().counts(), of_teams.usage(None), of_teams.last_storage())));
         let engines = (strong.clone(), eventual.clone());

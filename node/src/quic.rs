@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Error, Requester, Resource, Response,
+    Age, Error, Requester, Resource, Response,
     frame::{self, RequestFrame, ResponseFrame},
     limits,
 };
@@ -79,7 +79,12 @@ async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, 
             (frame::id_of(&body).unwrap_or_default(), Err(error.clone()))
         }
     };
-    let response = result.unwrap_or_else(|error| Response::Error(error.for_version(version)));
+    let mut response = result.unwrap_or_else(|error| Response::Error(error.for_version(version)));
+    if let Response::Data(answer) = &mut response
+        && version < 4
+    {
+        answer.meta.age = Age::default();
+    }
     let mut body = frame::encode(&ResponseFrame { id, response });
     if body.len() > limits::CLIENT_FRAME {
         // Only listings become that long. The receiver would close the connection, with all its

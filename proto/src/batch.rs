@@ -335,6 +335,9 @@ impl Action {
                 element.key.len() + element.name.len() + value.len()
             }
             Action::Typed(TypedAction::Add(Element { key, name, .. }, _)) => key.len() + name.len(),
+            Action::Typed(TypedAction::AddOnce { element, id, .. }) => {
+                element.key.len() + element.name.len() + id.len()
+            }
             _ => 0,
         }
     }

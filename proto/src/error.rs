@@ -87,12 +87,16 @@ pub struct QuorumView {
 
 impl fmt::Display for QuorumView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        // A quorum read of an eventual namespace has no term.
+        if self.term == 0 {
+            return write!(f, "reachable [{}] of members [{}]", list(&self.reachable), list(&self.voters));
+        }
         write!(f, "term {}, ", self.term)?;
         match self.leader {
             Some(leader) => write!(f, "leader {leader}, ")?,
             None => f.write_str("no leader, ")?,
         }
-        let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         write!(f, "reachable [{}] of voters [{}]", list(&self.reachable), list(&self.voters))
     }
 }

@@ -45,6 +45,8 @@ impl Level {
     pub const PLACEMENT: Level = Level::ABORTS;
     /// Restores of snapshots, and recoveries without a majority.
     pub const DISASTERS: Level = Level::ABORTS;
+    /// Lists of conflicts, the freshness of reads, additions with an id, and late writes in eventual epochs.
+    pub const CONFLICTS: Level = Level::ABORTS;
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::ABORTS;
 

@@ -16,9 +16,11 @@ mod admin;
 pub mod audit;
 mod batch;
 mod bounded;
+mod conflict;
 mod digest;
 mod error;
 pub mod frame;
+mod freshness;
 mod hlc;
 mod ids;
 mod into_bytes;
@@ -34,6 +36,7 @@ mod policy;
 pub mod portion;
 mod range;
 pub mod readable;
+pub mod receipt;
 mod record;
 pub mod recovery;
 mod request;
@@ -56,8 +59,10 @@ pub use batch::{
     Action, ActionResult, BatchResult, BatchWork, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime,
     Parts, Retention, Test, parts,
 };
+pub use conflict::{Conflict, ConflictCause, ConflictId, ConflictScan, ConflictWrite};
 pub use digest::{Digest, Summary, fnv64a};
 pub use error::{Class, Error, QuorumView, Resource};
+pub use freshness::{Age, Freshness, Tuning};
 pub use hlc::{ClockFault, Hlc, HlcState};
 pub use ids::{
     Boot, ClusterName, DiskId, Epoch, EpochId, InvalidName, NamespaceId, NamespaceName, NodeId, Process, Role, Zone,
@@ -70,8 +75,8 @@ pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
 pub use placement::{Balance, BlockedMove, Move, NodeFacts, NodePhase, NodeShare, Placement, Site};
 pub use planted::WayInBug;
 pub use policy::{
-    Amount, DefaultQuota, Hidden, NamespacePolicy, Quota, QuotaLimit, RecentClient, Recorded, Recording, Safeguards,
-    Storage, Usage, WhenFull,
+    Amount, DefaultQuota, Hidden, NamespacePolicy, Quota, QuotaLimit, RecentClient, RecentRequests, Recorded,
+    Recording, Safeguards, Storage, Usage, WhenFull,
 };
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};

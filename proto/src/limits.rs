@@ -82,13 +82,26 @@ pub const USER_NAME: usize = 256;
 pub const REALM_BYTES: usize = 1 << 20;
 /// Patterns with default quotas.
 pub const DEFAULT_QUOTAS: usize = 1000;
+/// Conflicts that a namespace lists. Beyond that, it forgets the oldest.
+pub const CONFLICTS: usize = 1000;
+/// The size of these conflicts, in bytes.
+pub const CONFLICT_BYTES: usize = 16 << 20;
+/// The time for which a conflict is listed, in milliseconds: 30 days.
+pub const CONFLICT_MS: u64 = 30 * 24 * 3600 * 1000;
+/// The longest id of an addition, in bytes.
+pub const ADDITION_ID: usize = 255;
+/// The time for which a namespace knows the id of an addition, in milliseconds: one hour.
+pub const ADDITION_ID_MS: u64 = 3600 * 1000;
 /// Timestamps in one request.
 pub const TIMESTAMPS: u32 = 1 << 20;
 
 const _: () = {
     assert!(KEY_MIN >= 1 && KEY_MIN <= KEY_MAX_BEFORE && KEY_MAX_BEFORE <= KEY_MAX);
     assert!(2 * KEY_MAX <= INLINE_VALUE, "the bounds of a range do not need a stream of their own");
-    assert!(4 * TYPED_KEY_MAX + 64 <= KEY_MAX, "the key of a row has both, and escaping can double them");
+    assert!(
+        4 * TYPED_KEY_MAX + 2 * ADDITION_ID + 64 <= KEY_MAX,
+        "the key of a row has both, and escaping can double them"
+    );
     assert!(VALUE_DEFAULT <= VALUE_MAX);
     assert!(TXN_BYTES >= KEY_MAX + INLINE_VALUE);
     assert!(CLIENT_FRAME >= VALUE_MAX + KEY_MAX + 1024, "a put of the largest value fits a frame");

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Action, Epoch, Error, IntoBytes, ItemScan, LeaseId, Lifetime, Resource, Stamp, TypedAction, Watch, batch,
-    bounded::list, limits, next_key, row,
+    Action, ConflictId, ConflictScan, Epoch, Error, IntoBytes, ItemScan, LeaseId, Lifetime, Resource, Stamp,
+    TypedAction, Watch, batch, bounded::list, limits, next_key, row,
 };
 
 /// The longest list in a request. A frame with a longer one is malformed. For shorter ones,
@@ -99,6 +99,15 @@ pub enum Op {
     Items(Box<ItemScan>),
     /// Waits for changes, including those of typed values. From protocol version 3 on.
     WatchAll(Box<Watch>),
+    /// Returns a page of conflicts. From protocol version 4 on.
+    Conflicts(Box<ConflictScan>),
+    /// Removes a conflict from the list. From protocol version 4 on.
+    Dismiss {
+        /// Its key, to which the client needs the right to write.
+        key: Bytes,
+        /// The conflict.
+        id: ConflictId,
+    },
 }
 
 /// The change of a lease.
@@ -280,7 +289,7 @@ impl Op {
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (key, compares, then, otherwise, reads): (_, &[Compare], &[Mutation], &[Mutation], &[Bytes]) = match self
         {
-            Op::Get { key } => (Some(key), &[], &[], &[], &[]),
+            Op::Get { key } | Op::Dismiss { key, .. } => (Some(key), &[], &[], &[], &[]),
             Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => (Some(&mutation.key), &[], &[], &[], &[]),
             Op::Transaction { compares, then, otherwise, reads } => (None, compares, then, otherwise, reads),
             Op::Scan { .. }
@@ -291,6 +300,7 @@ impl Op {
             | Op::WatchAll(_)
             | Op::Lease { .. }
             | Op::Leases { .. }
+            | Op::Conflicts(_)
             | Op::Compact { .. } => (None, &[], &[], &[], &[]),
         };
         let compared = compares.iter().map(|compare| &compare.key);
@@ -338,12 +348,14 @@ impl Op {
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)
-            | Op::WatchAll(_) => false,
+            | Op::WatchAll(_)
+            | Op::Conflicts(_) => false,
             Op::Batch { actions } => actions.iter().any(Action::is_write),
             Op::Write { .. }
             | Op::CompareAndSet { .. }
             | Op::Transaction { .. }
             | Op::Lease { .. }
+            | Op::Dismiss { .. }
             | Op::Compact { .. } => true,
         }
     }
@@ -355,7 +367,9 @@ impl Op {
         self.actions().iter().any(|action| match action {
             Action::Put { lifetime, .. } => ends(lifetime),
             Action::Update { lifetime, .. } => lifetime.as_ref().is_some_and(ends),
-            Action::Typed(action) => matches!(action, TypedAction::Expire { after_ms: Some(_), .. }),
+            Action::Typed(action) => {
+                matches!(action, TypedAction::Expire { after_ms: Some(_), .. } | TypedAction::AddOnce { .. })
+            }
             Action::Read { .. } | Action::Delete { .. } | Action::If { .. } | Action::Abort { .. } => false,
         })
     }
@@ -371,6 +385,7 @@ impl Op {
             | Op::Transaction { .. } => 1,
             Op::Batch { actions } => actions.iter().map(Action::version).max().unwrap_or(2),
             Op::Items(_) | Op::WatchAll(_) => 3,
+            Op::Conflicts(_) | Op::Dismiss { .. } => 4,
             Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
         }
     }
@@ -383,6 +398,19 @@ impl Op {
             Op::Batch { actions } => matches!(&actions[..], [Action::Put { .. }]),
             _ => false,
         }
+    }
+
+    /// Returns whether a second copy of the write changes nothing, in any epoch and on any member.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        let adds_once = |action: &Action| matches!(action, Action::Typed(TypedAction::AddOnce { .. }));
+        let is_harmless = |action: &Action| {
+            !action.is_write() || matches!(action, Action::Typed(TypedAction::Expire { renew: false, .. }))
+        };
+        matches!(self, Op::Dismiss { .. })
+            || self.actions().iter().any(adds_once)
+                && self.actions().iter().all(|action| adds_once(action) || is_harmless(action))
+                && !self.is_conditional()
     }
 
     /// Returns whether the operation compares before it writes. Only strong namespaces support
@@ -402,7 +430,9 @@ impl Op {
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Lease { .. }
-            | Op::Leases { .. } => false,
+            | Op::Leases { .. }
+            | Op::Conflicts(_)
+            | Op::Dismiss { .. } => false,
         }
     }
 
@@ -413,7 +443,8 @@ impl Op {
     /// [`Error::TooLarge`] with the limit, or [`Error::InvalidRequest`].
     pub fn validate(&self, value_max: usize) -> Result<(), Error> {
         match self {
-            Op::Get { key } => check_key(key),
+            Op::Get { key } | Op::Dismiss { key, .. } => check_key(key),
+            Op::Conflicts(scan) => scan.range.validate(),
             Op::Scan { range, limit, cursor } => {
                 check(Resource::Key, range.start.len(), limits::KEY_MAX)?;
                 check(Resource::Key, range.end.as_ref().map_or(0, Bytes::len), limits::KEY_MAX)?;

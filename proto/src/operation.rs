@@ -10,6 +10,7 @@ use crate::{
 
 /// A request without its envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "nearly all operations are for data")]
 pub enum Operation {
     /// An operation on the data of a namespace.
     Data(DataRequest, Constraint),
@@ -50,6 +51,10 @@ pub enum Query {
     Nodes,
     /// The time of the last complete snapshot.
     LastSnapshot,
+    /// The number of conflicts in each namespace of the node.
+    ConflictCounts,
+    /// The recent requests of a namespace on the node.
+    RecentRequests(NamespaceName),
 }
 
 /// A condition that a client has put on an operation on data.
@@ -129,6 +134,8 @@ impl TryFrom<Request> for Operation {
             Request::Storage { namespace } => Operation::Query(Query::Storage(namespace)),
             Request::Problems => Operation::Query(Query::Problems),
             Request::LastSnapshot => Operation::Query(Query::LastSnapshot),
+            Request::ConflictCounts => Operation::Query(Query::ConflictCounts),
+            Request::RecentRequests { namespace } => Operation::Query(Query::RecentRequests(namespace)),
             Request::Nodes => Operation::Query(Query::Nodes),
             Request::Whoami => Operation::Query(Query::Whoami),
             Request::EtcdUrls { namespace } => Operation::Query(Query::EtcdUrls(namespace)),
@@ -162,6 +169,8 @@ impl From<Operation> for Request {
             Operation::Query(Query::Storage(namespace)) => Request::Storage { namespace },
             Operation::Query(Query::Problems) => Request::Problems,
             Operation::Query(Query::LastSnapshot) => Request::LastSnapshot,
+            Operation::Query(Query::ConflictCounts) => Request::ConflictCounts,
+            Operation::Query(Query::RecentRequests(namespace)) => Request::RecentRequests { namespace },
             Operation::Query(Query::Nodes) => Request::Nodes,
             Operation::Query(Query::Whoami) => Request::Whoami,
             Operation::Query(Query::EtcdUrls(namespace)) => Request::EtcdUrls { namespace },

@@ -192,3 +192,32 @@ pub struct DefaultQuota {
     /// Their quota of disk space, in bytes.
     pub disk: Option<u64>,
 }
+
+/// The requests that clients have sent to a namespace on one node in the last five to ten minutes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecentRequests {
+    /// Reads of the present data.
+    pub reads: u64,
+    /// Writes without a condition.
+    pub writes: u64,
+    /// Requests with a condition.
+    pub conditional: u64,
+    /// Requests that grant, renew, end or use a lease.
+    pub leases: u64,
+    /// Reads as of a revision.
+    pub historical: u64,
+}
+
+impl std::ops::Add for RecentRequests {
+    type Output = RecentRequests;
+
+    fn add(self, other: RecentRequests) -> RecentRequests {
+        RecentRequests {
+            reads: self.reads + other.reads,
+            writes: self.writes + other.writes,
+            conditional: self.conditional + other.conditional,
+            leases: self.leases + other.leases,
+            historical: self.historical + other.historical,
+        }
+    }
+}

@@ -1,9 +1,9 @@
 //! The requests of clients.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    Admin, Epoch, Hlc, NamespaceId, NamespaceName, NodeId,
+    Admin, Epoch, Hlc, NamespaceId, NamespaceName, NodeId, Tuning,
     bounded::list,
     op::{MANY, Op},
 };
@@ -80,6 +80,13 @@ pub enum Request {
     Nodes,
     /// Returns the time of the last complete snapshot. For any role. From protocol version 4 on.
     LastSnapshot,
+    /// Returns the number of conflicts in each namespace of the node that answers. For any role. From protocol version 4 on.
+    ConflictCounts,
+    /// Returns the recent requests of a namespace on the node that answers. For any role. From protocol version 4 on.
+    RecentRequests {
+        /// The namespace.
+        namespace: NamespaceName,
+    },
 }
 
 impl Request {
@@ -111,6 +118,7 @@ impl Request {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            _ if self.data().is_some_and(|data| data.tuning != Tuning::default() || data.op.version() > 3) => 4,
             Request::Topology | Request::Status => 1,
             Request::Data(data) => data.op.version(),
             Request::Admin(admin) => admin.version(),
@@ -126,7 +134,12 @@ impl Request {
             | Request::IdentifiedAdmin { .. }
             | Request::Whoami
             | Request::Usage { .. } => 3,
-            Request::Storage { .. } | Request::Problems | Request::Nodes | Request::LastSnapshot => 4,
+            Request::Storage { .. }
+            | Request::Problems
+            | Request::Nodes
+            | Request::LastSnapshot
+            | Request::ConflictCounts
+            | Request::RecentRequests { .. } => 4,
         }
     }
 
@@ -135,7 +148,9 @@ impl Request {
     pub fn name(&self) -> &'static str {
         match self {
             Request::Topology => "the topology",
-            _ if self.data().is_some_and(|data| data.op.version() > 3) => "aborts, and counters that are set",
+            _ if let Some(feature) = self.data().and_then(DataRequest::feature_of_level_4) => feature,
+            Request::ConflictCounts => "conflicts",
+            Request::RecentRequests { .. } => "recent requests",
             _ if self.data().is_some_and(|data| data.op.version() > 2) => "counters, sets and maps",
             Request::Data(DataRequest { op: Op::Watch(_), .. }) => "watches",
             Request::Data(DataRequest { op: Op::Lease { .. } | Op::Leases { .. }, .. }) => "leases",
@@ -170,7 +185,8 @@ impl Request {
 }
 
 /// An operation on the data of a namespace.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "WireRequest")]
 pub struct DataRequest {
     /// The namespace.
     pub namespace: NamespaceName,
@@ -186,10 +202,52 @@ pub struct DataRequest {
     /// For eventual namespaces, everything that the session has seen: at most one token for each
     /// epoch, in the order of epochs. A read must see at least as much, and a write must get a
     /// later stamp.
-    #[serde(deserialize_with = "list::<_, _, MANY>")]
     pub tokens: Vec<Token>,
     /// The consistency of a read.
     pub consistency: Consistency,
+    /// Further guarantees.
+    pub tuning: Tuning,
+}
+
+/// A [`DataRequest`] as it is sent.
+#[derive(Deserialize)]
+struct WireRequest(
+    NamespaceName,
+    Epoch,
+    Op,
+    Option<Try>,
+    #[serde(deserialize_with = "list::<_, _, MANY>")] Vec<Token>,
+    WireConsistency,
+);
+
+/// The last field of a request. Its first variants are those of [`Consistency`], so a tuning needs no further envelope.
+#[derive(Serialize, Deserialize)]
+enum WireConsistency {
+    Linearizable,
+    Local,
+    Tuned(Consistency, Tuning),
+}
+
+impl Serialize for DataRequest {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let last = match self.consistency {
+            _ if self.tuning != Tuning::default() => WireConsistency::Tuned(self.consistency, self.tuning),
+            Consistency::Linearizable => WireConsistency::Linearizable,
+            Consistency::Local => WireConsistency::Local,
+        };
+        (&self.namespace, self.epoch, &self.op, &self.attempt, &self.tokens, last).serialize(serializer)
+    }
+}
+
+impl From<WireRequest> for DataRequest {
+    fn from(WireRequest(namespace, epoch, op, attempt, tokens, last): WireRequest) -> DataRequest {
+        let (consistency, tuning) = match last {
+            WireConsistency::Linearizable => (Consistency::Linearizable, Tuning::default()),
+            WireConsistency::Local => (Consistency::Local, Tuning::default()),
+            WireConsistency::Tuned(consistency, tuning) => (consistency, tuning),
+        };
+        DataRequest { namespace, epoch, op, attempt, tokens, consistency, tuning }
+    }
 }
 
 impl DataRequest {
@@ -197,7 +255,25 @@ impl DataRequest {
     #[must_use]
     pub fn new(namespace: NamespaceName, op: Op) -> DataRequest {
         let consistency = Consistency::Linearizable;
-        DataRequest { namespace, epoch: Epoch(0), op, attempt: None, tokens: Vec::new(), consistency }
+        DataRequest {
+            namespace,
+            epoch: Epoch(0),
+            op,
+            attempt: None,
+            tokens: Vec::new(),
+            consistency,
+            tuning: Tuning::default(),
+        }
+    }
+
+    /// Returns the name of a feature in the request that needs feature level 4.
+    #[must_use]
+    pub fn feature_of_level_4(&self) -> Option<&'static str> {
+        match &self.op {
+            _ if self.tuning != Tuning::default() => Some("freshness and copies for single requests"),
+            Op::Conflicts(_) | Op::Dismiss { .. } => Some("conflicts"),
+            op => (op.version() > 3).then_some("aborts, counters that are set, and additions with an id"),
+        }
     }
 }
 
@@ -324,4 +400,16 @@ pub struct Token {
     /// For each node, the latest time of its writes that the session has seen, ordered by node.
     #[serde(deserialize_with = "list::<_, _, MANY>")]
     pub seen: Vec<(NodeId, Hlc)>,
+}
+
+impl Token {
+    /// Adds the times of another token of the same epoch.
+    pub fn join(&mut self, other: &Token) {
+        for &(node, hlc) in &other.seen {
+            match self.seen.binary_search_by_key(&node, |(known, _)| *known) {
+                Ok(at) => self.seen[at].1 = self.seen[at].1.max(hlc),
+                Err(at) => self.seen.insert(at, (node, hlc)),
+            }
+        }
+    }
 }

@@ -1,13 +1,14 @@
 //! The answers of nodes.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Cursor, DefaultQuota, Epoch, Error, ItemPage,
-    LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy, NodeFacts, NodeId,
-    NodeStatus, PeerStatus, Placement, RecentClient, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token,
-    Ungranted, UpgradeInfo, Usage, WatchPage, Whoami, recovery::Inventory, snapshot::SnapshotAnswer,
+    Age, Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Conflict, Cursor, DefaultQuota, Epoch,
+    Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
+    NodeFacts, NodeId, NodeStatus, PeerStatus, Placement, RecentClient, RecentRequests, Retention, Safeguards, Stamp,
+    Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami, recovery::Inventory,
+    snapshot::SnapshotAnswer,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -85,6 +86,10 @@ pub enum Response {
     Inventory(Box<Inventory>),
     /// To `LastSnapshot`, in milliseconds since 1970.
     LastSnapshot(Option<u64>),
+    /// To `ConflictCounts`.
+    ConflictCounts(Vec<(NamespaceName, u64)>),
+    /// To `RecentRequests`.
+    RecentRequests(RecentRequests),
 }
 
 /// The answer to an operation on a namespace.
@@ -97,7 +102,8 @@ pub struct Answer {
 }
 
 /// The state that a client remembers from an answer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "WireMeta")]
 pub struct Meta {
     /// The epoch of the namespace.
     pub epoch: Epoch,
@@ -107,6 +113,41 @@ pub struct Meta {
     pub leader: Option<NodeId>,
     /// In eventual mode, everything that the client has seen now.
     pub token: Option<Token>,
+    /// How old the answer to a read may be. Clients before protocol version 4 must get the default.
+    pub age: Age,
+}
+
+/// A [`Meta`] as it is sent.
+#[derive(Deserialize)]
+struct WireMeta(Epoch, u64, Option<NodeId>, WireToken<Token>);
+
+/// The last field of an answer. Its first variants are those of an `Option`.
+#[derive(Serialize, Deserialize)]
+enum WireToken<T> {
+    None,
+    Some(T),
+    Aged(Option<T>, Age),
+}
+
+impl Serialize for Meta {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let last = match (self.token.as_ref(), self.age) {
+            (token, Age::Current) => token.map_or(WireToken::None, WireToken::Some),
+            (token, age) => WireToken::Aged(token, age),
+        };
+        (self.epoch, self.position, self.leader, last).serialize(serializer)
+    }
+}
+
+impl From<WireMeta> for Meta {
+    fn from(WireMeta(epoch, position, leader, last): WireMeta) -> Meta {
+        let (token, age) = match last {
+            WireToken::None => (None, Age::Current),
+            WireToken::Some(token) => (Some(token), Age::Current),
+            WireToken::Aged(token, age) => (token, age),
+        };
+        Meta { epoch, position, leader, token, age }
+    }
 }
 
 /// The result of an operation that succeeded.
@@ -145,6 +186,13 @@ pub enum Outcome {
     },
     /// A page of elements.
     Items(ItemPage),
+    /// A page of conflicts.
+    Conflicts {
+        /// The conflicts, the oldest first.
+        conflicts: Vec<Conflict>,
+        /// Whether there are more.
+        more: bool,
+    },
 }
 
 /// The result of a transaction.

@@ -4,6 +4,8 @@
 //! ```text
 //!   RESERVED · key · 0                               the lifetime of the whole value
 //!   RESERVED · key · type · name · writer · slot     one writer's part of an element
+//!   RESERVED · "" · 4 · …                            the receipt of an addition with an id
+//!   RESERVED · "" · 5 · …                            the marker of a late write
 //! ```
 //!
 //! Keys and names are [escaped](crate::escape), so rows sort as these do.
@@ -13,6 +15,7 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::receipt::is_receipt;
 use crate::{
     Attributes, Body, Element, Epoch, Expiry, Hlc, KeyRange, Kind, NodeId, Record, Stamp, escape, frame, unescape,
 };
@@ -21,6 +24,12 @@ use crate::{
 pub const RESERVED: &[u8] = b"\xff\xff\x00duet\x00";
 /// The first key after all rows.
 const AFTER_RESERVED: &[u8] = b"\xff\xff\x00duet\x01";
+/// The prefix of receipts. They belong to the empty key, which no user can write.
+pub(crate) const RECEIPTS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x04";
+/// The prefix of the markers of late writes.
+pub const MARKERS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x05";
+/// The first key after those of the empty key.
+const FIRST_VALUE: &[u8] = b"\xff\xff\x00duet\x00\x00\x01";
 const LIFE: u8 = 0;
 /// The size of a writer and a slot.
 const SUFFIX: usize = 9;
@@ -44,7 +53,7 @@ pub struct Part {
 }
 
 /// A source of additions. Only this source adds to its rows, while every member may remove them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Writer {
     /// The node, or 0 for the log of a strong epoch.
     pub node: NodeId,
@@ -61,6 +70,8 @@ pub enum Slot {
     Sum,
     /// A [`Count`]: the version of the writer's sum that was removed, and that sum.
     Removed,
+    /// A [`Reversal`](crate::receipt::Reversal). From feature level 4 on.
+    Reversal,
 }
 
 /// The value of the slots [`Slot::Sum`] and [`Slot::Removed`].
@@ -121,7 +132,8 @@ pub fn plain_parts(range: &KeyRange) -> impl Iterator<Item = KeyRange> + use<> {
 #[must_use]
 pub fn rows_of(range: &KeyRange) -> KeyRange {
     let end = range.end.as_ref().map_or(Bytes::from_static(AFTER_RESERVED), |end| value_prefix(end, 0).into());
-    KeyRange { start: value_prefix(&range.start, 0).into(), end: Some(end) }
+    let first = Bytes::from_static(FIRST_VALUE);
+    KeyRange { start: first.clone().max(value_prefix(&range.start, 0).into()), end: Some(end.max(first)) }
 }
 
 /// Returns the key of the lifetime of a value. It is the first row of the value.
@@ -166,7 +178,8 @@ pub fn element_of(prefix: &Bytes) -> Option<Element> {
 #[must_use]
 pub fn split_part(key: &[u8]) -> Option<(&[u8], Part)> {
     let (prefix, &[n0, n1, n2, n3, e0, e1, e2, e3, slot]) = key.split_last_chunk::<SUFFIX>()?;
-    let slot = [Slot::Value, Slot::Sum, Slot::Removed].into_iter().find(|other| *other as u8 == slot)?;
+    let slot =
+        [Slot::Value, Slot::Sum, Slot::Removed, Slot::Reversal].into_iter().find(|other| *other as u8 == slot)?;
     let (node, epoch) = (NodeId(u32::from_be_bytes([n0, n1, n2, n3])), Epoch(u32::from_be_bytes([e0, e1, e2, e3])));
     Some((prefix, Part { writer: Writer { node, epoch }, slot }))
 }
@@ -250,17 +263,20 @@ impl Record {
         }
     }
 
-    /// Returns the record of a key after its deadline: a tombstone, or for a typed value its lifetime without an
+    /// Returns the record of a key after its deadline: a tombstone, or the same lifetime or receipt without an
     /// expiry. It keeps its stamp.
     #[must_use]
     pub fn ended(&self, key: &[u8]) -> Record {
-        let life = self.live().filter(|_| is_life(key));
+        let life = self.live().filter(|_| is_life(key) || is_receipt(key));
         Record { stamp: self.stamp, body: life.map_or(Body::Tombstone, |life| Body::Value(life.clone())) }
     }
 
-    /// Returns a time if the record of a key has left rows to be swept: the end of a lifetime, or a removal.
+    /// Returns a time if the record of a key has left rows to be swept: the end of a lifetime or a receipt, or a removal.
     #[must_use]
     pub fn litter(&self, key: &[u8]) -> Option<Hlc> {
+        if is_receipt(key) {
+            return matches!(self.body, Body::Value(_)).then_some(self.stamp.hlc);
+        }
         if is_life(key) {
             let life = Life::of(Some(&self.body));
             return Some(if life.removed.is_some() { self.stamp.hlc } else { life.cut })
@@ -342,6 +358,8 @@ mod tests {
 
         #[test]
         fn a_range_has_the_rows_of_its_keys(part in parts(), start in texts(), end in prop::option::of(texts())) {
+            // The empty key has the receipts and markers.
+            prop_assume!(!part.0.key.is_empty());
             let (range, key) = (KeyRange { start, end }, part_key(&part.0, part.1));
             prop_assert_eq!(rows_of(&range).contains(&key), range.contains(&part.0.key));
             prop_assert_eq!(rows_of(&range).contains(&life_key(&part.0.key)), range.contains(&part.0.key));

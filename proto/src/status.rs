@@ -217,9 +217,9 @@ pub struct EventualStatus {
 /// remain zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventualCounters {
-    /// Remote records that were new, or later than the local ones.
+    /// Conflicts in which a received write has won.
     pub conflicts_won: u64,
-    /// Remote records that were earlier than the local ones.
+    /// Conflicts in which a received write has lost.
     pub conflicts_lost: u64,
     /// Alarm: replicas that should be equal have different digests.
     pub digest_mismatches: u64,

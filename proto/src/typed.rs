@@ -96,6 +96,17 @@ pub enum TypedAction {
     /// Like `Put`, but the key may have another type, too. Two sides of a partition can leave a key so, and a restore
     /// must bring both values back. From protocol version 4 on.
     Restore(Element, Bytes),
+    /// Like `Add`, unless the element has had an addition with this id. From protocol version 4 on.
+    AddOnce {
+        /// The counter or field.
+        element: Element,
+        /// The amount.
+        amount: i64,
+        /// The id that the caller has chosen.
+        id: Bytes,
+        /// The least time for which the id is known, up to [`limits::ADDITION_ID_MS`].
+        keep_ms: u64,
+    },
 }
 
 /// A condition on an element.
@@ -209,6 +220,15 @@ impl Element {
 }
 
 impl TypedAction {
+    /// Returns an addition. With an id, it counts once.
+    #[must_use]
+    pub fn addition(element: Element, amount: i64, id: Option<Bytes>) -> TypedAction {
+        match id {
+            Some(id) => TypedAction::AddOnce { element, amount, id, keep_ms: limits::ADDITION_ID_MS },
+            None => TypedAction::Add(element, amount),
+        }
+    }
+
     /// Returns the key of the value.
     #[must_use]
     pub fn key(&self) -> &Bytes {
@@ -216,6 +236,7 @@ impl TypedAction {
             TypedAction::Get(element)
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
+            | TypedAction::AddOnce { element, .. }
             | TypedAction::Put(element, _)
             | TypedAction::Restore(element, _)
             | TypedAction::Remove(element) => &element.key,
@@ -238,7 +259,9 @@ impl TypedAction {
     /// Returns the lowest protocol version that has this action.
     pub(crate) fn version(&self) -> u32 {
         match self {
-            TypedAction::Put(Element { kind: Kind::Counter, .. }, _) | TypedAction::Restore(..) => 4,
+            TypedAction::Put(Element { kind: Kind::Counter, .. }, _)
+            | TypedAction::Restore(..)
+            | TypedAction::AddOnce { .. } => 4,
             _ => 3,
         }
     }
@@ -251,7 +274,16 @@ impl TypedAction {
                 after_ms.iter().copied().try_for_each(check_lifetime_ms)?;
                 return check_typed_key(key).map(|()| 0);
             }
-            TypedAction::Add(Element { kind: Kind::Set, .. }, _) => return invalid("a set has no numbers".into()),
+            TypedAction::AddOnce { id, .. } if !(1..=limits::ADDITION_ID).contains(&id.len()) => {
+                return invalid(format!("the id of an addition must have 1 to {} bytes", limits::ADDITION_ID));
+            }
+            TypedAction::AddOnce { keep_ms, .. } if !(1..=limits::ADDITION_ID_MS).contains(keep_ms) => {
+                return invalid("the id of an addition can be kept from 1 millisecond to 1 hour".into());
+            }
+            TypedAction::Add(Element { kind: Kind::Set, .. }, _)
+            | TypedAction::AddOnce { element: Element { kind: Kind::Set, .. }, .. } => {
+                return invalid("a set has no numbers".into());
+            }
             TypedAction::Put(element, value) | TypedAction::Restore(element, value) => match element.kind {
                 Kind::Counter if number(value).is_none() => {
                     return invalid("a counter must be a whole number".into());
@@ -262,6 +294,7 @@ impl TypedAction {
             TypedAction::Get(element)
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
+            | TypedAction::AddOnce { element, .. }
             | TypedAction::Remove(element) => (element, 0),
         };
         element.validate()?;

@@ -246,8 +246,11 @@ fn last_replica(
 ) -> Result<Option<Export>, DiskError> {
     for epoch in (1..=record.epoch.0).rev().map(Epoch) {
         let id = EpochId { namespace: record.id, epoch };
-        let group = strong::Image::replayed(&**store, id, name, node)?.map(|image| Export::strong(store, id, image));
-        let Some(mut export) = group.or(Export::eventual(store, id)?) else { continue };
+        let replica = match strong::Image::replayed(&**store, id, name, node)? {
+            Some(image) => Some(Export::strong(store, id, image)),
+            None => Export::eventual(store, id)?,
+        };
+        let Some(mut export) = replica else { continue };
         for (key, late) in eventual::late_writes(&**store, record.id)? {
             let present = export
                 .unwritten

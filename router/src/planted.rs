@@ -68,6 +68,14 @@ pub enum Planted {
     LostNodesAccepted,
     /// Lets a recovered namespace continue at the revision of its survivor.
     RecoveriesKeepRevisions,
+    /// Answers a bounded read from a copy that was confirmed at any time.
+    BoundIgnored,
+    /// Calls the local copy current when a read finds no quorum.
+    FallbackUnmarked,
+    /// Asks one member too few for a quorum read.
+    ReadQuorumTooSmall,
+    /// Keeps each conflict on the member that has found it.
+    ConflictsNotSpread,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

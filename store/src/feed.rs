@@ -8,6 +8,7 @@
 //! one of them, and need not read the changes before that. So thousands of idle watchers cost
 //! nothing, however many other keys change.
 
+mod ends;
 mod packed;
 mod waiting;
 
@@ -28,7 +29,9 @@ use duet_proto::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
+pub use self::ends::End;
 use self::{
+    ends::Ends,
     packed::{Packed, Packer},
     waiting::Waiting,
 };
@@ -172,7 +175,7 @@ struct FeedState {
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
-    ended_ms: u64,
+    ends: Ends,
 }
 
 /// Changes that [`Feed::prepare`] has copied, and their size. The default has none.
@@ -225,7 +228,7 @@ impl Feed {
             indexed: 0,
             waiting: Waiting::default(),
             amount: Amount::default(),
-            ended_ms: 0,
+            ends: Ends::default(),
         };
         Feed { state: state.into(), room }
     }
@@ -245,20 +248,21 @@ impl Feed {
         self.lock().amount
     }
 
-    /// Notes that a value of an eventual epoch may have ended at a time. An engine calls this before it publishes the end.
-    pub fn note_end(&self, time_ms: u64) {
-        if time_ms > 0 {
-            let mut state = self.lock();
-            state.ended_ms = state.ended_ms.max(time_ms);
-        }
+    /// Notes the ends of values in an eventual epoch. An engine calls this before it publishes them.
+    pub fn note_ends(&self, ends: &[End]) {
+        ends.iter().for_each(|end| self.lock().ends.add(end, self.room.load(Relaxed) / 8));
     }
 
-    /// Returns whether a value may have ended after the time of a frontier. The end keeps the stamp of the value, so it is
-    /// not among the records beyond the frontier.
+    /// Notes that any value may have ended up to a time.
+    pub fn note_unknown_ends(&self, time_ms: u64) {
+        self.lock().ends.forget(time_ms);
+    }
+
+    /// Returns the values of a range that may have ended after the time of a frontier, unless the feed has forgotten some.
     #[must_use]
-    pub fn has_end_after(&self, frontier: &Token) -> bool {
+    pub fn ends_after(&self, frontier: &Token, range: &KeyRange) -> Option<Vec<End>> {
         let time_ms = frontier.seen.iter().map(|(_, hlc)| hlc.millis()).max();
-        self.lock().ended_ms > time_ms.unwrap_or(0)
+        self.lock().ends.after(time_ms.unwrap_or(0), range)
     }
 
     /// Adds changes, and wakes the watchers of their keys.

@@ -36,6 +36,7 @@ mod blocking_wait;
 mod busy;
 mod clock;
 mod committer;
+pub mod conflicts;
 mod disk;
 pub mod disk_space;
 mod drivers;
@@ -62,7 +63,7 @@ pub use committer::{CommitStats, Committed, Committer, Submission};
 pub use disk::{DiskFull, DiskGuard, only_deletes};
 pub use drivers::Drivers;
 pub use error::StoreError;
-pub use feed::{Commit, Feed, Feeds, Gap, Part, Prepared, Update, Wait};
+pub use feed::{Commit, End, Feed, Feeds, Gap, Part, Prepared, Update, Wait};
 pub use identity::{
     Founders, NodeIdentity, Start, check_refusal, founders_batch, generation_batch, level_batch, open_node,
     read_identity, refusal_batch,

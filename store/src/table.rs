@@ -83,7 +83,14 @@ impl Table {
             rows: BTreeMap::new(),
             tombstones_from: Stamp::default(),
             next_deadline: None,
-            typed: crate::records(view, namespace, &row::rows_of(&KeyRange::all()), Overlay::new())?.next().is_some(),
+            typed: crate::records(
+                view,
+                namespace,
+                &KeyRange::prefix(Bytes::from_static(row::RESERVED)),
+                Overlay::new(),
+            )?
+            .next()
+            .is_some(),
             litter_from: None,
             size: Size::open(view, namespace, summary)?,
             gaps: Mutex::default(),
@@ -173,7 +180,7 @@ impl Table {
                 self.tombstones_from = self.tombstones_from.min(new.stamp);
             }
             self.gaps.get_mut().fill(&key);
-            self.typed |= row::is_reserved(&key);
+            self.typed |= row::is_reserved(&key) && !key.starts_with(row::MARKERS);
             if let Some(time) = new.litter(&key).filter(|time| old.and_then(|old| old.litter(&key)) != Some(*time)) {
                 let row = layout::litter_key(self.namespace, time, &key);
                 self.litter_from = self.litter_from.take().into_iter().chain([row]).min();

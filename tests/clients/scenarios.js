@@ -34,6 +34,9 @@ const actions = {
   setCounter: (key, number) => ns.setCounter(key, BigInt(number)),
   addAtOnce: (key, times) => Promise.all(Array.from({ length: Number(times) }, () => ns.add(key))),
   mark: async () => (revision = await ns.revision()),
+  putCopies: (key, value, copies) => ns.tuned({ copies: Number(copies) }).put(key, value),
+  putBack: async (key) => ns.putBack((await ns.conflicts({ key }))[0]),
+  dismiss: async (key) => ns.dismiss((await ns.conflicts({ key }))[0]),
   lease: async () => (lease = await ns.lease(4000)),
   putLeased: (key, value) => ns.put(key, value, { lease }),
   revoke: () => lease.revoke(),
@@ -57,6 +60,14 @@ const questions = {
   scan: (prefix) => ns.scan({ prefix, page: 2 }),
   add: (key, amount) => ns.add(key, BigInt(amount)),
   addToField: (key, field, amount) => ns.add(key, BigInt(amount), { field }),
+  addOnce: (key, id, amount) => ns.add(key, BigInt(amount), { id }),
+  async isCurrent(level) {
+    const tuned = ns.tuned({ freshness: String(level) === "30s" ? 30_000 : String(level) });
+    await tuned.get("none");
+    return tuned.age === 0;
+  },
+  getQuorum: async (key) => (await ns.tuned({ freshness: "quorum" }).get(key)).value,
+  losers: async () => (await ns.conflicts()).map(({ loser }) => loser.entry.value),
   async window(key) {
     const { count, endsMs } = await ns.addInWindow(key, 3_600_000);
     assert.ok(Math.abs(endsMs - Date.now() - 3_600_000) < 600_000);

@@ -75,6 +75,20 @@ class Commands:
                 return await call(ns.scan, prefix=prefix, page=2)
             case (("add" | "add_to_field"), key, *field, amount):
                 return await call(ns.add, key, int(amount), field=field[0] if field else None)
+            case "add_once", key, id, amount:
+                return await call(ns.add, key, int(amount), id=id)
+            case "is_current", level:
+                tuned = ns.tuned(freshness=30 if level == b"30s" else level.decode())
+                await call(tuned.get, "none")
+                return tuned.age == 0
+            case "get_quorum", key:
+                return (await call(ns.tuned(freshness="quorum").get, key)).value
+            case "put_copies", key, value, copies:
+                await call(ns.tuned(copies=int(copies)).put, key, value)
+            case ["losers"]:
+                return [conflict.loser.entry.value for conflict in await call(ns.conflicts)]
+            case (("put_back" | "dismiss"), key):
+                await call(getattr(ns, command), (await call(ns.conflicts, key=key))[0])
             case "set_counter", key, number:
                 await call(ns.set_counter, key, int(number))
             case "add_at_once", key, times:

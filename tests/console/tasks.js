@@ -119,6 +119,21 @@ async function edit(page, user) {
   assert.throws(() => duet("get orders config/grüße"));
 }
 
+async function putALoserBack(page, user, link) {
+  const before = page.url();
+  await page.goto(`${link.split("#")[0]}#/namespace?name=carts`);
+  await user.follow("Conflicts");
+  await user.sees("No conflicts are listed.");
+  await control("contest", "cart/9");
+  await user.sees(/cart\/9.*Lost.*node 1.*lost.*Won.*node 2.*won/s);
+  await look(page, "conflicts");
+  await user.press("Put the lost write back");
+  await user.sees("No conflicts are listed.");
+  assert.equal(duet("get carts cart/9 --freshness quorum"), "lost\n");
+  await page.goto(before);
+  await user.sees("orders", "h1");
+}
+
 async function switchWhileNodesDie(page, user) {
   const mode = () => JSON.parse(duet("-o json ns list")).namespaces.find(({ name }) => name === "orders").mode;
   const load = background("bench orders --yes --workload mixed --keys 50 --rate 200 --duration 10m");
@@ -169,7 +184,7 @@ harness.run(async (openTab) => {
   const link = await firstLine(server.stdout);
   const page = await openTab(new URL(link).origin);
   const user = person(page, device);
-  for (const task of [enter, survey, helpWithAQuota, browse, edit, switchWhileNodesDie, loseTheQuorum]) await task(page, user, link);
+  for (const task of [enter, survey, helpWithAQuota, browse, edit, putALoserBack, switchWhileNodesDie, loseTheQuorum]) await task(page, user, link);
   server.kill();
   await user.sees("No news since", FIRST);
 });

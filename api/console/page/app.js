@@ -6,6 +6,7 @@ import { h, redraw, show } from "./dom.js";
 import { keysPage } from "./keys.js";
 import { namespacePage, withNamespace } from "./namespace.js";
 import { address, failure, waiting } from "./parts.js";
+import { conflictsPage } from "./conflicts.js";
 import { switchPage } from "./switch.js";
 import { counted, list, sentence, title } from "./words.js";
 
@@ -16,6 +17,7 @@ const PAGES = {
   namespace: withNamespace(namespacePage),
   keys: withNamespace(keysPage),
   switch: withNamespace(switchPage),
+  conflicts: withNamespace(conflictsPage),
 };
 
 let open = {};

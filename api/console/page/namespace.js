@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { address, card, facts, mode, state, table } from "./parts.js";
 import { NONE, count, counted, moment, nodes, size, span } from "./words.js";
 
-const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["switch", "Switch mode"]];
+const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["conflicts", "Conflicts"], ["switch", "Switch mode"]];
 
 /** Puts the name and the tabs of a namespace above a page. Its `view` gets the namespace, and then the whole state. */
 export const withNamespace = (make) => (parameters, latest, open) => {

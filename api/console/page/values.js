@@ -33,6 +33,9 @@ function readable(value, most, inOneLine) {
   }
 }
 
+/** @type {(data: Data) => string} */
+export const excerpt = (data) => readable(bytesOf(data), ELEMENT_BYTES, true).text + (bytesOf(data).length > ELEMENT_BYTES ? "…" : "");
+
 /** @param {string} text */
 function unescaped(text) {
   const parts = text.split(/(\\x[\da-fA-F]{2}|\\.?)/).flatMap((part, at) => {

@@ -45,7 +45,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &str)] = files! {
     "" from "../page/": "index.html" "style.css" "icon.svg" "app.js" "api.js" "dom.js" "words.js" "parts.js" "cluster.js"
-        "namespace.js" "keys.js" "entry.js" "values.js" "switch.js" "timeline.js";
+        "namespace.js" "keys.js" "entry.js" "values.js" "switch.js" "timeline.js" "conflicts.js";
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
         "transport.js" "session.js" "encoding.js" "error.js";
 };

@@ -272,12 +272,12 @@ impl EtcdNamespace {
         self.free();
         let mut has_gathered = rest.only_key().is_none() && self.is_eventual();
         let mut member = if has_gathered { Box::pin(self.gather()).await } else { None };
-        let (mut deleted, mut prev_kvs) = (0, Vec::new());
+        let (mut deleted, mut prev_kvs, mut has_written) = (0, Vec::new(), false);
         loop {
             // A client must not take the error of a later part for a refusal of the whole request.
-            let failed = |status: Status| match deleted {
-                0 => status,
-                _ => Status::unknown(format!("{deleted} keys were deleted, and then: {}", status.message())),
+            let failed = |status: Status| match has_written {
+                false => status,
+                true => Status::unknown(format!("{deleted} keys were deleted, and then: {}", status.message())),
             };
             let (mut part, mut actions) = (rest.clone(), Vec::with_capacity(2));
             let mut limit = u32::MAX;
@@ -293,6 +293,8 @@ impl EtcdNamespace {
                 return Err(Status::internal("a deletion has no result"));
             };
             deleted += i64::from(keys);
+            // An eventual namespace also writes a tombstone for a key that it does not have.
+            has_written = deleted > 0 || self.is_eventual();
             if let Some(read) = done.results.pop() {
                 prev_kvs.extend(self.values_beside_writes(read, done.at.before())?);
             }

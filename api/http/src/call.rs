@@ -10,10 +10,10 @@ use std::{
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderName, Method, Uri, header},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
 };
 use bytes::Bytes;
-use duet_client::{Admin, BatchResult, CallOptions, Consistency, KeyRange, Namespace, SessionToken, limits};
+use duet_client::{Admin, Age, BatchResult, CallOptions, Consistency, KeyRange, Namespace, SessionToken, limits};
 use duet_proto::{
     Action, Op, Outcome, WayInBug,
     readable::{parse_span, quoted},
@@ -32,6 +32,7 @@ use crate::{
 };
 
 const SESSION: HeaderName = HeaderName::from_static("duet-session");
+const AGE: HeaderName = HeaderName::from_static("duet-age-ms");
 /// The most tokens in the session of a request.
 const TOKENS: usize = 256;
 /// The headers that change the meaning of a write. A route that cannot obey one refuses it.
@@ -102,12 +103,16 @@ impl Call {
         };
         headers.extend(namespace.session_token().to_string().try_into().map(|token| (SESSION, token)));
         headers.extend(idempotency::position_header(position));
+        if namespace.age() != Age::Current {
+            headers
+                .insert(AGE, namespace.age().millis().map_or(HeaderValue::from_static("unknown"), HeaderValue::from));
+        }
     }
 
     /// Runs an operation in the namespace and the session of the request.
     pub(crate) async fn run(&self, op: Op) -> Result<Outcome, Problem> {
         let has_key = idempotency::attempt(self)?.is_some() || self.headers.contains_key(idempotency::KEY);
-        match op.is_write() && has_key {
+        match op.is_write() && has_key && !op.is_idempotent() {
             true => Box::pin(idempotency::run(self, op)).await,
             false => Ok(self.namespace()?.run(op).await?.outcome),
         }
@@ -141,9 +146,11 @@ impl Call {
             timeout: Some(self.timeout()?),
             revision: self.parsed("revision")?,
             consistency,
+            freshness: self.parsed("freshness")?.unwrap_or_default(),
+            copies: self.parsed("copies")?.unwrap_or_default(),
             ..CallOptions::default()
         };
-        let namespace = self.user.client.namespace(self.name())?.with(options).separate_session(&tokens);
+        let namespace = self.user.client.namespace(self.name())?.with(options).separate_session(&tokens).track_age();
         Ok(self.namespace.get_or_init(|| namespace))
     }
 

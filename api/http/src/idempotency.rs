@@ -79,7 +79,7 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
                 let why = if op.is_conditional() {
                     "conditions need a strong namespace"
                 } else {
-                    "an addition with an Idempotency-Key needs a strong namespace"
+                    "an addition with an Idempotency-Key needs a strong namespace; give it an id instead"
                 };
                 return Err(Error::Unsupported { mode, why: why.into() }.into());
             }

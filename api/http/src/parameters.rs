@@ -35,6 +35,10 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("keys_only", Flag, "Returns each key once, without its value."),
     ("revision", Pattern("^[0-9]+$"), "Reads as of this revision. The namespace must keep a history."),
     ("local", Flag, "Lets any member of a strong namespace answer, even with old data."),
+    ("freshness", Pattern("^(default|quorum|if-possible|[0-9.]+(ms|s|m|h)?)$"), "`quorum`, `if-possible`, or the greatest age of the answer, such as `2s`."),
+    ("copies", Pattern("^[0-9]$"), "The members that must sync an eventual write, if the namespace asks for fewer."),
+    ("id", Any, "Up to 255 bytes with which an addition counts once, if it is retried within an hour."),
+    ("conflict", Pattern("^[0-9a-f]{16}$"), "The id of a conflict."),
     ("ttl", Pattern("^([0-9.]+(ms|s|m|h|d)?|never|keep)$"), "The lifetime, or `never`. A put of a plain key can also `keep` it."),
     ("window", Pattern("^[0-9.]+(ms|s|m|h|d)?$"), "A lifetime that is set only if the value has none."),
     ("lease", Pattern("^[0-9a-fA-F]{1,16}$"), "The id of a lease."),
@@ -57,6 +61,7 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
 pub(crate) const SESSION_HEADERS: &[(&str, &str)] = &[
     ("Duet-Session", "The writes that the client has made or seen. Send it with the next request."),
     ("Duet-Position", "In a strong namespace, the position for `Duet-Attempt`."),
+    ("Duet-Age-Ms", "If a read may lack recent writes, its greatest age in milliseconds, or `unknown`."),
 ];
 
 /// The headers of an answer about one value.

@@ -10,13 +10,13 @@ use crate::{
         Shape::{self, AnyJson, Bytes, Events, Number, Version},
         json,
     },
-    resources::{batch, cluster, history, keys, leases, lists, quotas, rights, switches, typed, watch},
+    resources::{batch, cluster, conflicts, history, keys, leases, lists, quotas, rights, switches, typed, watch},
     users,
 };
 
 pub(crate) const LOGIN: &str = "/v1/login";
-const READ: &str = "Duet-Session revision local";
-const WRITE: &str = "Duet-Session Idempotency-Key Duet-Attempt";
+const READ: &str = "Duet-Session revision local freshness";
+const WRITE: &str = "Duet-Session Idempotency-Key Duet-Attempt copies";
 const PAGE: &str = "limit cursor";
 const RANGE: &str = "prefix from to";
 
@@ -69,7 +69,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(PUT "/v1/ns/{namespace}/keys/{key}", keys::put, "Writes a value")
         .takes(&[WRITE, "ttl lease If-Match If-None-Match"]).body(Bytes).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(PATCH "/v1/ns/{namespace}/keys/{key}", keys::expire, "Sets the lifetime of a key of any type")
-        .takes(&["Duet-Session ttl!"]),
+        .takes(&["Duet-Session ttl! copies"]),
     route!(DELETE "/v1/ns/{namespace}/keys/{key}", keys::delete, "Deletes a key of any type")
         .takes(&[WRITE, "If-Match"]),
     route!(GET "/v1/ns/{namespace}/history/{key}", history::versions, "Lists the values of a key, the newest first")
@@ -77,7 +77,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/revision", history::revision, "Returns the present revision")
         .answers(StatusCode::OK, &[json::<history::Revision>()]),
     route!(POST "/v1/ns/{namespace}/batch", batch::run, "Runs a batch or a transaction")
-        .takes(&[WRITE]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
+        .takes(&[WRITE, "freshness"]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
     route!(GET "/v1/ns/{namespace}/watch", watch::follow, "Follows changes")
         .takes(&[RANGE, "Duet-Session Last-Event-ID key present previous"]).answers(StatusCode::OK, &[Events]),
 
@@ -89,7 +89,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(PUT "/v1/ns/{namespace}/counters/{key}", typed::put, "Sets a counter")
         .takes(&[WRITE, "ttl"]).body(Number).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(POST "/v1/ns/{namespace}/counters/{key}", typed::add, "Adds a number, or 1, and returns the sum")
-        .takes(&[WRITE, "ttl window"]).body(Number).answers(StatusCode::OK, &[Number]),
+        .takes(&[WRITE, "ttl window id"]).body(Number).answers(StatusCode::OK, &[Number]),
     route!(GET "/v1/ns/{namespace}/sets/{key}", typed::get, "Lists or counts the members, or looks for one")
         .takes(&[READ, PAGE, "member size"]).answers(StatusCode::OK, &[json::<typed::Elements>(), Bytes]),
     route!(PUT "/v1/ns/{namespace}/sets/{key}", typed::put, "Adds a member, without the right to read")
@@ -103,9 +103,17 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(PUT "/v1/ns/{namespace}/maps/{key}", typed::put, "Sets a field")
         .takes(&[WRITE, "field! ttl"]).body(Bytes).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(POST "/v1/ns/{namespace}/maps/{key}", typed::add, "Adds a number, or 1, to a field")
-        .takes(&[WRITE, "field! ttl window"]).body(Number).answers(StatusCode::OK, &[Number]),
+        .takes(&[WRITE, "field! ttl window id"]).body(Number).answers(StatusCode::OK, &[Number]),
     route!(DELETE "/v1/ns/{namespace}/maps/{key}", typed::remove, "Removes a field")
         .takes(&[WRITE, "field!"]).answers(StatusCode::OK, &[json::<typed::Removed>()]),
+
+    // Conflicts.
+    route!(GET "/v1/ns/{namespace}/conflicts", conflicts::list, "Lists the writes that have lost a conflict, the oldest first")
+        .takes(&[RANGE, "key"]).answers(StatusCode::OK, &[json::<conflicts::Conflicts>()]),
+    route!(POST "/v1/ns/{namespace}/conflicts/{key}", conflicts::put_back, "Writes the loser again, if the key still has the winner")
+        .takes(&["Duet-Session conflict! copies If-Match If-None-Match"]).answers(StatusCode::NO_CONTENT, &[Version]),
+    route!(DELETE "/v1/ns/{namespace}/conflicts/{key}", conflicts::dismiss, "Removes a conflict from the list")
+        .takes(&["conflict!"]),
 
     // Leases and locks. A repetition does no harm, with or without a key.
     route!(POST "/v1/ns/{namespace}/leases", leases::grant, "Creates a lease")

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, Subcommand};
-use duet_proto::NamespaceName;
+use duet_proto::{Freshness, NamespaceName};
 
 use super::{Escapes, parse_lifetime};
 
@@ -30,9 +30,33 @@ pub(crate) struct Ends {
     pub(crate) window: Option<Duration>,
 }
 
-/// The data that a read sees.
+/// The members that must have a write.
 #[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Writing {
+    /// Wait until so many members have the write, if an eventual namespace asks for fewer
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) copies: Option<u32>,
+}
+
+/// An addition to a counter or a field.
+#[derive(Debug, Args)]
+pub(crate) struct Addition {
+    /// Amount to add, which may be negative
+    #[arg(default_value_t = 1, allow_negative_numbers = true)]
+    pub(crate) amount: i64,
+    /// Count the addition once, however often it is repeated with this id within an hour
+    #[arg(long)]
+    pub(crate) id: Option<String>,
+    #[command(flatten)]
+    pub(crate) ends: Ends,
+}
+
+/// The data that a read sees.
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Reading {
+    /// How fresh the answer must be: quorum, if-possible, or its greatest age, such as 2s
+    #[arg(long, value_name = "LEVEL", conflicts_with_all = ["local", "at"])]
+    pub(crate) freshness: Option<Freshness>,
     /// Read from any member of a strong namespace; the answer may be out of date
     #[arg(long)]
     pub(crate) local: bool,
@@ -45,11 +69,10 @@ pub(crate) struct Reading {
 pub(crate) struct Add {
     #[command(flatten)]
     pub(crate) of: Target,
-    /// The amount, which may be negative
-    #[arg(default_value_t = 1, allow_negative_numbers = true)]
-    pub(crate) amount: i64,
     #[command(flatten)]
-    pub(crate) ends: Ends,
+    pub(crate) addition: Addition,
+    #[command(flatten)]
+    pub(crate) writing: Writing,
 }
 
 #[derive(Debug, Args)]
@@ -79,6 +102,8 @@ pub(crate) enum Set {
         new: bool,
         #[command(flatten)]
         ends: Ends,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Remove members; a missing member is not an error
     Remove {
@@ -87,6 +112,8 @@ pub(crate) enum Set {
         /// The members
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<OsString>,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Check for a member; the exit code is 4 if it is missing
     Has {
@@ -135,6 +162,8 @@ pub(crate) enum Map {
         value: OsString,
         #[command(flatten)]
         ends: Ends,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Add to the number in a field, and print the new one
     Add {
@@ -143,11 +172,10 @@ pub(crate) enum Map {
         /// The field
         #[arg(allow_negative_numbers = true)]
         field: OsString,
-        /// The amount, which may be negative
-        #[arg(default_value_t = 1, allow_negative_numbers = true)]
-        amount: i64,
         #[command(flatten)]
-        ends: Ends,
+        addition: Addition,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Print the number of fields
     Size {
@@ -163,6 +191,8 @@ pub(crate) enum Map {
         /// The fields
         #[arg(required = true, allow_negative_numbers = true)]
         fields: Vec<OsString>,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Print the value of one field, or some or all fields with their values; the exit code is 4 if one is missing
     Get {

@@ -35,7 +35,7 @@ pub(super) async fn run(client: &Client, verb: &Del, printer: Printer) -> Result
 }
 
 async fn single(client: &Client, verb: &Del, printer: Printer) -> Result<(), Failure> {
-    let namespace = open(client, &verb.namespace, false)?;
+    let namespace = verb.writing.open(client, &verb.namespace)?;
     let keys: Vec<Bytes> = verb.keys.iter().map(|key| verb.range.escapes.bytes(key)).collect::<Result<_, _>>()?;
     if verb.dry_run {
         return printer.bytes(keys.iter().map(|key| escape(key) + "\n").collect::<String>().as_bytes());
@@ -66,7 +66,7 @@ async fn range(client: &Client, verb: &Del, printer: Printer) -> Result<(), Fail
         }
     } else {
         let bar = bar(None);
-        let namespace = open(client, &verb.namespace, false)?;
+        let namespace = verb.writing.open(client, &verb.namespace)?;
         let result = delete(&namespace, keys, verb.concurrency, |_, _, _| {
             number += 1;
             bar.set_message(counted(number, "key"));

@@ -7,27 +7,28 @@ use duet_client::{Client, KeyRange, Kind, Value};
 use super::typed::list;
 use crate::{
     args::Get,
-    connection::open,
     entries::{Row, next_item},
     failure::Failure,
     output::{Printer, say},
+    reading::{aged, tell_age},
     text::{Text, escape},
 };
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result<(), Failure> {
-    let mut namespace = open(client, &verb.namespace, verb.local)?;
-    if let Some(revision) = verb.at {
-        namespace = namespace.at(revision);
-    }
+    let namespace = verb.reading.open(client, &verb.namespace)?;
     let key = verb.escapes.bytes(&verb.key)?;
-    let row = match namespace.get(key.clone()).await? {
+    let found = namespace.get(key.clone()).await?;
+    tell_age(&namespace, printer);
+    let row = match found {
         Some(Value { value, stamp }) => Row::new(key, Some(value), Some(stamp)),
         None => {
             let mut items = namespace.items(KeyRange::key(key.clone()));
             match next_item(&mut items).await? {
                 Some(item) if item.element.kind == Kind::Counter => Row::item(item),
-                Some(item) => return list(item.element.kind, key, Some(item), items, u64::MAX, printer).await,
+                Some(item) => {
+                    return list(&namespace, item.element.kind, key, Some(item), items, u64::MAX, printer).await;
+                }
                 None => {
                     let (key, namespace) = (escape(&key), &verb.namespace);
                     return Err(Failure::not_found(format!("the key {key} does not exist in namespace {namespace}")));
@@ -36,7 +37,7 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
         }
     };
     if printer.json() {
-        return printer.answer(&row, String::new);
+        return printer.answer(&aged(&namespace, &row), String::new);
     }
     let (stamp, Text(value)) = (row.version.unwrap_or_default(), row.value.or(row.counter).unwrap_or_default());
     let mut bytes = if verb.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };

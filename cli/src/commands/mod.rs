@@ -6,6 +6,7 @@ mod balance;
 mod bench;
 mod cas;
 mod completion;
+mod conflicts;
 mod continuity;
 mod del;
 mod demo;
@@ -115,6 +116,7 @@ pub(crate) async fn with_cluster(
         Command::Role(verb) => rights::role(client, verb, printer).await,
         Command::Audit(verb) => return audit::of_cluster(client, &verb, printer).await,
         Command::Timestamp(verb) => timestamp::run(client, &verb, printer).await,
+        Command::Conflicts(verb) => conflicts::run(client, &verb, printer).await,
         Command::Watch(verb) => watch::run(client, &verb, printer).await,
         Command::Lock(verb) => return lock::run(client, &verb, printer).await,
         Command::Txn(verb) => return txn::run(client, &verb, printer).await,

@@ -2,11 +2,11 @@
 
 use duet_client::Client;
 
-use crate::{args::Put, connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
+use crate::{args::Put, entries::Row, failure::Failure, output::Printer, prompt::value};
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Put, printer: Printer) -> Result<(), Failure> {
-    let namespace = open(client, &verb.namespace, false)?;
+    let namespace = verb.writing.open(client, &verb.namespace)?;
     let key = verb.escapes.bytes(&verb.key)?;
     let value = value(&verb.value, verb.escapes).await?;
     let stamp = match verb.ttl {

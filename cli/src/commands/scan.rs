@@ -5,19 +5,16 @@ use duet_proto::limits;
 
 use crate::{
     args::Scan,
-    connection::open,
     entries::{Listing, crossing},
     failure::Failure,
     output::{Printer, say},
+    reading::{aged, tell_age},
     text::escape,
 };
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Result<(), Failure> {
-    let mut namespace = open(client, &verb.namespace, verb.local)?;
-    if let Some(revision) = verb.at {
-        namespace = namespace.at(revision);
-    }
+    let namespace = verb.reading.open(client, &verb.namespace)?;
     let page = u32::try_from(verb.limit.saturating_add(1)).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
     let mut entries = Listing::new(&namespace, verb.range.resolve()?, page, verb.keys_only);
     let (mut rows, mut shown, mut more) = (Vec::new(), 0, false);
@@ -48,8 +45,9 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
             lines.clear();
         }
     }
+    tell_age(&namespace, printer);
     if printer.json() {
-        return printer.answer(&serde_json::json!({ "entries": rows, "more": more }), String::new);
+        return printer.answer(&aged(&namespace, serde_json::json!({ "entries": rows, "more": more })), String::new);
     }
     printer.bytes(lines.as_bytes())?;
     if more {

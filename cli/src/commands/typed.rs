@@ -8,12 +8,12 @@ use duet_proto::TypedAction;
 use serde_json::json;
 
 use crate::{
-    args::{Add, Ends, Expire, Map, Reading, Set, Target},
-    connection::open,
+    args::{Add, Addition, Ends, Expire, Map, Set, Target},
     entries::Row,
     failure::Failure,
     output::{Printer, say},
     prompt,
+    reading::{aged, tell_age},
     text::{Text, escape},
 };
 
@@ -30,13 +30,13 @@ struct Value<'a> {
 
 /// Runs `duet add`.
 pub(super) async fn add(client: &Client, verb: &Add, printer: Printer) -> Result<(), Failure> {
-    let value = Value::open(client, &verb.of, None, printer)?;
-    value.add(Element::counter(value.key.clone()), verb.amount, verb.ends).await
+    let value = Value::new(verb.writing.open(client, &verb.of.namespace)?, &verb.of, printer)?;
+    value.add(Element::counter(value.key.clone()), &verb.addition).await
 }
 
 /// Runs `duet expire`.
 pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> Result<(), Failure> {
-    let Value { namespace, key, .. } = Value::open(client, &verb.of, None, printer)?;
+    let Value { namespace, key, .. } = Value::new(client.namespace(verb.of.namespace.as_str())?, &verb.of, printer)?;
     if !namespace.expire(key.clone(), verb.time).await? {
         return Err(Failure::not_found(format!(
             "the key {} does not exist in namespace {}",
@@ -49,12 +49,18 @@ pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> 
 
 /// Runs `duet set`.
 pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result<(), Failure> {
-    let reading = if let Set::Has { reading, .. } | Set::Size { reading, .. } | Set::List { reading, .. } = verb {
-        Some(*reading)
-    } else {
-        None
+    let namespace = match verb {
+        Set::Has { of, reading, .. } | Set::Size { of, reading } | Set::List { of, reading, .. } => {
+            reading.open(client, &of.namespace)?
+        }
+        Set::Add { of, writing, .. } | Set::Remove { of, writing, .. } => writing.open(client, &of.namespace)?,
     };
-    let value = Value::open(client, verb.target(), reading, printer)?;
+    let done = run_set(Value::new(namespace.clone(), verb.target(), printer)?, verb, printer).await;
+    tell_age(&namespace, printer);
+    done
+}
+
+async fn run_set(value: Value<'_>, verb: &Set, printer: Printer) -> Result<(), Failure> {
     let set = value.namespace.set(value.key.clone());
     match verb {
         Set::Add { members, ends, new, .. } => {
@@ -87,34 +93,44 @@ pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result
             if !set.contains(member.name.clone()).await? {
                 return Err(value.lacks("member", &member.name));
             }
-            printer.answer(&Row::element(member, None, None), String::new)
+            printer.answer(&aged(&value.namespace, Row::element(member, None, None)), String::new)
         }
         Set::List { after, limit, .. } => {
             let mut members = set.members().page(limit.saturating_add(1).min(limits::SCAN_ENTRIES.into()) as u32);
             if let Some(after) = after {
                 members = members.after(&value.element(Kind::Set, after)?);
             }
-            list(Kind::Set, value.key, None, members, *limit, printer).await
+            list(&value.namespace, Kind::Set, value.key, None, members, *limit, printer).await
         }
     }
 }
 
 /// Runs `duet map`.
 pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result<(), Failure> {
-    let reading = if let Map::Get { reading, .. } | Map::Size { reading, .. } = verb { Some(*reading) } else { None };
-    let value = Value::open(client, verb.target(), reading, printer)?;
+    let namespace = match verb {
+        Map::Get { of, reading, .. } | Map::Size { of, reading } => reading.open(client, &of.namespace)?,
+        Map::Set { of, writing, .. } | Map::Add { of, writing, .. } | Map::Remove { of, writing, .. } => {
+            writing.open(client, &of.namespace)?
+        }
+    };
+    let done = run_map(Value::new(namespace.clone(), verb.target(), printer)?, verb, printer).await;
+    tell_age(&namespace, printer);
+    done
+}
+
+async fn run_map(value: Value<'_>, verb: &Map, printer: Printer) -> Result<(), Failure> {
     let map = value.namespace.map(value.key.clone());
     match verb {
-        Map::Set { of, field, value: text, ends } => {
+        Map::Set { of, field, value: text, ends, .. } => {
             let (field, text) = (value.element(Kind::Map, field)?, prompt::value(text, of.escapes).await?);
             let stamp = value.write([TypedAction::Put(field.clone(), text)], Some(*ends)).await?.stamp;
             printer.answer(&Row::element(field, None, Some(stamp)), String::new)
         }
-        Map::Add { field, amount, ends, .. } => value.add(value.element(Kind::Map, field)?, *amount, *ends).await,
+        Map::Add { field, addition, .. } => value.add(value.element(Kind::Map, field)?, addition).await,
         Map::Size { .. } => value.print_size(map.size().await?),
         Map::Remove { fields, .. } => value.remove(Kind::Map, fields).await,
         Map::Get { fields, .. } if fields.is_empty() => {
-            list(Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
+            list(&value.namespace, Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
         }
         Map::Get { fields, .. } => {
             let fields = value.elements(Kind::Map, fields)?;
@@ -128,7 +144,9 @@ pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result
                 [Row { field_value: Some(Text(text)), .. }] if !printer.json() => {
                     printer.bytes(&[&text[..], b"\n"].concat())
                 }
-                _ => printer.answer(&listed(Kind::Map, value.key, &rows, false), || rows.iter().map(line).collect()),
+                _ => printer.answer(&aged(&value.namespace, listed(Kind::Map, value.key, &rows, false)), || {
+                    rows.iter().map(line).collect()
+                }),
             }
         }
     }
@@ -136,6 +154,7 @@ pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result
 
 /// Prints up to `limit` elements of a set or a map. The first one may have been read already.
 pub(super) async fn list(
+    namespace: &Namespace,
     kind: Kind,
     key: Bytes,
     mut first: Option<Item>,
@@ -166,7 +185,7 @@ pub(super) async fn list(
             return Ok(());
         }
     }
-    printer.answer(&listed(kind, key, &rows, more), || lines)?;
+    printer.answer(&aged(namespace, listed(kind, key, &rows, more)), || lines)?;
     if more && !printer.json() {
         say(format!("there are more members; only the first {limit} are shown (--limit, --after)"));
     }
@@ -182,16 +201,7 @@ fn line(row: &Row) -> String {
 }
 
 impl<'a> Value<'a> {
-    fn open(
-        client: &Client,
-        of: &'a Target,
-        reading: Option<Reading>,
-        printer: Printer,
-    ) -> Result<Value<'a>, Failure> {
-        let mut namespace = open(client, &of.namespace, reading.is_some_and(|reading| reading.local))?;
-        if let Some(revision) = reading.and_then(|reading| reading.at) {
-            namespace = namespace.at(revision);
-        }
+    fn new(namespace: Namespace, of: &'a Target, printer: Printer) -> Result<Value<'a>, Failure> {
         Ok(Value { namespace, key: of.escapes.bytes(&of.key)?, of, printer })
     }
 
@@ -204,7 +214,9 @@ impl<'a> Value<'a> {
     }
 
     fn print_size(&self, size: u64) -> Result<(), Failure> {
-        self.printer.answer(&json!({ "key": Text(self.key.clone()), "size": size }), || size.to_string())
+        self.printer.answer(&aged(&self.namespace, json!({ "key": Text(self.key.clone()), "size": size })), || {
+            size.to_string()
+        })
     }
 
     fn lacks(&self, what: &str, name: &[u8]) -> Failure {
@@ -230,8 +242,9 @@ impl<'a> Value<'a> {
         }
     }
 
-    async fn add(&self, element: Element, amount: i64, ends: Ends) -> Result<(), Failure> {
-        let batch = self.batch([TypedAction::Add(element.clone(), amount)], Some(ends));
+    async fn add(&self, element: Element, Addition { amount, id, ends }: &Addition) -> Result<(), Failure> {
+        let batch =
+            self.batch([TypedAction::addition(element.clone(), *amount, id.clone().map(Bytes::from))], Some(*ends));
         let done = batch.typed(TypedAction::Get(element.clone())).run().await?;
         let expires_ms = match done.results.last() {
             Some(ActionResult::Read { attributes, .. }) => {

@@ -20,7 +20,7 @@ import { Entry } from "./encoding.js";
  *   | { put: { key: Data, value: Data, ttl?: number, lease?: string } }
  *   | { delete: { key: Data } }
  *   | { delete_prefix: { prefix: Data } }
- *   | { add: { key: Data, field?: Data, amount: number | bigint } }
+ *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }
  *   | { get_counter: { key: Data } }
  *   | { add_member: { key: Data, member: Data } }
  *   | { remove_member: { key: Data, member: Data } }

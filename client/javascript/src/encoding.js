@@ -61,6 +61,21 @@ export function entryOf(key, { headers, body }) {
   return new Entry({ key, value: body, version: etag?.split('"')[1], revision, lease, writes, written_ms, expires_ms });
 }
 
+/** @typedef {{ entry: Entry, deleted: boolean, truncated: boolean, node: number }} ConflictWrite */
+/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
+
+/**
+ * Reads two writes of one key, of which neither had seen the other.
+ * @param {Pick<Conflict, "id" | "cause"> & { key: Text } & Record<"loser" | "winner", Row & { node: number, truncated: boolean }>} found
+ * @returns {Conflict}
+ */
+export function conflictOf({ id, key, cause, ...sides }) {
+  const [loser, winner] = [sides.loser, sides.winner].map(({ node, truncated, ...row }) => {
+    return { entry: new Entry(row), deleted: row.value === undefined && !row.type, truncated, node };
+  });
+  return { id, key: data(key), cause, loser, winner };
+}
+
 /** @type {(value: Data) => Uint8Array} */
 export const bytes = (value) => {
   if (typeof value === "string") return new TextEncoder().encode(value);

@@ -11,6 +11,8 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./batch.js").Condition} Condition */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
+/** @typedef {import("./encoding.js").Conflict} Conflict */
 /** @typedef {import("./encoding.js").Data} Data */
+/** @typedef {import("./namespace.js").Tuning} Tuning */
 /** @typedef {import("./transport.js").Options} Options */
 /** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -1,11 +1,11 @@
 import { batchResult } from "./batch.js";
-import { Entry, bytes, checked, data, encodeJson, entryOf, span, text } from "./encoding.js";
+import { Entry, bytes, checked, conflictOf, data, encodeJson, entryOf, span, text } from "./encoding.js";
 import { ignoring } from "./error.js";
 import { Lease, Lock } from "./lease.js";
 import { Watch } from "./watch.js";
 
 /** @import { Condition, Step } from "./batch.js" */
-/** @import { Data, Query, Row } from "./encoding.js" */
+/** @import { Conflict, Data, Query, Row } from "./encoding.js" */
 /** @import { LockOptions } from "./lease.js" */
 /** @import { Session } from "./session.js" */
 /** @import { Request, Transport } from "./transport.js" */
@@ -13,19 +13,24 @@ import { Watch } from "./watch.js";
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
+/** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
 
 /** The data of a namespace. It reads its own writes, through every node and in both modes. */
 export class Namespace {
   #transport;
   #path;
   #session;
+  #tuning;
+  #age = 0;
 
   /**
    * @param {Transport} transport
    * @param {string} path
    * @param {Session} session
+   * @param {Tuning} tuning
    */
-  constructor(transport, path, session) {
+  constructor(transport, path, session, tuning = {}) {
+    this.#tuning = tuning;
     this.#transport = transport;
     this.#path = path;
     this.#session = session;
@@ -41,7 +46,20 @@ export class Namespace {
    * @param {string} session
    */
   resume(session) {
-    return new Namespace(this.#transport, this.#path, this.#session.separate(session));
+    return new Namespace(this.#transport, this.#path, this.#session.separate(session), this.#tuning);
+  }
+
+  /**
+   * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members.
+   * @param {Tuning} tuning
+   */
+  tuned(tuning = {}) {
+    return new Namespace(this.#transport, this.#path, this.#session, checked(tuning, "freshness", "copies"));
+  }
+
+  /** The greatest age of this handle's answers so far: 0 if all were current, and `Infinity` if one age was unknown. */
+  get age() {
+    return this.#age;
   }
 
   /**
@@ -117,15 +135,16 @@ export class Namespace {
   }
 
   /**
-   * Adds to a counter, or to a field of a map. Returns the sum.
+   * Adds to a counter, or to a field of a map. Returns the sum. With an `id`, a retry within an hour is safe in both modes.
    * @param {Data} key
    * @param {number | bigint} amount
-   * @param {{ field?: Data, ttl?: number }} options
+   * @param {{ field?: Data, ttl?: number, id?: Data }} options
    */
   async add(key, amount = 1, options = {}) {
-    const { field, ttl } = checked(options, "field", "ttl");
+    const { field, ttl, id } = checked(options, "field", "ttl", "id");
+    const repeat = id === undefined ? "numbered" : "idempotent";
     const path = field === undefined ? "counters/" : "maps/";
-    return BigInt(text((await this.#send("POST", path, { key, field, ttl: span(ttl) }, { body: String(amount) })).body));
+    return BigInt(text((await this.#send("POST", path, { key, field, id, ttl: span(ttl) }, { body: String(amount), repeat })).body));
   }
 
   /**
@@ -272,6 +291,34 @@ export class Namespace {
   }
 
   /**
+   * Lists the writes that have lost a conflict, the oldest first.
+   * @param {Range & { key?: Data }} keys
+   * @returns {Promise<Conflict[]>}
+   */
+  async conflicts(keys = {}) {
+    return (await this.#json("GET", "conflicts", keys)).conflicts.map(conflictOf);
+  }
+
+  /**
+   * Writes the loser again, and returns its version. Unless the key has the winner or `ifVersion`, it throws `compare_failed`.
+   * @param {Conflict} conflict
+   * @param {{ ifVersion?: string }} options
+   */
+  async putBack({ key, id }, options = {}) {
+    const { ifVersion } = checked(options, "ifVersion");
+    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"` };
+    return entryOf(key, await this.#send("POST", "conflicts/", { key, conflict: id }, { headers, repeat: "never" })).version;
+  }
+
+  /**
+   * Removes a conflict from the list.
+   * @param {Conflict} conflict
+   */
+  async dismiss({ key, id }) {
+    await this.#send("DELETE", "conflicts/", { key, conflict: id, copies: null }, { repeat: "always" }).catch(ignoring("not_found"));
+  }
+
+  /**
    * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
    * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options
    */
@@ -310,7 +357,11 @@ export class Namespace {
    */
   #send(method, path, query, more = {}) {
     const repeat = method === "GET" ? "always" : "numbered";
-    return this.#transport.send({ method, path: `${this.#path}/${path}`, query, session: this.#session, repeat, ...more });
+    const reads = path === "batch" || (method === "GET" && /^(keys|elements|counters|sets|maps)/.test(path));
+    const tuning = { freshness: reads ? span(this.#tuning.freshness) : null, copies: method === "GET" ? null : this.#tuning.copies };
+    /** @type {Request["onAnswer"]} */
+    const onAnswer = ({ headers }) => (this.#age = Math.max(this.#age, Number(headers.get("duet-age-ms")?.replace("unknown", "Infinity") ?? 0)));
+    return this.#transport.send({ method, path: `${this.#path}/${path}`, query: { ...tuning, ...query }, session: this.#session, repeat, onAnswer, ...more });
   }
 
   /**

@@ -23,11 +23,12 @@ import { DuetError, isPassing, problem } from "./error.js";
  * @property {Record<string, string | false | undefined>} [headers]
  * @property {Data} [body]
  * @property {Session} [session]
- * @property {"always" | "numbered" | "never"} [repeat] Whether it is sent again after it may have run. Default: only a GET.
+ * @property {"always" | "numbered" | "idempotent" | "never"} [repeat] Whether it is sent again after it may have run. Default: only a GET.
  * @property {number} [timeout]
  * @property {number} [wait] The time for which the server may hold it.
  * @property {boolean} [streams] Whether the caller reads the body.
  * @property {AbortSignal} [signal]
+ * @property {(answer: Answer) => void} [onAnswer] Gets each answer, also that with an error.
  */
 
 /** @typedef {{ status: number, headers: Headers, body: Uint8Array, stream: ReadableStream<Uint8Array> | null }} Answer */
@@ -113,6 +114,7 @@ export class Transport {
       const [node, shown] = [this.#current, session?.tokens ?? []];
       const headers = { ...request.headers, "duet-session": shown.join(), ...(position && session?.writes.headers(number, position)) };
       const { answer, error } = await this.#attempt(this.#addresses[node], { ...request, headers }, Math.min(timeout / 3, 60_000));
+      if (answer) request.onAnswer?.(answer);
       // After `epoch_changed`, no copy has run. After `session_expired`, only this copy is known not to have.
       const isOutdated = position && (error?.code === "epoch_changed" || (error?.code === "session_expired" && !mayHaveRun));
       if (session && answer) {
@@ -125,7 +127,7 @@ export class Transport {
       mayHaveRun ||= error.kind === "unknown" && repeat !== "always";
       const backoff = round < this.#addresses.length ? 0 : Math.min(500, 10 * 2 ** round) * (0.5 + Math.random() / 2);
       const delay = answer?.status === 429 ? 1000 * Number(answer.headers.get("retry-after")) : backoff;
-      const isSafe = !mayHaveRun || (position && error.code !== "session_expired");
+      const isSafe = !mayHaveRun || repeat === "idempotent" || (position && error.code !== "session_expired");
       if (!isPassing(error) || !isSafe || performance.now() + delay >= deadline) throw finalError(error, mayHaveRun);
       if (delay) await pause(delay);
     }

@@ -65,6 +65,7 @@ export type Step = {
         key: Data;
         field?: Data;
         amount: number | bigint;
+        id?: Data;
     };
 } | {
     get_counter: {
@@ -133,7 +134,7 @@ export type BatchResult = {
  *   | { put: { key: Data, value: Data, ttl?: number, lease?: string } }
  *   | { delete: { key: Data } }
  *   | { delete_prefix: { prefix: Data } }
- *   | { add: { key: Data, field?: Data, amount: number | bigint } }
+ *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }
  *   | { get_counter: { key: Data } }
  *   | { add_member: { key: Data, member: Data } }
  *   | { remove_member: { key: Data, member: Data } }

@@ -69,6 +69,32 @@ export declare function entryOf(key: Data, { headers, body }: {
     headers: Headers;
     body: Uint8Array;
 }): Entry;
+export type ConflictWrite = {
+    entry: Entry;
+    deleted: boolean;
+    truncated: boolean;
+    node: number;
+};
+export type Conflict = {
+    id: string;
+    key: Data;
+    cause: "concurrent" | "late" | "two_types";
+    loser: ConflictWrite;
+    winner: ConflictWrite;
+};
+/** @typedef {{ entry: Entry, deleted: boolean, truncated: boolean, node: number }} ConflictWrite */
+/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
+/**
+ * Reads two writes of one key, of which neither had seen the other.
+ * @param {Pick<Conflict, "id" | "cause"> & { key: Text } & Record<"loser" | "winner", Row & { node: number, truncated: boolean }>} found
+ * @returns {Conflict}
+ */
+export declare function conflictOf({ id, key, cause, ...sides }: Pick<Conflict, "id" | "cause"> & {
+    key: Text;
+} & Record<"loser" | "winner", Row & {
+    node: number;
+    truncated: boolean;
+}>): Conflict;
 /** @type {(value: Data) => Uint8Array} */
 export declare const bytes: (value: Data) => Uint8Array;
 /** @type {(value: Uint8Array) => string} */

@@ -8,13 +8,17 @@ export type BatchResult = import("./batch.js").BatchResult;
 export type Condition = import("./batch.js").Condition;
 export type Step = import("./batch.js").Step;
 export type Mode = import("./client.js").Mode;
+export type Conflict = import("./encoding.js").Conflict;
 export type Data = import("./encoding.js").Data;
+export type Tuning = import("./namespace.js").Tuning;
 export type Options = import("./transport.js").Options;
 export type WatchEvent = import("./watch.js").WatchEvent;
 /** @typedef {import("./batch.js").BatchResult} BatchResult */
 /** @typedef {import("./batch.js").Condition} Condition */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
+/** @typedef {import("./encoding.js").Conflict} Conflict */
 /** @typedef {import("./encoding.js").Data} Data */
+/** @typedef {import("./namespace.js").Tuning} Tuning */
 /** @typedef {import("./transport.js").Options} Options */
 /** @typedef {import("./watch.js").WatchEvent} WatchEvent */

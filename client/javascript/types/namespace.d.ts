@@ -2,7 +2,7 @@ import { Entry } from "./encoding.js";
 import { Lease, Lock } from "./lease.js";
 import { Watch } from "./watch.js";
 import type { Condition, Step } from "./batch.js";
-import type { Data } from "./encoding.js";
+import type { Conflict, Data } from "./encoding.js";
 import type { LockOptions } from "./lease.js";
 import type { Session } from "./session.js";
 import type { Transport } from "./transport.js";
@@ -19,14 +19,19 @@ export type Paging = {
     keysOnly?: boolean;
     page?: number;
 };
+export type Tuning = {
+    freshness?: number | "default" | "quorum" | "if-possible";
+    copies?: number;
+};
 /** @import { Condition, Step } from "./batch.js" */
-/** @import { Data, Query, Row } from "./encoding.js" */
+/** @import { Conflict, Data, Query, Row } from "./encoding.js" */
 /** @import { LockOptions } from "./lease.js" */
 /** @import { Session } from "./session.js" */
 /** @import { Request, Transport } from "./transport.js" */
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
+/** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
 /** The data of a namespace. It reads its own writes, through every node and in both modes. */
 export declare class Namespace {
     #private;
@@ -34,8 +39,9 @@ export declare class Namespace {
      * @param {Transport} transport
      * @param {string} path
      * @param {Session} session
+     * @param {Tuning} tuning
      */
-    constructor(transport: Transport, path: string, session: Session);
+    constructor(transport: Transport, path: string, session: Session, tuning?: Tuning);
     /** The session as text, for a cookie or another process. */
     get session(): string;
     /**
@@ -43,6 +49,13 @@ export declare class Namespace {
      * @param {string} session
      */
     resume(session: string): Namespace;
+    /**
+     * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members.
+     * @param {Tuning} tuning
+     */
+    tuned(tuning?: Tuning): Namespace;
+    /** The greatest age of this handle's answers so far: 0 if all were current, and `Infinity` if one age was unknown. */
+    get age(): number;
     /**
      * Reads a key. If it still has the version of `known`, its value is not transferred again.
      * @param {Data} key
@@ -98,14 +111,15 @@ export declare class Namespace {
     /** Returns the present revision of a strong namespace. */
     revision(): Promise<bigint>;
     /**
-     * Adds to a counter, or to a field of a map. Returns the sum.
+     * Adds to a counter, or to a field of a map. Returns the sum. With an `id`, a retry within an hour is safe in both modes.
      * @param {Data} key
      * @param {number | bigint} amount
-     * @param {{ field?: Data, ttl?: number }} options
+     * @param {{ field?: Data, ttl?: number, id?: Data }} options
      */
     add(key: Data, amount?: number | bigint, options?: {
         field?: Data;
         ttl?: number;
+        id?: Data;
     }): Promise<bigint>;
     /**
      * Counts an event of a time window, as a rate limiter does. The first event begins the window.
@@ -209,6 +223,27 @@ export declare class Namespace {
      * @param {Step[]} otherwise
      */
     transaction(conditions: Condition[], then: Step[], otherwise?: Step[]): Promise<import("./batch.js").BatchResult>;
+    /**
+     * Lists the writes that have lost a conflict, the oldest first.
+     * @param {Range & { key?: Data }} keys
+     * @returns {Promise<Conflict[]>}
+     */
+    conflicts(keys?: Range & {
+        key?: Data;
+    }): Promise<Conflict[]>;
+    /**
+     * Writes the loser again, and returns its version. Unless the key has the winner or `ifVersion`, it throws `compare_failed`.
+     * @param {Conflict} conflict
+     * @param {{ ifVersion?: string }} options
+     */
+    putBack({ key, id }: Conflict, options?: {
+        ifVersion?: string;
+    }): Promise<string>;
+    /**
+     * Removes a conflict from the list.
+     * @param {Conflict} conflict
+     */
+    dismiss({ key, id }: Conflict): Promise<void>;
     /**
      * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
      * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options

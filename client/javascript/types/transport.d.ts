@@ -26,7 +26,7 @@ export type Request = {
     /**
      * Whether it is sent again after it may have run. Default: only a GET.
      */
-    repeat?: "always" | "numbered" | "never";
+    repeat?: "always" | "numbered" | "idempotent" | "never";
     timeout?: number;
     /**
      * The time for which the server may hold it.
@@ -37,6 +37,10 @@ export type Request = {
      */
     streams?: boolean;
     signal?: AbortSignal;
+    /**
+     * Gets each answer, also that with an error.
+     */
+    onAnswer?: (answer: Answer) => void;
 };
 export type Answer = {
     status: number;

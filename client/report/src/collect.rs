@@ -66,8 +66,13 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
             async move { (node, client.ask(node, request).await) }
         }))
     };
-    let (snapshots, links, problems, nodes) =
-        tokio::join!(ask(Request::LastSnapshot), ask(Request::Peers), ask(Request::Problems), ask(Request::Nodes));
+    let (conflicts, snapshots, links, problems, nodes) = tokio::join!(
+        ask(Request::ConflictCounts),
+        ask(Request::LastSnapshot),
+        ask(Request::Peers),
+        ask(Request::Problems),
+        ask(Request::Nodes)
+    );
     let nodes = nodes
         .into_iter()
         .filter_map(|(_, answer)| if let Ok(Response::Nodes(nodes)) = answer { Some(nodes) } else { None });
@@ -80,6 +85,11 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
     let mut report = Report::new(&topology, &answers);
     report.add_links(&links.collect());
     report.add_nodes(&nodes.unwrap_or_default());
+    report.add_conflicts(
+        conflicts.into_iter().flat_map(|(_, answer)| {
+            if let Ok(Response::ConflictCounts(counts)) = answer { counts } else { Vec::new() }
+        }),
+    );
     report.add_usage(&usage?, &storage?);
     for (node, answer) in problems {
         if let Ok(Response::Problems(problems)) = answer {
@@ -158,6 +168,10 @@ pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[No
     }
     if (info.namespace.mode, to) == (Mode::Strong, Mode::Eventual) {
         plan.notes.extend(crate::costs::costs(client, name).await);
+    }
+    if info.namespace.mode != to {
+        let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node).collect();
+        plan.notes.extend(crate::advice::advice(client, &info.namespace, up).await);
     }
     Ok(plan)
 }

@@ -11,6 +11,7 @@
 
 #![allow(missing_docs, reason = "docs/command-line.md describes the fields of the documents")]
 
+mod advice;
 pub mod balance;
 pub mod collect;
 pub mod costs;

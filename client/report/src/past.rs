@@ -97,14 +97,10 @@ impl Owed {
         Owed { node: *node, epoch: epoch.0 }
     }
 
-    /// Says in one line which member it is, and until when a namespace of this mode waits for it.
-    pub fn line(&self, mode: Mode) -> String {
+    /// Says in one line which member it is.
+    pub fn line(&self) -> String {
         let Owed { node, epoch } = self;
-        let until = match mode {
-            Mode::Strong => "until then, tombstones are kept",
-            Mode::Eventual => "they are merged when the namespace is strong again; until then, tombstones are kept",
-        };
-        format!("node {node} may still have late writes of epoch {epoch}; {until}")
+        format!("node {node} may still have late writes of epoch {epoch}; until they arrive, tombstones are kept")
     }
 }
 
@@ -181,7 +177,7 @@ pub fn render(info: &SwitchInfo) -> String {
         text += &format!("\nepoch {} began with {keys} keys, digest {}\n", info.namespace.epoch, &digest[..8]);
     }
     for owed in info.owed.iter().map(Owed::of) {
-        text += &format!("{}\n", owed.line(info.namespace.mode));
+        text += &format!("{}\n", owed.line());
     }
     if info.history.is_empty() {
         return text;

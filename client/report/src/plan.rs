@@ -186,10 +186,10 @@ impl Plan {
                 nodes(&self.without)
             ));
         }
-        let lost: u64 = look.eventual().map(|(_, e)| e.counters.conflicts_lost).sum();
+        let lost: u64 = look.eventual().map(|(_, e)| e.counters.conflicts_won + e.counters.conflicts_lost).sum();
         if lost > 0 {
             self.notes.push(format!(
-                "since the nodes started, {} received writes were replaced by later ones; the switch merges the \
+                "since the nodes started, they have found {} writes that lost a conflict; the switch merges the \
                  remaining writes by the same rule: the later stamp wins",
                 count(lost)
             ));

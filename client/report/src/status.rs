@@ -7,6 +7,7 @@
 
 mod behind;
 mod certificates;
+mod conflicts;
 mod eventual;
 mod links;
 mod quotas;
@@ -47,6 +48,8 @@ pub struct Report {
     pub zones: Vec<ZoneRow>,
     /// The time at which the last complete snapshot began, in milliseconds since 1970.
     pub last_snapshot_ms: Option<u64>,
+    /// The number of listed conflicts in each namespace that has some.
+    pub conflicts: BTreeMap<String, u64>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
@@ -205,6 +208,7 @@ impl Report {
             namespaces,
             zones: Vec::new(),
             last_snapshot_ms: None,
+            conflicts: BTreeMap::new(),
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,
@@ -229,7 +233,7 @@ impl Report {
                 self.notes.push(format!("namespace {} is being switched to {}: {line}", row.name, progress.to));
             }
             for owed in &row.owed {
-                self.notes.push(format!("namespace {}: {}", row.name, owed.line(row.mode)));
+                self.notes.push(format!("namespace {}: {}", row.name, owed.line()));
             }
         }
     }

@@ -89,7 +89,7 @@ pub fn stamp(hlc: u64) -> Stamp {
 }
 
 pub fn meta(position: u64) -> Meta {
-    Meta { epoch: Epoch(1), position, leader: None, token: None }
+    Meta { age: Default::default(), epoch: Epoch(1), position, leader: None, token: None }
 }
 
 pub fn written(position: u64) -> Act {
@@ -285,6 +285,8 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 | Request::Problems
                 | Request::Nodes
                 | Request::LastSnapshot
+                | Request::ConflictCounts
+                | Request::RecentRequests { .. }
                 | Request::Status
                 | Request::Upgrade
                 | Request::Certificates

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, BatchWork, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId, Outcome,
-    Record, Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
+    Action, ActionResult, BatchResult, BatchWork, Condition, EpochId, Error, Expect, Hlc, KeyRange, Lifetime, Mode,
+    NodeId, Outcome, Record, Resource, Stamp, StampWindow, Test, TypedAction, limits, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -119,6 +119,23 @@ pub(super) fn run(
         }
     }
     Ok(Ok((stamp, Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results }))))
+}
+
+/// Runs a batch of one condition and one action. The copy of this member decides the condition.
+pub(super) fn run_if(
+    writer: &mut Writer<'_, '_>,
+    actions: &[Action],
+    window: StampWindow,
+) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
+    let [Action::If { conditions, then: 1, .. }, action, ..] = actions else { return Ok(Err(unsupported())) };
+    let [Condition { range, test: Test::State(expect) }] = &conditions[..] else { return Ok(Err(unsupported())) };
+    match live(writer.step, range, (1, usize::MAX)).map(|(found, _)| found.first().map(|(_, record)| record.stamp)) {
+        Ok(found) if *expect == found.into() || *expect == Expect::Present && found.is_some() => {
+            run(writer, vec![action.clone()], window)
+        }
+        Ok(found) => Ok(Err(Error::CompareFailed { found })),
+        Err(error) => Ok(Err(error)),
+    }
 }
 
 /// Deletes the plain and the typed values of a range. `stamp` becomes that of the last change.

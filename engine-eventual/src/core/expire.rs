@@ -46,7 +46,7 @@ fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Resul
             let mut end = Some(record.ended(key));
             planted_bug!(step.state.config, EndWithoutTombstone, end = None);
             step.registers.replace(&mut step.state.meta, key, Some(&record), end);
-            step.registers.note_end(deadline_ms);
+            step.registers.note_end(key, record.stamp, deadline_ms);
             if let Some(update) = step.registers.updates.last_mut().filter(|_| !row::is_reserved(key)) {
                 update.expired = true;
             }

@@ -15,7 +15,7 @@ use duet_store::{ReadError, StoreError, View, read_record};
 
 use super::{Replica, Step, peers::Peer, serve};
 use crate::{
-    Frontier,
+    Frontier, marker,
     rows::{Beyond, CopyState, next_beyond},
     stash,
 };
@@ -157,6 +157,10 @@ pub(super) fn stash(step: &mut Step<'_>, beyond: &Frontier, from: Stamp) -> Resu
         let stamp = Stamp { epoch, hlc, node };
         if bytes >= step.state.config.chunk_bytes {
             return Ok(Some(stamp));
+        }
+        // Its late write has reached a majority, and so the base, or still waits on the disk of its member.
+        if marker::subject(&key).is_some() {
+            continue;
         }
         match read_record(step.cx.view, id.0, &key) {
             Ok(Some(record)) if record.stamp == stamp => {

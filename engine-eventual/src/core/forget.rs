@@ -6,7 +6,7 @@ use duet_proto::{Stamp, planted_bug};
 use duet_store::{ReadError, StoreError};
 
 use super::{Refused, Step, fence::refused};
-use crate::{Frontier, rows::CopyState};
+use crate::{Frontier, marker, rows::CopyState};
 
 /// The shortest time between two computations of the horizon for trimming, in milliseconds.
 const TRIM_MS: u64 = 10;
@@ -31,9 +31,10 @@ impl Tombstones {
         planted_bug!(step.state.config, ForgetByAge, by_age = true);
         let mut seen =
             step.registers.table.tombstones(step.cx.view, Stamp::default(), step.state.config.forget_rows)?;
-        seen.retain(|(stamp, _)| match by_age {
+        seen.retain(|(stamp, key)| match by_age {
             true => stamp.hlc.millis() < step.cx.clock.now_ms().saturating_sub(500),
-            false => stamp.epoch < step.state.epoch || horizon.includes(*stamp),
+            false if stamp.epoch == step.state.epoch => horizon.includes(*stamp),
+            false => marker_of(step, key, *stamp).is_none_or(|marker| horizon.includes(marker)),
         });
         // Later tombstones are beyond this horizon.
         self.settled = (seen.is_empty() && !by_age).then_some(horizon);
@@ -82,7 +83,9 @@ fn forget_one(step: &mut Step<'_>, stamp: Stamp, key: &Bytes) -> Result<bool, St
             step.registers.replace(&mut step.state.meta, key, Some(&record), None);
             step.state.counters.forgotten += 1;
             planted_bug!(step.state.config, ForgetByAge, return Ok(true));
-            if stamp.epoch == step.state.epoch {
+            if let Some(stamp) =
+                Some(stamp).filter(|stamp| stamp.epoch == step.state.epoch).or_else(|| marker_of(step, key, stamp))
+            {
                 step.state.meta.floor.raise(stamp.node, stamp.hlc);
             }
         }
@@ -92,6 +95,12 @@ fn forget_one(step: &mut Step<'_>, stamp: Stamp, key: &Bytes) -> Result<bool, St
         Err(ReadError::Store(error)) => return Err(error),
     }
     Ok(true)
+}
+
+/// Returns the stamp of the marker, if a record of an earlier epoch has come as a late write. Members may still lack it.
+fn marker_of(step: &Step<'_>, key: &[u8], stamp: Stamp) -> Option<Stamp> {
+    let marker = step.registers.get(&marker::key(key, stamp)).ok()??;
+    Some(marker.stamp).filter(|marker| marker.epoch == step.state.epoch)
 }
 
 /// The rows of the index that are no longer needed.

@@ -2,7 +2,8 @@
 //! batch, and into effects once that batch is durable.
 //!
 //! A [`Replica`] has a shared state (`state.rs`) and several roles. `roles.rs` gives each input to a role,
-//! together with the current `step.rs`. All changes of records go through `registers.rs`.
+//! together with the current `step.rs`. The records of peers pass `merge.rs`, and all changes go through
+//! `registers.rs`.
 //!
 //! | file | role |
 //! | --- | --- |
@@ -21,12 +22,15 @@ mod batch;
 mod clock;
 mod compare;
 mod converge;
+mod copies;
 mod departed;
 mod expire;
 mod fence;
 mod forget;
 mod heal;
+mod late;
 mod leases;
+mod merge;
 mod peers;
 mod read;
 mod recount;
@@ -47,19 +51,21 @@ pub(crate) use batch::unsupported;
 use bytes::Bytes;
 pub use clock::Clock;
 use duet_proto::{
-    Answer, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary, Token,
+    Answer, Conflict, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary,
+    Token, Tuning,
 };
-use duet_store::{Batch, Snapshot, StoreError, Table, Update, View};
+use duet_store::{Batch, End, Snapshot, StoreError, Table, Update, View, conflicts};
 pub use fence::{Base, Order, Refused};
+pub use late::LateWrites;
 pub(crate) use read::Reader;
-use registers::Registers;
+use registers::{LatestStamps, Registers};
 use roles::Roles;
 use state::State;
 use step::Step;
 
 use crate::{
     Config, Envelope, Frontier, Members,
-    rows::{CopyState, Meta},
+    rows::{CopyState, Meta, next_beyond},
 };
 
 /// Identifies a client's request until it is answered.
@@ -79,9 +85,13 @@ pub enum Input {
         token: Option<Token>,
         /// The range in which the stamp must be.
         window: StampWindow,
+        /// The guarantees that the client asks for.
+        tuning: Tuning,
         /// When the write stops waiting for copies, on the clock of [`Cx::now_ms`].
         deadline_ms: u64,
     },
+    /// Late writes, and when they stop waiting for copies. They get an answer like a write.
+    Late(Ticket, Box<LateWrites>, u64),
     /// A message of a peer, with the sender according to its certificate.
     Peer(NodeId, Envelope),
     /// A new version of the members from the catalog.
@@ -153,8 +163,10 @@ pub struct Effects {
     pub orders: Vec<(Ticket, Result<Option<Stamp>, Refused>)>,
     /// The changes of values, for watchers.
     pub changed: Vec<Update>,
-    /// No value that the step has found ended had a later deadline.
-    pub ended_ms: u64,
+    /// The values that the step has found ended.
+    pub ends: Vec<End>,
+    /// The conflicts that the step has stored.
+    pub conflicts: Vec<Conflict>,
 }
 
 /// The state of a replica for status and metrics.
@@ -199,6 +211,7 @@ pub struct Replica {
     roles: Roles,
     /// A new replica opens its table in its first step, when its first batch is written.
     table: Option<Table>,
+    written: LatestStamps,
     in_flight: bool,
     /// The time of the first step since the node's start. A new replica has 0, because it has
     /// missed nothing.
@@ -247,15 +260,32 @@ impl Replica {
         view: &dyn View,
     ) -> Result<Option<Replica>, StoreError> {
         let Some(meta) = Meta::read(view, namespace, epoch)? else { return Ok(None) };
-        let table = Some(Table::open(view, namespace, &meta.summary)?);
-        Ok(Some(Replica { table, ..Replica::from_meta(config, namespace, epoch, meta) }))
+        let table = Table::open(view, namespace, &meta.summary)?;
+        let mut all = meta.frontier.clone();
+        for origin in meta.members.everyone() {
+            if next_beyond(view, (namespace, epoch), &meta.frontier, (origin, Hlc::ZERO))?.is_none() {
+                break;
+            }
+            all.raise(origin, serve::last_of(view, (namespace, epoch), origin)?);
+        }
+        let written =
+            LatestStamps { typed: if table.may_have_types() { all.clone() } else { Frontier::default() }, all };
+        Ok(Some(Replica { table: Some(table), written, ..Replica::from_meta(config, namespace, epoch, meta) }))
     }
 
     fn from_meta(config: Config, namespace: NamespaceId, epoch: Epoch, meta: Meta) -> Replica {
         // The core knows all members by their origins, also itself.
         let config = Config { node: meta.members.origin_of(config.node).unwrap_or(config.node), ..config };
         let state = State::new(config, namespace, epoch, meta);
-        Replica { roles: Roles::new(&state), state, table: None, in_flight: false, begun_ms: None, converged: None }
+        Replica {
+            roles: Roles::new(&state),
+            state,
+            table: None,
+            written: LatestStamps::default(),
+            in_flight: false,
+            begun_ms: None,
+            converged: None,
+        }
     }
 
     /// Handles all inputs and returns the batch to write. The next step may begin when this one is
@@ -275,15 +305,25 @@ impl Replica {
             none => none.insert(Table::open(cx.view, state.namespace, &state.meta.summary)?),
         };
         let ended_late = expire::are_left(table, &state.meta);
-        let registers = Registers::new(cx.view, state.id(), table);
-        let mut step = Step { state, cx, registers, effects: Effects::default(), restored: false, ended_late };
+        let registers = Registers::new(cx.view, state.id(), table, &mut self.written);
+        let mut step = Step {
+            state,
+            cx,
+            registers,
+            effects: Effects::default(),
+            restored: false,
+            reversals: Vec::new(),
+            ended_late,
+        };
         for input in inputs {
             self.roles.take(&mut step, input)?;
         }
         self.roles.finish(&mut step)?;
 
-        let Step { registers: Registers { mut batch, indexed_to, updates, ended_ms, .. }, effects, .. } = step;
+        let Step { registers: Registers { mut batch, indexed_to, updates, ends, .. }, effects, .. } = step;
         table.write(&state.meta.summary, &mut batch);
+        conflicts::put_found(&mut batch, state.namespace, &effects.conflicts);
+        self.written.all.join(&indexed_to);
         if state.meta != state.synced {
             state.durable_meta().write(&mut batch, state.namespace, state.epoch)?;
         }
@@ -294,7 +334,7 @@ impl Replica {
         let converged = self.roles.convergence.finished().filter(|_| certain);
         Ok(Unpersisted {
             batch,
-            effects: Effects { changed: updates, ended_ms, ..effects },
+            effects: Effects { changed: updates, ends, ..effects },
             meta: state.meta.clone(),
             converged,
         })
@@ -310,7 +350,11 @@ impl Replica {
     /// That is the case if this replica is a member of the base, because the writes were stamped
     /// before the fence.
     pub(crate) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
-        if self.converged.is_some() { self.roles.writes.acknowledge_all() } else { Vec::new() }
+        if self.converged.is_some() {
+            self.roles.writes.waiting.acknowledge_all(self.state.meta.members.nodes.len() as u32 / 2 + 1)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the durable state and the latest reports of peers.

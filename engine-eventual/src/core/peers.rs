@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) heard_ms: u64,
     /// The time of its latest report.
     pub(super) reported_ms: u64,
+    /// This replica has all writes that the peer had acknowledged by this time of the cluster.
+    pub(super) complete_ms: Option<u64>,
     /// Since when this replica lacks data that the peer has reported, and the frontier in that
     /// report.
     pub(super) lacking: Option<(u64, Frontier)>,
@@ -116,6 +118,7 @@ pub(super) fn reported(
     step: &mut Step<'_>,
     from: NodeId,
     version: u64,
+    time_ms: u64,
     report: Report,
 ) -> Result<Option<Finding>, StoreError> {
     let mine = &step.state.synced;
@@ -123,6 +126,9 @@ pub(super) fn reported(
     let differ = (report.summary.digest, report.summary.keys) != (mine.summary.digest, mine.summary.keys);
     let peer = step.state.peers.entry(from).or_default();
     peer.note_frontier(version, &report.frontier);
+    if version == mine.members.version && step.state.meta.frontier.get(from) >= report.frontier.get(from) {
+        peer.complete_ms = peer.complete_ms.max(Some(time_ms));
+    }
     // An unclean peer has records beyond its frontier. One session for them is enough until the
     // peer's data changes. If it changes often, such sessions are also limited in time: a
     // member that died halfway through its pushes can leave many such records for long.

@@ -36,6 +36,9 @@ pub(crate) struct Reader {
     pub(crate) whole: bool,
     pub(crate) frontier: Frontier,
     pub(crate) fenced: bool,
+    /// For each origin, the time of its latest record.
+    pub(crate) written: Frontier,
+    markers: Frontier,
     /// Whether a planted bug leaves stamps out of tokens.
     forgets_stamps: bool,
 }
@@ -52,6 +55,8 @@ impl Replica {
             whole: self.state.synced.copy_state == CopyState::Whole,
             frontier: self.state.synced.frontier.clone(),
             fenced: self.state.synced.fence.is_some(),
+            written: self.written.all.clone(),
+            markers: self.state.markers.clone(),
             forgets_stamps: self.state.config.has_planted(Planted::TokenWithoutStamps),
         }
     }
@@ -62,6 +67,8 @@ impl Replica {
         reader.moved.copy(&self.state.synced.moved);
         reader.whole = self.state.synced.copy_state == CopyState::Whole;
         reader.frontier.copy(&self.state.synced.frontier);
+        reader.written.join(&self.written.all);
+        reader.markers.join(&self.state.markers);
         reader.fenced = self.state.synced.fence.is_some();
     }
 
@@ -102,6 +109,9 @@ impl Reader {
         let mut returned = |stamp: Stamp| {
             if stamp.epoch == epoch && !self.forgets_stamps {
                 note_seen(&mut seen, stamp.node, stamp.hlc);
+            } else if stamp.epoch < epoch {
+                // It may be a late write.
+                self.markers.iter().for_each(|(origin, hlc)| note_seen(&mut seen, origin, hlc));
             }
         };
         let outcome = match op {
@@ -130,7 +140,7 @@ impl Reader {
             Op::Leases { id } => self.list_leases(view, *id, damaged)?,
             _ => return Err(Error::InvalidRequest { why: "a write was sent as a read".into() }),
         };
-        Ok(Answer { outcome, meta: AnswerMeta { epoch, position: 0, leader: None, token: Some(seen) } })
+        Ok(Answer { outcome, meta: AnswerMeta { epoch, token: Some(seen), ..AnswerMeta::default() } })
     }
 
     /// Returns the leases of all values that end.

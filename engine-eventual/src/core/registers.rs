@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use crdts::{CvRDT, LWWReg};
-use duet_proto::{Epoch, Hlc, NamespaceId, Record, Stamp};
-use duet_store::{Batch, Family, ReadError, StoreError, Table, Update, View, layout};
+use duet_proto::{Epoch, Hlc, NamespaceId, Record, Stamp, row};
+use duet_store::{Batch, End, Family, ReadError, StoreError, Table, Update, View, layout};
 
 use crate::{Frontier, rows::Meta};
 
@@ -25,8 +25,18 @@ pub(crate) struct Registers<'a> {
     pub(crate) indexed_to: Frontier,
     /// The changes of values, for watchers.
     pub(crate) updates: Vec<Update>,
-    /// No value that the step has found ended had a later deadline.
-    pub(crate) ended_ms: u64,
+    /// The values that the step has found ended.
+    pub(crate) ends: Vec<End>,
+    pub(crate) written: &'a mut LatestStamps,
+}
+
+/// For each origin, a time that none of its records in this epoch exceeds. Unlike the frontier, it does not rise when a
+/// value ends.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LatestStamps {
+    pub(crate) all: Frontier,
+    /// The same for the rows of typed values.
+    pub(crate) typed: Frontier,
 }
 
 /// The result of a merge.
@@ -49,6 +59,7 @@ impl<'a> Registers<'a> {
         view: &'a dyn View,
         (namespace, epoch): (NamespaceId, Epoch),
         table: &'a mut Table,
+        written: &'a mut LatestStamps,
     ) -> Registers<'a> {
         Registers {
             view,
@@ -59,7 +70,8 @@ impl<'a> Registers<'a> {
             indexed: 0,
             indexed_to: Frontier::default(),
             updates: Vec::new(),
-            ended_ms: 0,
+            ends: Vec::new(),
+            written,
         }
     }
 
@@ -110,10 +122,10 @@ impl<'a> Registers<'a> {
     /// Returns a record as it is at the time of the replica's frontier: a value that has ended is a
     /// tombstone with the same stamp. So replicas with equal frontiers have equal data, whatever their
     /// clocks say (rule 11).
-    fn as_of(&mut self, meta: &Meta, key: &[u8], record: Record) -> Record {
+    fn as_of(&mut self, meta: &Meta, key: &Bytes, record: Record) -> Record {
         match record.deadline() {
             Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => {
-                self.note_end(deadline_ms);
+                self.note_end(key, record.stamp, deadline_ms);
                 record.ended(key)
             }
             _ => record,
@@ -121,8 +133,10 @@ impl<'a> Registers<'a> {
     }
 
     /// Notes that a value may have ended at a time.
-    pub(crate) fn note_end(&mut self, time_ms: u64) {
-        self.ended_ms = self.ended_ms.max(time_ms);
+    pub(crate) fn note_end(&mut self, key: &Bytes, stamp: Stamp, time_ms: u64) {
+        if row::is_plain(key) || row::is_life(key) {
+            self.ends.push(End { key: key.clone(), stamp, time_ms });
+        }
     }
 
     /// Replaces a record. Either side may be `None`.
@@ -136,6 +150,9 @@ impl<'a> Registers<'a> {
         if let Some(stamp) = new.as_ref().map(|new| new.stamp).filter(|stamp| self.indexes(meta, *stamp)) {
             self.indexed += 1;
             self.indexed_to.raise(stamp.node, stamp.hlc);
+            if row::is_reserved(key) {
+                self.written.typed.raise(stamp.node, stamp.hlc);
+            }
             self.batch.put(Family::Origin, self.index_key(stamp), key.clone());
         }
         self.table.replace(&mut meta.summary, key.clone(), old, new);
@@ -226,7 +243,8 @@ mod tests {
 
     fn merge(store: &MemoryStore, meta: &mut Meta, at: u8, record: Record) -> Merge {
         let mut table = Table::open(store, SPACE, &meta.summary).unwrap();
-        let mut registers = Registers::new(store, (SPACE, EPOCH), &mut table);
+        let mut written = LatestStamps::default();
+        let mut registers = Registers::new(store, (SPACE, EPOCH), &mut table, &mut written);
         let merge = registers.merge(meta, &key(at), record).unwrap();
         let mut batch = registers.batch;
         table.write(&meta.summary, &mut batch);

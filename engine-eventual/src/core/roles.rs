@@ -58,17 +58,21 @@ impl Roles {
     /// Handles one input of a step.
     pub(super) fn take(&mut self, step: &mut Step<'_>, input: Input) -> Result<(), StoreError> {
         match input {
-            Input::Write { ticket, op, token, window, deadline_ms } => {
-                let mut writer = Writer { step, own: &mut self.writes, heal: &mut self.heal };
-                writer.write(ticket, op, token, window, deadline_ms)?;
+            Input::Write { ticket, op, token, window, tuning, deadline_ms } => {
+                self.writer(step).write(ticket, op, token, window, tuning, deadline_ms)?
             }
+            Input::Late(ticket, late, deadline_ms) => self.writer(step).write_late(ticket, *late, deadline_ms)?,
             Input::Peer(from, envelope) => self.peer(step, from, envelope)?,
             Input::Members(members) => self.members(step, members),
             Input::Order(ticket, order) => self.order(step, ticket, order)?,
             Input::Scrub => self.heal.recount.begin(step),
             Input::Tick => self.tick(step)?,
         }
-        Ok(())
+        self.writer(step).write_reversals()
+    }
+
+    fn writer<'w, 's>(&'w mut self, step: &'w mut Step<'s>) -> Writer<'w, 's> {
+        Writer { step, own: &mut self.writes, heal: &mut self.heal }
     }
 
     /// Does the work that is due after all inputs of a step.
@@ -80,7 +84,7 @@ impl Roles {
         self.sessions.drive(step, &self.convergence);
         self.heal.request(step);
         self.reports.send_if_due(step)?;
-        self.writes.answer(step);
+        self.writes.waiting.answer(step);
         if step.state.meta != step.state.synced {
             self.index.trim(step);
         }
@@ -126,7 +130,7 @@ impl Roles {
                 let held = Frontier::from_iter([(me, hlc)]);
                 step.state.peers.entry(from).or_default().note_frontier(version, &held);
             }
-            Message::Report(report) => match reported(step, from, version, report)? {
+            Message::Report(report) => match reported(step, from, version, envelope.time_ms, report)? {
                 Some(Finding::News) => self.sessions.want([from]),
                 Some(Finding::Mismatch) => self.comparisons.begin(step, from),
                 None => {}

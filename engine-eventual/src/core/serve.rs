@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
-use duet_proto::{Digest, Epoch, Hlc, NamespaceId, NodeId, Record, Summary, next_key};
+use duet_proto::{Digest, Epoch, EpochId, Hlc, NamespaceId, NodeId, Record, Summary, next_key};
 use duet_store::{Family, ReadError, Snapshot, StoreError, View, layout, read_record};
 
 use super::Step;
 use crate::{
-    Frontier, Members,
+    Frontier, Members, marker,
     message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal},
     rows::{Beyond, CopyState},
 };
@@ -161,7 +161,9 @@ impl Walks {
                 break;
             };
             serving.at = (origin, hlc.next());
-            match read_record(view, step.state.namespace, &key) {
+            let id = EpochId { namespace: step.state.namespace, epoch: step.state.epoch };
+            let found = read_record(view, id.namespace, &key);
+            match found.and_then(|found| found.map(|record| marker::outgoing(view, id, &key, record)).transpose()) {
                 Ok(Some(record)) if (record.stamp.node, record.stamp.hlc) == (origin, hlc) => {
                     size += key.len() + record.body.size() + 32;
                     items.push((key, record));
@@ -171,6 +173,7 @@ impl Walks {
                 // would assume that it has the record.
                 Ok(_) | Err(ReadError::Record(_)) => {
                     step.damaged(&key);
+                    marker::subject(&key).inspect(|late| step.damaged(late));
                     step.send([to], Message::Refused { nonce: serving.nonce, why: Refusal::Damaged });
                     return Ok(());
                 }

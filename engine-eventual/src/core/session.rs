@@ -284,9 +284,9 @@ impl Sessions {
             let stamp = record.stamp;
             // The sender may have ended a value that this replica never had. The end no longer has its deadline.
             if !step.state.meta.frontier.includes(stamp) && record == record.ended(&key) {
-                step.registers.note_end(chunk.frontier.last().millis().max(step.cx.clock.now_ms()));
+                step.registers.note_end(&key, stamp, chunk.frontier.last().millis().max(step.cx.clock.now_ms()));
             }
-            merged &= step.merge(&key, record)?;
+            merged &= step.merge(&key, record, &chunk.frontier)?;
             if let Some(pull) = &mut self.pull {
                 pull.walked.raise(stamp.node, stamp.hlc);
             }
@@ -348,7 +348,7 @@ impl Sessions {
         let last_key = copied.items.last().map(|(key, _)| key.clone()).or(after);
         for (key, record) in copied.items {
             // These keys have no records yet, so no damaged record can be in the way.
-            step.merge(&key, record)?;
+            step.merge(&key, record, &copied.frontier)?;
         }
         if copied.last {
             step.state.meta.frontier.join(&copied.target);
@@ -411,7 +411,7 @@ impl Sessions {
         let (epoch, mut merged) = (step.state.epoch, true);
         for write in push.writes {
             let stamp = Stamp { epoch, hlc: write.hlc, node: from };
-            merged &= step.merge(&write.key, Record { stamp, body: write.body })?;
+            merged &= step.merge(&write.key, Record { stamp, body: write.body }, &push.frontier)?;
         }
         if !merged {
             // A session will bring the push again.

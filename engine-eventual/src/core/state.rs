@@ -6,9 +6,9 @@ use bytes::Bytes;
 use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, origin, planted_bug};
 use duet_store::{StoreError, View};
 
-use super::{Clock, heal::Damage, peers::Peer};
+use super::{Clock, heal::Damage, merge::ConflictRate, peers::Peer};
 use crate::{
-    Config,
+    Config, Frontier,
     message::Nonce,
     rows::{CopyState, Meta, next_beyond},
 };
@@ -30,6 +30,9 @@ pub(super) struct State {
     pub(super) beyond: bool,
     pub(super) damage: Damage,
     pub(super) counters: EventualCounters,
+    pub(super) conflict_rate: ConflictRate,
+    /// The latest markers of late writes since the start.
+    pub(super) markers: Frontier,
     nonces: u64,
 }
 
@@ -48,6 +51,8 @@ impl State {
             beyond: true,
             damage: Damage::default(),
             counters: EventualCounters::default(),
+            conflict_rate: ConflictRate::default(),
+            markers: Frontier::default(),
             nonces,
         }
     }

@@ -103,6 +103,15 @@ impl Replica {
         })
     }
 
+    /// Returns a time of the cluster by which no member had acknowledged a write that this replica lacks. No step may be
+    /// under way.
+    #[must_use]
+    pub fn complete_ms(&self) -> Option<u64> {
+        let members = Some(&self.state.synced.members).filter(|members| !members.keep_tombstones)?;
+        let mut others = members.everyone().filter(|node| *node != self.state.config.node);
+        others.try_fold(u64::MAX, |time_ms, node| Some(time_ms.min(self.state.peers.get(&node)?.complete_ms?)))
+    }
+
     /// Returns the time up to which values have ended, in milliseconds since 1970.
     #[must_use]
     pub fn time_ms(&self) -> u64 {

@@ -1,13 +1,10 @@
 //! A step in progress: the context in which each role of a replica does its work.
 
 use bytes::Bytes;
-use duet_proto::{Hlc, HlcState, NodeId, Record, origin, planted_bug};
+use duet_proto::{Body, Hlc, HlcState, NodeId, Record, origin, planted_bug};
 use duet_store::StoreError;
 
-use super::{
-    Cx, Effects, State,
-    registers::{Merge, Registers},
-};
+use super::{Cx, Effects, State, registers::Registers};
 use crate::{Envelope, Frontier, message::Message, rows::CopyState};
 
 /// The shared state of a replica, and the output of the current step.
@@ -20,6 +17,8 @@ pub(super) struct Step<'a> {
     pub(super) restored: bool,
     /// Whether the durable state has values that have ended and are not deleted yet.
     pub(super) ended_late: bool,
+    /// The rows that the current input calls for, because two writers have run an addition.
+    pub(super) reversals: Vec<(Bytes, Body)>,
 }
 
 impl Step<'_> {
@@ -94,35 +93,6 @@ impl Step<'_> {
         }
         self.state.counters.clock_refused += u64::from(!taken);
         taken
-    }
-
-    /// Merges a peer's record unless it is already covered. A record up to the frontier is present,
-    /// superseded, or deleted by a forgotten tombstone. Returns whether the frontier may cover the
-    /// record now, which is not the case if the existing record cannot be read.
-    pub(super) fn merge(&mut self, key: &Bytes, record: Record) -> Result<bool, StoreError> {
-        let stamp = record.stamp;
-        let mut covered = match stamp.epoch.cmp(&self.state.epoch) {
-            std::cmp::Ordering::Less => self.state.meta.copy_state == CopyState::Whole,
-            std::cmp::Ordering::Equal => self.state.meta.frontier.includes(stamp),
-            std::cmp::Ordering::Greater => true,
-        };
-        planted_bug!(self.state.config, CoveredMergedAgain, covered = false);
-        if covered {
-            return Ok(true);
-        }
-        match self.registers.merge(&mut self.state.meta, key, record)? {
-            Merge::Won => {
-                self.state.counters.conflicts_won += 1;
-            }
-            Merge::Lost => self.state.counters.conflicts_lost += 1,
-            Merge::Same => {}
-            Merge::Conflict => self.state.counters.conflicting_markers += 1,
-            Merge::Damaged => {
-                self.damaged(key);
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     pub(super) fn is_mergeable(&mut self, frontier: &Frontier, items: &[(Bytes, Record)]) -> bool {

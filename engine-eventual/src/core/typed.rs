@@ -40,7 +40,10 @@ impl Writer<'_, '_> {
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);
         let mut editor = Editor::new(&rows, cx);
         let (result, changes) = match (write(&mut editor), editor.needed_time()) {
-            (Ok(result), None) => (result, editor.into_changes()),
+            (Ok(result), None) => {
+                self.own.repeated.extend(editor.repeated().filter(|receipt| receipt.epoch == cx.stamp.epoch));
+                (result, editor.into_changes())
+            }
             (Ok(_), Some(after)) => return self.edit(StampWindow { after, ..window }, write),
             (Err(fault), _) => return self.answer(fault).map(Err),
         };
@@ -104,7 +107,7 @@ impl Writer<'_, '_> {
     }
 
     /// Returns the answer for a client. A damaged record is requested from the peers.
-    fn answer(&mut self, fault: Fault) -> Result<Error, StoreError> {
+    pub(super) fn answer(&mut self, fault: Fault) -> Result<Error, StoreError> {
         match fault {
             Fault::Refused(error) => Ok(error),
             Fault::Store(error) => Err(error),

@@ -1,19 +1,20 @@
 //! Own writes: they are stamped, merged and pushed, and acknowledged once enough members have
 //! synced them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
-    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, origin, planted_bug, row,
+    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, Tuning, origin, planted_bug,
+    row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
 use super::{
     Step, Ticket,
     batch::{self, unsupported},
+    copies::{Waiting, WaitingWrites},
     heal::{Heal, lost},
+    late::{self, LateWrites},
     leases::{self, Leased},
     read::note_seen,
     typed::Clearing,
@@ -26,59 +27,6 @@ use crate::{
 
 /// The version of a write and its result. An error means that nothing was done, unless it is `OutcomeUnknown`.
 type Ran = Result<(Stamp, Outcome), Error>;
-
-/// A write that waits for copies.
-#[derive(Debug)]
-struct Waiting {
-    ticket: Ticket,
-    stamp: Stamp,
-    outcome: Outcome,
-    token: Token,
-    deadline_ms: u64,
-}
-
-/// The writes that wait for copies.
-#[derive(Debug)]
-struct WaitingWrites {
-    /// By the time of their stamp.
-    writes: BTreeMap<Hlc, Waiting>,
-    /// None of them times out before this time.
-    until_ms: u64,
-}
-
-impl Default for WaitingWrites {
-    fn default() -> WaitingWrites {
-        WaitingWrites { writes: BTreeMap::new(), until_ms: u64::MAX }
-    }
-}
-
-impl WaitingWrites {
-    fn add(&mut self, write: Waiting) {
-        self.until_ms = self.until_ms.min(write.deadline_ms);
-        self.writes.insert(write.stamp.hlc, write);
-    }
-
-    fn is_empty(&self) -> bool {
-        self.writes.is_empty()
-    }
-
-    /// Takes the first write if enough members have it. A member that has a write also has all
-    /// earlier ones, so only the first one must be checked.
-    fn next_held(&mut self, enough: impl Fn(Hlc) -> bool) -> Option<Waiting> {
-        Some(self.writes.first_entry().filter(|first| enough(*first.key()))?.remove())
-    }
-
-    /// Takes the writes that have timed out.
-    fn overdue(&mut self, now_ms: u64) -> Vec<Waiting> {
-        if now_ms < self.until_ms {
-            return Vec::new();
-        }
-        let overdue = self.writes.extract_if(.., |_, write| now_ms >= write.deadline_ms);
-        let overdue = overdue.map(|(_, write)| write).collect();
-        self.until_ms = self.writes.values().map(|write| write.deadline_ms).min().unwrap_or(u64::MAX);
-        overdue
-    }
-}
 
 /// A value to write.
 pub(super) struct Value {
@@ -94,13 +42,6 @@ impl Value {
     }
 }
 
-impl Waiting {
-    fn answer(self) -> (Ticket, Answer) {
-        let meta = AnswerMeta { epoch: self.stamp.epoch, position: 0, leader: None, token: Some(self.token) };
-        (self.ticket, Answer { outcome: self.outcome, meta })
-    }
-}
-
 /// The writes of this replica's clients, from their stamp to their answer.
 #[derive(Debug, Default)]
 pub(super) struct OwnWrites {
@@ -108,7 +49,9 @@ pub(super) struct OwnWrites {
     unpushed: Vec<Written>,
     /// The time of the last write before them. The frontier may have passed it without a write.
     pushed: Hlc,
-    waiting: WaitingWrites,
+    pub(super) waiting: WaitingWrites,
+    /// The receipts of this epoch whose additions the current request has repeated.
+    pub(super) repeated: Vec<Stamp>,
     pub(super) leased: Leased,
     pub(super) clearing: Option<Clearing>,
 }
@@ -123,9 +66,11 @@ impl OwnWrites {
         !self.waiting.is_empty()
     }
 
-    /// Returns answers for all writes that wait for copies.
-    pub(super) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
-        std::mem::take(&mut self.waiting).writes.into_values().map(Waiting::answer).collect()
+    /// Lets the last write have another content in its push than on the disk.
+    pub(super) fn push_last_with(&mut self, body: Body) {
+        if let Some(last) = self.unpushed.last_mut() {
+            last.body = body;
+        }
     }
 
     /// Pushes the writes of this step, in messages of limited size. Each message has the time of
@@ -137,7 +82,7 @@ impl OwnWrites {
     pub(super) fn push(&mut self, step: &mut Step<'_>) {
         let Some(latest) = self.unpushed.last() else { return };
         let to = step.others();
-        let ack = step.state.meta.members.copies > 1;
+        let ack = step.state.meta.members.copies > 1 || self.waiting.asks_for_copies();
         let mut previous = std::mem::replace(&mut self.pushed, latest.hlc);
         let mut writes = std::mem::take(&mut self.unpushed).into_iter().peekable();
         while writes.peek().is_some() && !to.is_empty() {
@@ -152,37 +97,6 @@ impl OwnWrites {
             let push = Push { previous, frontier: step.state.synced.frontier.clone(), ack, writes: batch };
             previous = last;
             step.send(to.clone(), Message::Push(push));
-        }
-    }
-
-    /// Answers the writes that enough members have synced, and those that have timed out.
-    pub(super) fn answer(&mut self, step: &mut Step<'_>) {
-        if self.waiting.is_empty() {
-            return;
-        }
-        let me = step.state.config.node;
-        let members = &step.state.meta.members;
-        let mut any_version = false;
-        planted_bug!(step.state.config, CopiesOfAnyVersion, any_version = true);
-        // The time up to which each other member of the same version has this node's writes, the
-        // latest first.
-        let mut held: Vec<Hlc> = (step.state.peers.iter())
-            .filter(|(node, peer)| {
-                any_version || **node != me && members.nodes.contains(node) && peer.version == members.version
-            })
-            .map(|(_, peer)| peer.frontier.get(me))
-            .collect();
-        held.sort_unstable_by(|a, b| b.cmp(a));
-        let counts = members.nodes.contains(&me);
-        let copies = |hlc: Hlc| u32::from(counts) + held.iter().filter(|held| **held >= hlc).count() as u32;
-        let need = members.copies.max(1);
-        while let Some(write) = self.waiting.next_held(|hlc| copies(hlc) >= need) {
-            let (ticket, answer) = write.answer();
-            step.effects.answers.push((ticket, Ok(answer)));
-        }
-        for write in self.waiting.overdue(step.cx.now_ms) {
-            let have = copies(write.stamp.hlc);
-            step.effects.answers.push((write.ticket, Err(Error::NotEnoughCopies { have, need })));
         }
     }
 }
@@ -201,6 +115,7 @@ impl Writer<'_, '_> {
         op: Op,
         token: Option<Token>,
         window: StampWindow,
+        tuning: Tuning,
         deadline_ms: u64,
     ) -> Result<(), StoreError> {
         // The fence is checked in the same step that stamps writes, so that no write can get
@@ -210,12 +125,17 @@ impl Writer<'_, '_> {
             return Ok(());
         }
         let seen = token.iter().flat_map(|t| t.seen.iter()).map(|(_, hlc)| *hlc).max().unwrap_or(Hlc::ZERO);
-        let window = StampWindow { after: window.after.max(seen), ..window };
+        let mut copies = if tuning.copies > self.step.state.meta.members.copies { tuning.copies } else { 0 };
+        planted_bug!(self.step.state.config, AskedCopiesIgnored, copies = 0);
+        let since = if copies > 1 { Hlc::MAX } else { window.since };
+        let window = StampWindow { after: window.after.max(seen), since, ..window };
         let earlier = self.own.unpushed.len();
         let outcome = match admit(self.step) {
+            Ok(()) if tuning.compares_locally => batch::run_if(self, op.actions(), window)?,
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),
         };
+        let repeated = std::mem::take(&mut self.own.repeated);
         match outcome {
             Ok((stamp, outcome)) => {
                 let mut token = token.filter(|t| t.epoch == self.step.state.epoch).unwrap_or_default();
@@ -223,17 +143,58 @@ impl Writer<'_, '_> {
                 let mut names_write = true;
                 planted_bug!(self.step.state.config, TokenWithoutStamps, names_write = false);
                 if names_write {
-                    note_seen(&mut token, stamp.node, stamp.hlc);
+                    repeated.iter().chain([&stamp]).for_each(|stamp| note_seen(&mut token, stamp.node, stamp.hlc));
                 }
-                if self.own.unpushed.len() == earlier {
+                let answer = Answer {
+                    outcome,
+                    meta: AnswerMeta { epoch: stamp.epoch, token: Some(token), ..AnswerMeta::default() },
+                };
+                if self.own.unpushed.len() == earlier && repeated.is_empty() {
                     // Nothing was written, so there is nothing to wait for.
-                    let answer = Waiting { ticket, stamp, outcome, token, deadline_ms }.answer();
-                    self.step.effects.answers.push((answer.0, Ok(answer.1)));
-                    return Ok(());
+                    self.step.effects.answers.push((ticket, Ok(answer)));
+                } else {
+                    self.own.waiting.add(ticket, Waiting { answer, own: stamp.hlc, repeated, copies, deadline_ms });
                 }
-                self.own.waiting.add(Waiting { ticket, stamp, outcome, token, deadline_ms });
             }
             Err(error) => self.step.effects.answers.push((ticket, Err(error))),
+        }
+        Ok(())
+    }
+
+    /// Merges late writes. They get an answer like the write of a client.
+    pub(super) fn write_late(
+        &mut self,
+        ticket: Ticket,
+        late: LateWrites,
+        deadline_ms: u64,
+    ) -> Result<(), StoreError> {
+        if self.step.is_fenced() {
+            self.step.effects.fenced.push(ticket);
+            return Ok(());
+        }
+        let copies = late.copies;
+        let merged = match admit(self.step) {
+            Ok(()) => late::merge(self, late)?,
+            refused => refused,
+        };
+        self.write_reversals()?;
+        let own = self.step.state.meta.frontier.get(self.step.state.config.node);
+        let answer = Answer { outcome: Outcome::Written(Stamp::default()), meta: AnswerMeta::default() };
+        match merged {
+            Ok(()) => {
+                self.own.waiting.add(ticket, Waiting { answer, own, repeated: Vec::new(), copies, deadline_ms })
+            }
+            Err(error) => self.step.effects.answers.push((ticket, Err(error))),
+        }
+        Ok(())
+    }
+
+    /// Writes the reversals that merged receipts call for, in the same step.
+    pub(super) fn write_reversals(&mut self) -> Result<(), StoreError> {
+        while let Some((key, body)) = self.step.reversals.pop() {
+            if let Err(error) = self.write_record(key, StampWindow::ANY, self.step.cx.clock.now_ms(), |_| body)? {
+                tracing::warn!(%error, "cannot reverse an addition that has run twice, which is left to the other members");
+            }
         }
         Ok(())
     }
@@ -270,7 +231,9 @@ impl Writer<'_, '_> {
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)
-            | Op::WatchAll(_) => Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() })),
+            | Op::WatchAll(_)
+            | Op::Conflicts(_)
+            | Op::Dismiss { .. } => Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() })),
         }
     }
 

@@ -134,7 +134,8 @@ impl EventualEngine {
                 shutdown_replies: Vec::new(),
             });
         }
-        let handle = Handle::new(&config, inboxes.into_iter().collect(), board.clone(), store, committer, disk);
+        let handle =
+            Handle::new(&config, inboxes.into_iter().collect(), board.clone(), store, committer, disk, clock);
         let opened = listed.and_then(|listed| drivers.iter_mut().try_for_each(|one| one.open_all(&listed, origin)));
         let run = async move {
             // These tasks end when the drivers end, for any reason.
@@ -252,7 +253,6 @@ struct Driver {
 }
 
 /// All events that the driver handles.
-#[expect(clippy::large_enum_variant, reason = "only one event exists at a time, and most are requests")]
 enum Event {
     Durable(Result<Vec<PersistedPart>, StoreError>),
     Frame(NodeId, Bytes),
@@ -346,13 +346,13 @@ impl Driver {
 
     fn command(&mut self, command: Command, now: Instant) {
         match command {
-            Command::Write { id, request, window, deadline, reply } => {
+            Command::Write { id, write, deadline, reply } => {
                 let ticket = self.next_ticket();
                 let Ok((running, context)) = self.running(id, now) else {
                     let _ = reply.send(Err(self.not_running(id)));
                     return;
                 };
-                running.write(ticket, request, window, deadline, reply, &context);
+                running.write(ticket, write, deadline, reply, &context);
                 self.metrics.writes += 1;
                 self.ready.insert(id);
             }
@@ -563,6 +563,9 @@ impl Driver {
     }
 
     fn perform(&mut self, id: EpochId, effects: Effects, now: Instant) {
+        if !effects.conflicts.is_empty() {
+            self.board.conflicted.lock().insert(id.namespace);
+        }
         for (to, envelope) in effects.messages {
             let by = if envelope.message.can_wait() { now + self.config.hold } else { now };
             match envelope.encode() {

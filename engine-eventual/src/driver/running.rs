@@ -3,20 +3,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use duet_proto::{
-    Answer, DataRequest, Error, FlowMeter, NodeId, Op, Stamp, StampWindow, Token, planted_bug, readable,
-};
+use duet_proto::{Answer, Error, FlowMeter, NodeId, Stamp, planted_bug, readable};
 use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::lag::Lag;
 use crate::{
     Clock, Cx, Effects, EngineConfig, Envelope, EventualReplicaError, Input, Members, Message, Order, Persisting,
-    Refused, Replica, Ticket, handle::Reply, window::Window,
+    Refused, Replica, Ticket,
+    handle::{Reply, Write},
+    window::Window,
 };
 
 /// A write that waits for copies is answered at most this long before its deadline.
@@ -71,7 +71,7 @@ pub(crate) struct Running {
 
 /// An input that waits for a step.
 pub(crate) enum Queued {
-    Write(Ticket, Op, Option<Token>, StampWindow),
+    Write(Ticket, Write),
     Peer(NodeId, Envelope),
     Members(Members, Reply<()>),
     Recount(Reply<()>),
@@ -118,7 +118,7 @@ impl Running {
     pub(crate) fn new(replica: Replica, window: Arc<Window>, feed: Arc<Feed>, now: Instant) -> Running {
         let lag = Lag::new(replica.written());
         replica.publish_amount(&feed);
-        feed.note_end(replica.time_ms());
+        feed.note_unknown_ends(replica.time_ms());
         if let Some(place) = replica.place() {
             feed.reach(place);
         }
@@ -172,13 +172,12 @@ impl Running {
     pub(crate) fn write(
         &mut self,
         ticket: Ticket,
-        mut request: DataRequest,
-        window: StampWindow,
+        write: Write,
         deadline: Instant,
         reply: oneshot::Sender<Result<Answer, Error>>,
         context: &StepContext<'_>,
     ) {
-        let size = op_bytes(&request.op);
+        let size = size_of_write(&write);
         if self.queued_bytes + size > context.config.pending_bytes {
             let why = format!(
                 "{} of writes to this namespace are waiting for the disk; send fewer at the same time",
@@ -188,7 +187,7 @@ impl Running {
             return;
         }
         self.waiting.insert(ticket, Waiter { reply, arrived: context.now, deadline, answer_by: None });
-        self.push(Queued::Write(ticket, request.op, request.tokens.pop(), window), size);
+        self.push(Queued::Write(ticket, write), size);
     }
 
     /// Queues a peer's message. With `by`, the message may wait until then. Returns whether it
@@ -283,14 +282,13 @@ impl Running {
             let heard = matches!(queued, Queued::Peer(..));
             *(if heard { &mut self.heard_bytes } else { &mut self.queued_bytes }) -= size;
             match queued {
-                Queued::Write(ticket, op, token, window) => {
+                Queued::Write(ticket, write) => {
                     let deadline_ms = self.begin_write(ticket, context);
-                    inputs.extend(deadline_ms.map(|deadline_ms| Input::Write {
-                        ticket,
-                        op,
-                        token,
-                        window,
-                        deadline_ms,
+                    inputs.extend(deadline_ms.map(|deadline_ms| match write {
+                        Write::Client(op, token, window, tuning) => {
+                            Input::Write { ticket, op, token, window, tuning, deadline_ms }
+                        }
+                        Write::Late(late) => Input::Late(ticket, late, deadline_ms),
                     }));
                 }
                 Queued::Peer(from, envelope) => inputs.push(Input::Peer(from, envelope)),
@@ -335,10 +333,15 @@ impl Running {
         self.in_flight = false;
         self.replica.publish_amount(&self.feed);
         if news {
-            self.feed.note_end(if was_whole { effects.ended_ms } else { self.replica.time_ms() });
+            if was_whole {
+                self.feed.note_ends(&effects.ends);
+            } else {
+                self.feed.note_unknown_ends(self.replica.time_ms());
+            }
             self.publish(was_whole, changes);
             self.window.open(&self.replica);
         }
+        self.window.complete_ms.store(self.replica.complete_ms().unwrap_or(0), Ordering::Release);
         for (_, envelope) in &effects.messages {
             if let Message::Push(push) = &envelope.message
                 && let (Some(first), Some(last)) = (push.writes.first(), push.writes.last())
@@ -461,6 +464,9 @@ fn on_grid(at: Instant, origin: Instant, tick: Duration) -> Instant {
     origin + Duration::from_micros(us as u64)
 }
 
-fn op_bytes(op: &Op) -> usize {
-    64 * (1 + op.actions().len()) + op.written_bytes()
+fn size_of_write(write: &Write) -> usize {
+    match write {
+        Write::Client(op, ..) => 64 * (1 + op.actions().len()) + op.written_bytes(),
+        Write::Late(late) => late.records.iter().map(|(key, record)| 64 + key.len() + record.body.size()).sum(),
+    }
 }

@@ -77,7 +77,7 @@ impl World {
                 let seen = token.iter().flat_map(|token| &token.seen).map(|(_, hlc)| *hlc).max().unwrap_or_default();
                 let since = Hlc::from_millis(node.clock.now_ms()).max(window.after).max(seen);
                 self.sessions[at].sent = Some((op.clone(), StampWindow { since, ..window }));
-                node.inbox.push(Input::Write { ticket, op, token, window, deadline_ms });
+                node.inbox.push(Input::Write { ticket, op, token, window, tuning: Default::default(), deadline_ms });
                 (self.sessions[at].busy, self.sessions[at].began) = (Some((ticket, id, key)), self.now);
             }
         }
@@ -104,7 +104,14 @@ impl World {
             Op::Write { mutation: Mutation { change: Change::Put(value), .. } } => Some(value.clone()),
             _ => None,
         };
-        node.inbox.push(Input::Write { ticket, op, token, window, deadline_ms: self.now + 400 });
+        node.inbox.push(Input::Write {
+            ticket,
+            op,
+            token,
+            window,
+            tuning: Default::default(),
+            deadline_ms: self.now + 400,
+        });
         let session = &mut self.sessions[at];
         session.undoes = newer.zip(value).map(|(newer, value)| (id, Body::Value(value), newer));
         session.busy = Some((ticket, id, key));
@@ -120,7 +127,14 @@ impl World {
         let (op, window) =
             (Op::Write { mutation: Mutation::put(key.clone(), value) }, StampWindow { before, ..StampWindow::ANY });
         let arrives = self.now + self.rng.random_range(0..5 * PATIENCE_MS);
-        let write = Input::Write { ticket, op, token: session.token.clone(), window, deadline_ms: arrives + 400 };
+        let write = Input::Write {
+            ticket,
+            op,
+            token: session.token.clone(),
+            window,
+            tuning: Default::default(),
+            deadline_ms: arrives + 400,
+        };
         self.requests.insert((arrives, self.tickets), (id, write));
     }
 

@@ -6,6 +6,7 @@
 
 mod checks;
 mod clients;
+mod conflicts;
 mod cost;
 mod faults;
 mod scenarios;

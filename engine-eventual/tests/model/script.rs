@@ -48,7 +48,14 @@ impl World {
         let (ticket, deadline_ms) = (Ticket(self.tickets), self.now + 400);
         self.give(
             id,
-            Input::Write { ticket, op: Op::Write { mutation }, token: None, window: StampWindow::ANY, deadline_ms },
+            Input::Write {
+                ticket,
+                op: Op::Write { mutation },
+                token: None,
+                window: StampWindow::ANY,
+                tuning: Default::default(),
+                deadline_ms,
+            },
         );
     }
 

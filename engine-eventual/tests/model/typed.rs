@@ -56,7 +56,14 @@ impl World {
             self.typed.open.insert(ticket, request);
             if op.is_write() {
                 let deadline_ms = self.now + 400;
-                node.inbox.push(Input::Write { ticket, op, token: None, window: StampWindow::ANY, deadline_ms });
+                node.inbox.push(Input::Write {
+                    ticket,
+                    op,
+                    token: None,
+                    window: StampWindow::ANY,
+                    tuning: Default::default(),
+                    deadline_ms,
+                });
             } else {
                 self.typed.answered(ticket, replica.read(&*node.durable, &op, None))?;
             }
@@ -107,7 +114,10 @@ fn an_addition_gets_a_stamp_that_no_cut_hides() {
     let member = Element::member("tags", "a");
     let op = Op::Batch { actions: vec![Action::Typed(TypedAction::Put(member.clone(), Bytes::new()))] };
     let (ticket, deadline_ms) = (Ticket(u64::MAX), world.now + 400);
-    world.give(1, Input::Write { ticket, op, token: None, window: StampWindow::ANY, deadline_ms });
+    world.give(
+        1,
+        Input::Write { ticket, op, token: None, window: StampWindow::ANY, tuning: Default::default(), deadline_ms },
+    );
     world.rounds(5);
     let rows = Stored::new(&*world.nodes[&NodeId(1)].durable, NAMESPACE);
     let found = duet_typed::get(&rows, &member).unwrap();

@@ -17,6 +17,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     clients::Session,
+    conflicts::Seen,
     faults::Plan,
     switch::{Ending, Switch},
     typed::Typed,
@@ -165,6 +166,7 @@ pub(crate) struct World {
     compared: u64,
     pub(crate) sessions: Vec<Session>,
     pub(crate) typed: Typed,
+    pub(crate) seen: Seen,
     pub(crate) tickets: u64,
     pub(crate) wipes: u32,
     pub(crate) calm: bool,
@@ -203,6 +205,7 @@ impl World {
             compared: 0,
             sessions: (0..3).map(|_| Session::default()).collect(),
             typed: Typed::default(),
+            seen: Seen::default(),
             tickets: 0,
             wipes: 0,
             calm: false,
@@ -391,6 +394,9 @@ impl World {
         #[cfg(not(feature = "planted"))]
         let early: Option<Effects> = None;
         let (batch, persisting) = unpersisted.take_batch();
+        if !self.unchecked {
+            self.seen.note(id, replica.claims().0, persisting.changed());
+        }
         let (mut stamps, ends_ms) = (Vec::new(), START_MS + self.now + REACH_MS);
         self.ranges +=
             batch.edits().iter().filter(|edit| matches!(edit, Edit::DeleteRange(Family::Origin, ..))).count();

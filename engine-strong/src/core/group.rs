@@ -285,7 +285,7 @@ impl Group {
 
     fn meta(&self) -> Meta {
         let leader = self.leader().filter(|leader| *leader != self.node);
-        Meta { epoch: self.id.epoch, position: self.applied(), leader, token: None }
+        Meta { epoch: self.id.epoch, position: self.applied(), leader, ..Meta::default() }
     }
 
     /// Returns an error if a majority could accept a client's write only by using the reserve of a

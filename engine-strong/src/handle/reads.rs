@@ -45,6 +45,8 @@ pub enum Recall {
     Ran(Box<Result<Outcome, Error>>),
     /// The write was not executed and never will be.
     Never,
+    /// No member knows any more.
+    Forgotten,
     /// This node does not know.
     Unknown,
 }
@@ -234,6 +236,7 @@ impl Handle {
         };
         Ok(match sessions.check(attempt, state.floor) {
             Verdict::Fresh => Recall::Never,
+            Verdict::Refused(Error::SessionExpired { .. }) => Recall::Forgotten,
             Verdict::Refused(_) => Recall::Unknown,
             Verdict::Ran(position) => {
                 let answer = machine::recall(view, namespace, position, attempt)?;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    BatchResult, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Try,
-    portion::Portion, row,
+    BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Token,
+    Try, portion::Portion, receipt, row,
 };
-use duet_store::{Batch, Family, StoreError, Table, Update, View};
+use duet_store::{Batch, Family, StoreError, Table, Update, View, conflicts};
 use duet_typed::{Context, Editor, Stored};
 
 use super::{
@@ -74,6 +74,7 @@ impl Machine {
         }
         put_replaced(batch, namespace, &changes.history);
         self.table.write(&self.state.summary, batch);
+        conflicts::put_found(batch, namespace, &changes.conflicts);
         for (position, row) in changes.answers {
             put(batch, answer_key(namespace, &position.to_bytes()), &row);
         }
@@ -121,6 +122,8 @@ pub(super) struct Changes {
     answers: BTreeMap<Position, Vec<Remembered>>,
     /// The positions of stored answers that must be deleted.
     forgotten: Vec<Position>,
+    /// The conflicts of late writes.
+    conflicts: Vec<Conflict>,
     /// Whether the epoch has ended.
     ends: bool,
 }
@@ -166,7 +169,10 @@ impl ApplyRun<'_> {
             let (request, result) = match command {
                 Command::Write(write) => (write.request, self.write(write)?),
                 Command::Seal { request, next } => (request, self.seal(next)?),
-                Command::Late { request, records } => (request, self.late(records)?),
+                Command::Late { request, records } => (request, self.late(records, request.node, None)?),
+                Command::JudgedLate { request, records, seen, now_ms } => {
+                    (request, self.late(records, request.node, Some((&seen, now_ms)))?)
+                }
                 Command::DropTombstones { request } => (request, self.drop_tombstones()?),
                 Command::Timestamps { request, proposed, count } => {
                     (request, self.timestamps(proposed, count, request.node))
@@ -264,8 +270,13 @@ impl ApplyRun<'_> {
         Err(Error::Changing { namespace: self.group.name.clone(), why })
     }
 
-    /// Merges writes of earlier epochs by their ranks.
-    fn late(&mut self, records: Vec<(Bytes, Record)>) -> Result<Result<Outcome, Error>, MachineError> {
+    /// Merges writes of earlier epochs by their ranks. With the frontiers of their member and the time, it notes conflicts.
+    fn late(
+        &mut self,
+        records: Vec<(Bytes, Record)>,
+        node: NodeId,
+        judged: Option<(&[Token], u64)>,
+    ) -> Result<Result<Outcome, Error>, MachineError> {
         if let Err(error) = self.sealed() {
             return Ok(Err(error));
         }
@@ -276,10 +287,18 @@ impl ApplyRun<'_> {
             }));
         }
         for (key, record) in records {
-            if self.level >= Level::FINAL_DELETES
-                && duet_typed::is_superseded(&Stored::of(self.view, self.table), &key, &record)?
-            {
-                continue;
+            if self.level >= Level::FINAL_DELETES {
+                let (rows, (seen, now_ms)) = (Stored::of(self.view, self.table), judged.unwrap_or_default());
+                let verdict = duet_typed::judge_late(&rows, &key, &record, seen, now_ms)?;
+                self.changes.conflicts.extend(verdict.conflict.filter(|_| judged.is_some()));
+                if !verdict.wins {
+                    continue;
+                }
+                for (row, body) in duet_typed::reversals(&rows, &key, &record)? {
+                    let stamp = self.next_stamp(Hlc::ZERO, node);
+                    self.state.last = stamp;
+                    self.change(row, Some(Record { stamp, body }), stamp)?;
+                }
             }
             let old = self.load(&key)?;
             if old.as_ref().is_none_or(|old| old.rank(&key) < record.rank(&key)) {
@@ -328,7 +347,8 @@ impl ApplyRun<'_> {
         }
         for (deadline_ms, key) in ended {
             let Some(old) = self.load(&key)?.filter(|old| old.deadline() == Some(deadline_ms)) else { continue };
-            if row::is_life(&key) {
+            // A receipt must stay as long as a late write may repeat its addition.
+            if row::is_life(&key) || receipt::is_receipt(&key) && self.state.keep_tombstones {
                 // Later writes must not count as ended.
                 self.state.last.hlc = self.state.last.hlc.max(Hlc::from_millis(deadline_ms));
                 let ended = old.ended(&key);
@@ -434,7 +454,9 @@ impl ApplyRun<'_> {
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)
-            | Op::WatchAll(_) => {
+            | Op::WatchAll(_)
+            | Op::Conflicts(_)
+            | Op::Dismiss { .. } => {
                 return Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() }));
             }
         }

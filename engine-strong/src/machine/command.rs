@@ -14,7 +14,7 @@
 //! | 2 | 1 | `Write`, `Seal`, `Late`, `DropTombstones` |
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
-//! | 5 | 4 | also `RaiseRevision`, and writes that abort, set a counter or restore an element |
+//! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
 //!
 //! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
 //! entry from which on a corrected rule holds.
@@ -22,7 +22,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Try};
+use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Token, Try};
 use serde::{Deserialize, Serialize};
 
 /// The version of entries that the first release can read.
@@ -132,6 +132,17 @@ pub enum Command {
         /// The new revision.
         revision: u64,
     },
+    /// Like `Late`, and each replica notes the conflicts.
+    JudgedLate {
+        /// The proposal.
+        request: RequestId,
+        /// Keys and records.
+        records: Vec<(Bytes, Record)>,
+        /// The frontiers of the member that had them.
+        seen: Vec<Token>,
+        /// The proposer's clock.
+        now_ms: u64,
+    },
 }
 
 /// A client's write.
@@ -163,6 +174,7 @@ impl Command {
             Command::Write(Write { request, .. })
             | Command::Seal { request, .. }
             | Command::Late { request, .. }
+            | Command::JudgedLate { request, .. }
             | Command::DropTombstones { request }
             | Command::Timestamps { request, .. }
             | Command::Configure { request, .. }
@@ -183,7 +195,7 @@ impl Command {
             | Command::Expire { .. }
             | Command::EndLease { .. }
             | Command::Compact { .. } => FIRST + 1,
-            Command::RaiseRevision { .. } => FIRST + 3,
+            Command::RaiseRevision { .. } | Command::JudgedLate { .. } => FIRST + 3,
         }
     }
 

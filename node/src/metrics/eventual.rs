@@ -40,7 +40,7 @@ const GAUGES: &[Gauge] = &[
 const COUNTERS: &[Counter] = &[
     (
         "eventual_conflicts",
-        "Records from other members that replaced an older value or were new (won), or were older (lost)",
+        "Conflicts that this member has found, by the fate of the write that arrived",
         "result",
         &[("won", |s| s.counters.conflicts_won), ("lost", |s| s.counters.conflicts_lost)],
     ),

@@ -5,6 +5,7 @@
 //! `duet_` and use base units.
 
 mod busy;
+mod conflicts;
 mod durable;
 mod eventual;
 mod gossip;
@@ -44,7 +45,7 @@ pub(crate) use teams::Teams;
 use tokio::time::Instant;
 use transport::Transport;
 
-pub(crate) use self::placement::Placement;
+pub(crate) use self::{conflicts::Conflicts, placement::Placement};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Replica {

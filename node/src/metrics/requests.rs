@@ -74,7 +74,7 @@ impl Kind {
                 Op::Transaction { .. } => Kind::Txn,
                 Op::Batch { .. } => Kind::Batch,
                 Op::Lease { .. } | Op::Leases { .. } => Kind::Lease,
-                Op::Compact { .. } => Kind::Admin,
+                Op::Compact { .. } | Op::Conflicts(_) | Op::Dismiss { .. } => Kind::Admin,
                 Op::Watch(_) | Op::WatchAll(_) => Kind::Watch,
             },
         }

@@ -169,7 +169,9 @@ impl<'a> Service<'a> {
                 let whoami = duet_gate::whoami(&*router.gate().policy(), client.requester());
                 return Ok(Response::Whoami(Box::new(whoami)));
             }
-            Operation::Query(Query::EtcdUrls(name) | Query::Term(name)) => client.see(name)?,
+            Operation::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
+                client.see(name)?
+            }
             _ => {}
         }
         self.run(operation, route, deadline).await
@@ -295,6 +297,10 @@ impl<'a> Service<'a> {
             Operation::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
             Operation::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
             Operation::Query(Query::LastSnapshot) => Response::LastSnapshot(router.metrics().last_snapshot_ms),
+            Operation::Query(Query::ConflictCounts) => Response::ConflictCounts(router.conflict_counts()),
+            Operation::Query(Query::RecentRequests(name)) => {
+                Response::RecentRequests(router.gate().recent_requests(name))
+            }
             Operation::Query(Query::Nodes) => Response::Nodes(router.nodes()),
             Operation::Query(Query::Problems) => Response::Problems(node.problems()),
             Operation::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
@@ -362,6 +368,7 @@ fn filter_visible(client: &ClientContext, mut response: Response) -> Response {
             status.answered.retain(|answered| client.sees(&answered.namespace));
         }
         Response::Storage(all) => all.retain(|storage| client.sees(&storage.namespace)),
+        Response::ConflictCounts(all) => all.retain(|(name, _)| client.sees(name)),
         Response::Usage(usage) => usage.retain(|usage| client.sees(&usage.namespace)),
         _ => {}
     }

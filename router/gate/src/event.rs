@@ -86,6 +86,8 @@ pub(crate) fn action(op: &Op) -> &'static str {
         Op::Lease { .. } => "grant lease",
         Op::Leases { .. } => "show leases",
         Op::Compact { .. } => "compact",
+        Op::Conflicts(_) => "list conflicts",
+        Op::Dismiss { .. } => "dismiss conflict",
     }
 }
 

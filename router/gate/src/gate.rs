@@ -11,8 +11,8 @@ use std::{
 };
 
 use duet_proto::{
-    Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, Requester, Ungranted,
-    Who, audit::AuditEvent,
+    Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, RecentRequests,
+    Requester, Ungranted, Who, audit::AuditEvent,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -23,8 +23,8 @@ use tokio::{
 
 use crate::{
     ClientContext, Files, Planted, Policy, changes::Changes, comparisons::Comparisons, event::bounds,
-    fair_queue::FairQueue, lease_shares::LeaseCount, rate::Rate, recorder::Recorder, refusals::Refusals,
-    write_window::WriteWindow,
+    fair_queue::FairQueue, lease_shares::LeaseCount, rate::Rate, recent::Recent, recorder::Recorder,
+    refusals::Refusals, write_window::WriteWindow,
 };
 
 /// The time for which a refusal waits for news of the catalog. A node that is cut off then decides by its last view.
@@ -102,6 +102,7 @@ pub(crate) struct Tenant {
     pub(crate) changes: Mutex<Changes>,
     pub(crate) watches: AtomicU64,
     pub(crate) comparisons: Mutex<Comparisons>,
+    pub(crate) recent: Recent,
 }
 
 impl fmt::Debug for Gate {
@@ -201,9 +202,10 @@ impl Gate {
         if let Some(tenant) = tenants.get(name).filter(|tenant| tenant.id == id) {
             return tenant.clone();
         }
-        let (in_flight, leases, requests, changes, watches, comparisons) = Default::default();
+        let (in_flight, leases, requests, changes, watches, comparisons, recent) = Default::default();
         let writes = WriteWindow::new(self.config.memory.as_ref().map_or(usize::MAX, |memory| memory.write_bytes()));
-        let tenant = Arc::new(Tenant { id, in_flight, writes, leases, requests, changes, watches, comparisons });
+        let tenant =
+            Arc::new(Tenant { id, in_flight, writes, leases, requests, changes, watches, comparisons, recent });
         tenants.insert(name.clone(), tenant.clone());
         tenant
     }
@@ -212,6 +214,17 @@ impl Gate {
     #[must_use]
     pub fn watches(&self, name: &NamespaceName) -> u64 {
         self.tenants.lock().get(name).map_or(0, |tenant| tenant.watches.load(Relaxed))
+    }
+
+    /// Returns the requests of a namespace in this period and the last one.
+    #[must_use]
+    pub fn recent_requests(&self, name: &NamespaceName) -> RecentRequests {
+        self.tenants.lock().get(name).map(|tenant| tenant.recent.counts()).unwrap_or_default()
+    }
+
+    /// Begins the next [period](crate::RECENT_PERIOD) for the recent requests.
+    pub fn begin_period(&self) {
+        self.tenants.lock().values().for_each(|tenant| tenant.recent.begin_period());
     }
 
     /// Returns the clients that have lately used comparisons in a namespace.

@@ -34,6 +34,7 @@ mod permit;
 mod policy;
 mod privileges;
 mod rate;
+mod recent;
 mod recorder;
 mod refusals;
 mod rights_table;
@@ -48,3 +49,5 @@ pub use permit::Permit;
 pub use policy::{Planted, Policy};
 pub use recorder::Files;
 pub use rights_table::changed;
+
+pub use recent::RECENT_PERIOD;

@@ -27,6 +27,8 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
     match op {
         Op::Get { key } => need(Read, Keys::One(key)),
         Op::Scan { range, .. } | Op::Past { range, .. } => need(Read, Keys::Range(range)),
+        Op::Conflicts(scan) => need(Read, Keys::Range(&scan.range)),
+        Op::Dismiss { key, .. } => need(Write, Keys::One(key)),
         Op::Items(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Watch(watch) | Op::WatchAll(watch) => need(Read, Keys::Range(&watch.range)),
         Op::Write { mutation } => need(Write, Keys::One(&mutation.key)),
@@ -64,7 +66,7 @@ fn of_action<'a>(action: &'a Action, need: &mut impl FnMut(Right, Keys<'a>)) {
         Action::If { conditions, .. } => conditions.iter().for_each(|it| need(Read, Keys::Range(&it.range))),
         Action::Abort { .. } => {}
         // The answer has the sum.
-        Action::Typed(TypedAction::Add(element, _)) => {
+        Action::Typed(TypedAction::Add(element, _) | TypedAction::AddOnce { element, .. }) => {
             [Write, Read].into_iter().for_each(|right| need(right, Keys::One(&element.key)));
         }
         Action::Typed(action) => need(if action.is_write() { Write } else { Read }, Keys::One(action.key())),

@@ -50,6 +50,9 @@ impl Permit {
         permit.event = event(&access, op)?;
         within_quotas(&access, tenant, op, charge)
             .map_err(|quota| access.refuse(action(op), access.exceeded(quota)))?;
+        if charge == Charge::Request {
+            tenant.recent.note(op, matches!(access.client.requester.who, Who::Guest(_)));
+        }
         (permit.is_watch, permit.action) = (op.watch().is_some(), action(op));
         permit.access = Some(access);
         if permit.is_watch {
@@ -199,7 +202,7 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
 fn weight(op: &Op) -> u32 {
     let scans = |action: &Action| matches!(action, Action::Read { range, .. } | Action::Delete { range, .. } if range.only_key().is_none());
     let base = match op {
-        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => SCAN_WEIGHT,
+        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::Conflicts(_) => SCAN_WEIGHT,
         Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,
         Op::Batch { actions } => 1 + actions.len() as u32 / 8,
         Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,

@@ -36,10 +36,9 @@ use tokio::{
 };
 
 use super::{
-    RouterState,
+    RouterState, calls,
     direct_reports::DirectReport,
     reconcile::{LATER, SOON, execute},
-    survey,
     system_group::refuse,
 };
 use crate::catalog::plan::{self, Plan, Registration, Started};
@@ -79,8 +78,8 @@ enum Message {
     Load(Vec<(u32, u64)>),
     /// The sender's state in a short attempt to switch. From feature level 4 on.
     Report(Box<DirectReport>),
-    /// A message of the placement driver. From feature level 4 on.
-    Survey(survey::Message),
+    /// A call, or its answer. From feature level 4 on.
+    Call(calls::Message),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -182,12 +181,12 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
     let (start, mut due) = (inner.started(), Instant::now());
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
-    let mut surveys = FuturesUnordered::new();
+    let mut open_calls = FuturesUnordered::new();
     loop {
         let (from, message) = tokio::select! {
             biased;
             Some(_) = registering.next() => continue,
-            Some(()) = surveys.next() => continue,
+            Some(()) = open_calls.next() => continue,
             message = link.incoming.recv() => match message {
                 Some(message) => message,
                 None => return disconnected(inner),
@@ -195,7 +194,7 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
             () = sleep_until(due) => {
                 due = Instant::now() + LATER;
                 if has_no_leader(inner) {
-                    let _ = link.out.send((None, frame::encode(&Message::Still(start.clone())))).await;
+                    let _ = link.out.try_send((None, frame::encode(&Message::Still(start.clone()))));
                 }
                 continue;
             }
@@ -214,8 +213,8 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
-            Ok(Message::Survey(message)) if surveys.len() < limits::NODES => {
-                surveys.push(survey::receive(inner, from, message));
+            Ok(Message::Call(message)) if open_calls.len() < limits::IN_FLIGHT => {
+                open_calls.push(calls::receive(inner, from, message));
                 continue;
             }
             Ok(Message::Report(report)) => {
@@ -225,7 +224,8 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
 
             _ => continue,
         };
-        let _ = link.out.send((Some(from), frame::encode(&answer))).await;
+        // The open calls may hold all room in the channel, and only this loop polls them. The node asks again.
+        let _ = link.out.try_send((Some(from), frame::encode(&answer)));
     }
 }
 
@@ -234,9 +234,9 @@ pub(super) fn encode_report(report: DirectReport) -> Bytes {
     frame::encode(&Message::Report(Box::new(report)))
 }
 
-/// Returns the bytes of a message of the placement driver.
-pub(super) fn encode_survey(message: survey::Message) -> Bytes {
-    frame::encode(&Message::Survey(message))
+/// Returns the bytes of a call, or of its answer.
+pub(super) fn encode_call(message: calls::Message) -> Bytes {
+    frame::encode(&Message::Call(message))
 }
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as

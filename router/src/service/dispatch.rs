@@ -17,7 +17,7 @@ use duet_proto::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{RouterState, reconcile::has_current_replica, sessions};
+use super::{RouterState, conflicts, freshness, reconcile::has_current_replica, sessions};
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode};
 
 /// A held request is tried again after this time, even without a notification.
@@ -128,6 +128,17 @@ impl RouterState {
         {
             return Box::pin(self.past_items(&record, scan, revision, deadline)).await;
         }
+        if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
+            return Box::pin(conflicts::answer(self, &record, &request.op)).await;
+        }
+        if request.tuning.copies as usize > record.members.len() {
+            let why = format!(
+                "the write asks for {} copies, but {name} has only {} members",
+                request.tuning.copies,
+                record.members.len()
+            );
+            return Err(Error::InvalidRequest { why });
+        }
         // A removal removes what this member has seen. That must include the additions that its session knows.
         if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
@@ -143,7 +154,11 @@ impl RouterState {
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
         let copy = Box::new(DataRequest { namespace, op, tokens, ..*request });
-        match self.call_engine(&record, copy, constraint.window(), deadline).await {
+        let answer = match freshness::applies(record.mode, request) {
+            true => Box::pin(freshness::read(self, &record, copy, deadline)).await,
+            false => self.call_engine(&record, copy, constraint.window(), deadline).await,
+        };
+        match answer {
             // The next epoch uses the same records, so the read may have seen its writes. Only
             // strong replicas need this check, because eventual ones are frozen before the next
             // epoch begins.
@@ -308,14 +323,17 @@ impl RouterState {
         let recalled = self.strong.recall(record.id, table, attempt).map_err(|error| error.at(self.config.me))?;
         match recalled {
             Recall::Ran(result) => {
-                let meta = Meta { epoch: record.epoch, position: 0, leader: None, token: None };
+                let meta = Meta { epoch: record.epoch, ..Meta::default() };
                 Ok(Some(result.map(|outcome| Answer { outcome, meta })))
             }
             Recall::Never => Ok(None),
-            Recall::Unknown => {
+            // A new member has no table, but the others do.
+            Recall::Unknown if attempt.epoch.0 + 1 == record.epoch.0 => {
                 let why = "the epoch has ended, and this member does not know whether the write was done".into();
                 Err(Error::OutcomeUnknown { why })
             }
+            // This copy does not run. Only the client knows whether it has sent another one.
+            Recall::Unknown | Recall::Forgotten => Err(Error::SessionExpired { floor: 0, seen: attempt.seen }),
         }
     }
 }
@@ -373,6 +391,6 @@ fn check_covered(record: &NamespaceRecord, token: &Token) -> Result<(), Error> {
     }
 }
 
-fn changing(name: &NamespaceName, why: &str) -> Error {
+pub(super) fn changing(name: &NamespaceName, why: &str) -> Error {
     Error::Changing { namespace: name.clone(), why: why.into() }
 }

@@ -7,6 +7,9 @@
 //! | `state` | the state of a running router, and its changes of the catalog |
 //! | `local_view` | the catalog as this node's replica has applied it |
 //! | `dispatch` | the way of a request to a replica, also during a switch |
+//! | `freshness`, `read_quorum` | reads that choose their freshness |
+//! | `conflicts` | the lists of conflicts |
+//! | `calls` | questions to the routers of other nodes |
 //! | `reconcile` | makes the local replicas match the catalog |
 //! | `direct_reports` | the reports between distant members during a switch |
 //! | `system_group` | the catalog's own replica on this node |
@@ -27,15 +30,19 @@
 
 mod admission;
 mod audit;
+mod calls;
 mod captures;
+mod conflicts;
 mod direct_reports;
 mod dispatch;
 mod feature_level;
+mod freshness;
 mod local_view;
 mod metrics;
 mod monitor;
 mod past;
 mod placement_driver;
+mod read_quorum;
 mod reconcile;
 mod recovery;
 mod reservations;
@@ -98,5 +105,16 @@ async fn run(
         error = placement_driver::run(&inner) => error,
         error = tie_breaker::run(&inner) => error,
         error = snapshots::clean_up(&inner) => error,
+        error = conflicts::run(&inner) => error,
+        error = freshness::run(&inner) => error,
+        error = count_periods(&inner) => error,
+    }
+}
+
+/// Lets the gate forget old requests.
+async fn count_periods(inner: &RouterState) -> Error {
+    loop {
+        tokio::time::sleep(duet_gate::RECENT_PERIOD).await;
+        inner.gate.begin_period();
     }
 }

@@ -75,10 +75,7 @@ impl RouterState {
             match past {
                 Past::Found(found) => {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
-                    return Ok(Answer {
-                        outcome: outcome(found)?,
-                        meta: Meta { epoch, position: 0, leader, token: None },
-                    });
+                    return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
                 }
                 Past::None if self.view().history(id).is_none() => return Err(no_history(record.mode)),
                 // Right after a switch to strong, the leader begins the history.

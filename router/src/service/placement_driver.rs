@@ -15,10 +15,11 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    RouterState, audit, monitor,
+    RouterState, audit,
+    calls::{self, Question},
+    monitor,
     reconcile::{PLAN_TIMEOUT, execute},
-    survey::{self, Message},
-    voters,
+    survey, voters,
 };
 use crate::{
     catalog::{NamespaceState, View, phase, plan},
@@ -117,7 +118,7 @@ impl Driver<'_> {
             self.transfers.insert(record.id, (step.to, Instant::now()));
         }
         for (leader, groups) in by_leader {
-            survey::send(self.inner, leader, Message::Transfer(groups)).await;
+            calls::notify(self.inner, leader, Question::Transfer(groups)).await;
         }
         self.inner.count(|metrics| metrics.leader_moves += steps.len() as u64);
         Ok(())

@@ -247,6 +247,7 @@ async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), Eng
     }
     inner.strong.end_feed(id);
     inner.meters.forget(id);
+    inner.freshness.forget(id);
     Ok(())
 }
 

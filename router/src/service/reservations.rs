@@ -297,6 +297,11 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
             };
             Growth::of(name, old, Some(new))
         }
+        // The key and the value of the receipt each name the element.
+        TypedAction::AddOnce { element, amount, id, .. } => {
+            let receipt = 2 * ROW_BYTES + (2 * (element.key.len() + element.name.len()) + id.len()) as i64;
+            of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth::of(receipt, None, Some(0))
+        }
         // A lifetime is a row, even if the value has no element yet.
         TypedAction::Expire { key, after_ms: Some(_), .. } => {
             Growth::of(ROW_BYTES + key.len() as i64, old(Replaced::Lifetime(key.clone())), Some(0))

@@ -143,8 +143,8 @@ impl Router {
         if request.op.version() > 2 {
             self.inner.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
         }
-        if request.op.version() > 3 {
-            Box::pin(self.inner.needs(Level::ABORTS, "aborts, and counters that are set", deadline)).await?;
+        if let Some(feature) = request.feature_of_level_4() {
+            Box::pin(self.inner.needs(Level::ABORTS, feature, deadline)).await?;
         }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
@@ -264,6 +264,12 @@ impl Router {
     #[must_use]
     pub fn last_storage(&self) -> Vec<Storage> {
         self.inner.last_storage()
+    }
+
+    /// Returns the number of listed conflicts of each namespace that has had some on this node.
+    #[must_use]
+    pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
+        self.inner.conflicts.counts(&self.view())
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.

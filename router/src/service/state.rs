@@ -25,14 +25,17 @@ use tokio::{
 
 use super::{
     Config, Founder, Metrics,
+    calls::Calls,
     captures::Captures,
+    conflicts::ConflictLists,
     direct_reports::DirectReports,
+    freshness::Trackers,
     local_view::LocalView,
     monitor::{self, Monitor},
     reconcile::EngineError,
     reservations::QuotaReservations,
     storage::Meters,
-    survey::Surveys,
+    survey::SurveyedSizes,
     timestamps::TimestampRequest,
     voters,
     write_ids::WriteIds,
@@ -79,7 +82,10 @@ pub(crate) struct RouterState {
     /// Held before that by the administrators of namespaces, so that one of the cluster waits for one of them at most.
     tenants: tokio::sync::Mutex<()>,
     pub(super) monitor: Monitor,
-    pub(super) surveys: Surveys,
+    pub(super) surveyed_sizes: SurveyedSizes,
+    pub(super) calls: Calls,
+    pub(super) conflicts: ConflictLists,
+    pub(super) freshness: Trackers,
     pub(super) captures: Captures,
     /// Held while a block of a restore is stored.
     pub(super) staging: tokio::sync::Mutex<()>,
@@ -133,7 +139,10 @@ impl RouterState {
             level: AtomicU32::new(0),
             admin: tokio::sync::Mutex::default(),
             monitor: Monitor::default(),
-            surveys: Surveys::new(&link.out),
+            surveyed_sizes: SurveyedSizes::default(),
+            calls: Calls::new(&link.out),
+            conflicts: ConflictLists::default(),
+            freshness: Trackers::default(),
         }
     }
 

@@ -1,23 +1,19 @@
-//! The messages of the placement driver: it asks all nodes for their replicas, and asks leaders to hand over.
+//! The survey of the placement driver: it asks all nodes for their replicas.
 //!
 //! Gossip would send the size of each namespace to each node, but only the driver needs it.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use bytes::Bytes;
-use duet_proto::{Epoch, GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
+use duet_proto::{GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant, timeout_at},
-};
+use tokio::time::Instant;
 
-use super::{RouterState, admission, monitor};
+use super::{
+    RouterState,
+    calls::{self, Question, Reply},
+    monitor,
+};
 use crate::{
     catalog::View,
     placement::{Facts, Health, Namespace},
@@ -29,15 +25,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const CAUGHT_UP: u64 = 1024;
 /// The assumed size of a key and its value, in a replica of an earlier release that has not counted its bytes yet.
 const RECORD_BYTES: u64 = 256;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Message {
-    /// Asks for the inventory. The answer repeats the number.
-    Survey(u64),
-    Inventory(u64, Inventory),
-    /// Asks the leader of these groups to hand each over to a node.
-    Transfer(Vec<(NamespaceId, Epoch, NodeId)>),
-}
 
 /// The state of a node, and its replicas that work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,56 +43,11 @@ struct Replica {
     leads: Option<(u64, Vec<NodeId>)>,
 }
 
-/// The surveys of this node that wait for answers.
-pub(super) struct Surveys {
-    out: mpsc::WeakSender<(Option<NodeId>, Bytes)>,
-    next: AtomicU64,
-    waiting: Mutex<BTreeMap<(u64, NodeId), oneshot::Sender<Inventory>>>,
-    /// The last known size of each namespace. Otherwise one late answer could make a node look light.
-    sizes: Mutex<BTreeMap<NamespaceId, u64>>,
-}
+/// The last known size of each namespace. Otherwise one late answer could make a node look light.
+#[derive(Default)]
+pub(super) struct SurveyedSizes(Mutex<BTreeMap<NamespaceId, u64>>);
 
-impl Surveys {
-    pub(super) fn new(out: &mpsc::Sender<(Option<NodeId>, Bytes)>) -> Surveys {
-        Surveys { out: out.downgrade(), next: AtomicU64::new(0), waiting: Mutex::default(), sizes: Mutex::default() }
-    }
-}
-
-/// Sends a message to a node, which may be this one.
-pub(super) async fn send(inner: &RouterState, to: NodeId, message: Message) {
-    if to == inner.config.me {
-        let mut next = Some(message);
-        while let Some(message) = next {
-            next = answer(inner, to, message).await;
-        }
-    } else if let Some(out) = inner.surveys.out.upgrade() {
-        let _ = out.send((Some(to), admission::encode_survey(message))).await;
-    }
-}
-
-/// Handles a message of another node.
-pub(super) async fn receive(inner: &RouterState, from: NodeId, message: Message) {
-    let (Some(answer), Some(out)) = (answer(inner, from, message).await, inner.surveys.out.upgrade()) else { return };
-    let _ = out.try_send((Some(from), admission::encode_survey(answer)));
-}
-
-async fn answer(inner: &RouterState, from: NodeId, message: Message) -> Option<Message> {
-    match message {
-        Message::Survey(number) => return Some(Message::Inventory(number, inventory(inner).await?)),
-        Message::Inventory(number, inventory) => {
-            drop(inner.surveys.waiting.lock().remove(&(number, from))?.send(inventory))
-        }
-        Message::Transfer(groups) => {
-            for (namespace, epoch, to) in groups {
-                // The next survey shows whether it has worked.
-                let _ = inner.strong.transfer(namespace, epoch, to).await;
-            }
-        }
-    }
-    None
-}
-
-async fn inventory(inner: &RouterState) -> Option<Inventory> {
+pub(super) async fn inventory(inner: &RouterState) -> Option<Inventory> {
     let (groups, view, sensors) = (inner.strong.statuses().await, inner.view(), inner.monitor.sensors.get()?);
     let strong = groups.iter().filter(|group| group.role != GroupRole::Failed).map(|group| {
         let leads = group.role == GroupRole::Leader && group.quorum != QuorumHealth::Lost;
@@ -137,19 +79,15 @@ pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
 async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
-    let (number, away) = (inner.surveys.next.fetch_add(1, Ordering::Relaxed), monitor::away(inner, view));
-    let deadline = Instant::now() + PATIENCE + inner.catalog_margin();
-    inner.surveys.waiting.lock().retain(|_, waiting| !waiting.is_closed());
-    let ask = |node: NodeId| {
-        timeout_at(deadline, async move {
-            let (reply, inventory) = oneshot::channel();
-            inner.surveys.waiting.lock().insert((number, node), reply);
-            send(inner, node, Message::Survey(number)).await;
-            Some((node, inventory.await.ok()?))
-        })
+    let (away, deadline) = (monitor::away(inner, view), Instant::now() + PATIENCE + inner.catalog_margin());
+    let ask = |node| async move {
+        match calls::ask(inner, node, Question::Survey, deadline).await? {
+            Reply::Inventory(inventory) => Some((node, inventory)),
+            _ => None,
+        }
     };
     let asking = Vec::from_iter(view.started().filter(|node| !away.contains(node)).map(ask));
-    futures::future::join_all(asking).await.into_iter().flatten().flatten().collect()
+    futures::future::join_all(asking).await.into_iter().flatten().collect()
 }
 
 /// Returns the facts for the planner.
@@ -170,7 +108,7 @@ pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
             .into_iter()
             .for_each(|replica| reported.entry(replica.namespace).or_default().push((node, replica)));
     }
-    let mut sizes = inner.surveys.sizes.lock();
+    let mut sizes = inner.surveyed_sizes.0.lock();
     let namespaces =
         Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
             let (record, replicas) = (entry.record.clone(), reported.remove(&entry.record.id).unwrap_or_default());

@@ -73,7 +73,7 @@ impl RouterState {
         let run = Run { inner: self, request, record, watch, feed: self.strong.feed(record.id) };
         let page = run.answer(token, deadline).await?;
         let leader = self.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-        let meta = Meta { epoch: record.epoch, position: 0, leader, token: None };
+        let meta = Meta { epoch: record.epoch, leader, ..Meta::default() };
         Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
     }
 
@@ -253,14 +253,12 @@ impl Run<'_> {
                     return Err(compacted("the watcher may know writes that were given up with their member"));
                 }
                 let id = EpochId { namespace: record.id, epoch: record.epoch };
-                let found = self.inner.eventual.beyond(id, token, &self.watch.range, self.bytes());
+                let mut ends = self.feed.ends_after(token, &self.watch.range);
+                planted_bug!(self.inner, EndsUnnoticed, ends = Some(Vec::new()));
+                let ends = ends.ok_or_else(|| compacted("values may have ended after it"))?;
+                let found = self.inner.eventual.beyond(id, token, ends, &self.watch.range, self.bytes());
                 let found = found.map_err(|error| error.at(config.me))?;
                 let updates = found.ok_or_else(|| compacted("every member has the writes after it"))?;
-                let mut ended = self.feed.has_end_after(token);
-                planted_bug!(self.inner, EndsUnnoticed, ended = false);
-                if ended {
-                    return Err(compacted("values may have ended after it"));
-                }
                 let mut next = cursor.clone();
                 let events = self.events(vec![Commit { place: place.clone(), updates }], &mut next, deadline).await?;
                 if events.is_empty() {

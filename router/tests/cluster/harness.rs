@@ -378,6 +378,7 @@ impl Cluster {
 /// Returns a request of a new client.
 pub(crate) fn request(namespace: &str, op: Op) -> DataRequest {
     DataRequest {
+        tuning: Default::default(),
         namespace: name(namespace),
         epoch: Epoch::default(),
         op,

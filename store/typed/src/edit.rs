@@ -49,7 +49,7 @@ impl Context {
         self.mode == Mode::Strong && !self.owed
     }
 
-    /// Returns whether a removal must leave a record that [supersedes](crate::is_superseded) late rows.
+    /// Returns whether a removal must leave a record that [supersedes](crate::judge_late) late rows.
     fn marks_removals(&self) -> bool {
         self.owed && self.level >= Level::FINAL_DELETES
     }
@@ -81,13 +81,20 @@ pub struct Editor<'a> {
     pub(crate) sweeps: bool,
     /// The latest cut of the values that get rows.
     cut: Hlc,
+    pub(crate) repeated: Option<Stamp>,
 }
 
 impl<'a> Editor<'a> {
     /// Begins a write.
     #[must_use]
     pub fn new(rows: &'a dyn Rows, cx: Context) -> Editor<'a> {
-        Editor { rows, cx, changes: Changes::new(), sweeps: false, cut: Hlc::ZERO }
+        Editor { rows, cx, changes: Changes::new(), sweeps: false, cut: Hlc::ZERO, repeated: None }
+    }
+
+    /// Returns the version of a receipt if the write has repeated its addition. The answer then vouches for that version.
+    #[must_use]
+    pub fn repeated(&self) -> Option<Stamp> {
+        self.repeated
     }
 
     /// Returns a later time with which the write must run again, if a cut would hide its rows. Such a cut comes from an
@@ -111,6 +118,9 @@ impl<'a> Editor<'a> {
         match action {
             TypedAction::Get(_) | TypedAction::List { .. } => read::read_at(self.rows, action, self.cx.level),
             TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
+            TypedAction::AddOnce { element, amount, id, keep_ms } => {
+                Ok(read::result([self.add_once(element, *amount, id, *keep_ms)?], false))
+            }
             TypedAction::Put(element, value) => self.put(element, value.clone()).map(|()| ActionResult::Put),
             TypedAction::Restore(element, value) => {
                 self.life_for_addition(&element.key)?;
@@ -250,7 +260,7 @@ impl<'a> Editor<'a> {
         rows
     }
 
-    fn add(&mut self, element: &Element, amount: i64) -> Result<Item, Fault> {
+    pub(crate) fn add(&mut self, element: &Element, amount: i64) -> Result<Item, Fault> {
         let (life, parts) = (self.life_for_addition(&element.key)?, Parts::read(self.rows, element)?);
         let before = match parts.fold(life.cut) {
             Some((_, value)) => number(&value).ok_or_else(|| refused(element, "is not a whole number"))?,
@@ -370,7 +380,13 @@ impl<'a> Editor<'a> {
 
     /// Removes some rows of an element.
     pub(crate) fn remove(&mut self, parts: &Parts, chosen: impl Fn(&LivePart) -> bool) {
-        for LivePart { key, part, record } in parts.live.iter().filter(|live| chosen(live)) {
+        let is_exact = self.cx.is_exact();
+        // A reversal goes with its sum. If the addition has not arrived yet, the reversal must wait for it.
+        let goes = |live: &&LivePart| match live.part.slot {
+            Slot::Reversal if !is_exact => parts.reversed_sum(live).is_some_and(&chosen),
+            _ => chosen(live),
+        };
+        for LivePart { key, part, record } in parts.live.iter().filter(goes) {
             if self.cx.has_planted(Planted::RemovesOwnRows) && part.writer != self.cx.writer() {
                 continue;
             }
@@ -407,7 +423,7 @@ impl<'a> Editor<'a> {
         self.write(key, Body::Removal { version, swept: self.sweeps });
     }
 
-    fn write(&mut self, key: Bytes, body: Body) {
+    pub(crate) fn write(&mut self, key: Bytes, body: Body) {
         self.changes.push((key, Some(Record { stamp: self.cx.stamp, body })));
     }
 }

@@ -1,36 +1,83 @@
-//! Late writes of typed values: rows of an earlier epoch that arrive after the writes of a later one.
+//! Late writes: records of an earlier epoch that arrive after the writes of a later one.
 
 use bytes::Bytes;
 use duet_proto::{
-    KeyRange, Record,
+    Conflict, ConflictCause, ConflictWrite, KeyRange, Record, Stamp, Token,
     row::{self, Row, Slot},
 };
 
-use crate::rows::{Fault, Rows};
+use crate::{
+    conflicts::{contribution, overwritten, second_type},
+    rows::{Fault, Rows},
+};
 
-/// Returns whether a later epoch has deleted the key of a late row, or has removed or set its element.
+/// The fate of a late write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LateVerdict {
+    /// Whether it becomes the record of its key, or is that record already.
+    pub wins: bool,
+    /// The conflict that it causes.
+    pub conflict: Option<Conflict>,
+}
+
+/// Decides about a late write, in either mode. `seen` has the frontiers of its member.
+///
+/// # Errors
+///
+/// If the rows cannot be read.
+pub fn judge_late(
+    rows: &dyn Rows,
+    key: &Bytes,
+    late: &Record,
+    seen: &[Token],
+    now_ms: u64,
+) -> Result<LateVerdict, Fault> {
+    if let Some((row, winner)) = superseded_by(rows, key, late)? {
+        let winner = contribution(&row, &winner).map_or_else(|| ConflictWrite::from(&winner), ConflictWrite::from);
+        let loser = contribution(key, late).filter(|loser| Some(&loser.value) != winner.value.as_ref());
+        let conflict = loser
+            .map(|loser| Conflict::new(loser.element.key.clone(), ConflictCause::Late, loser.into(), winner, now_ms));
+        return Ok(LateVerdict { wins: false, conflict });
+    }
+    let has_seen = |stamp: Stamp| {
+        let mut frontier = seen.iter().filter(|token| token.epoch == stamp.epoch).flat_map(|token| &token.seen);
+        stamp.epoch < late.stamp.epoch || frontier.any(|(node, hlc)| *node == stamp.node && stamp.hlc <= *hlc)
+    };
+    let old = rows.get(key)?;
+    if let Some(old) = old.as_ref().filter(|old| old.rank(key) > late.rank(key)) {
+        return Ok(LateVerdict { wins: false, conflict: overwritten(key, late, old, ConflictCause::Late, now_ms) });
+    }
+    let conflict = match old
+        .filter(|old| !has_seen(old.stamp))
+        .and_then(|old| overwritten(key, &old, late, ConflictCause::Late, now_ms))
+    {
+        None => second_type(rows, key, late, has_seen, now_ms)?,
+        found => found,
+    };
+    Ok(LateVerdict { wins: true, conflict })
+}
+
+/// Returns the record with which a later epoch has deleted the key of a late row, or has removed or set its element.
 ///
 /// Such a write could not see the row, so its removals do not name it. Instead, it has left a record on the plain key, or
 /// in its own value of the element. All replicas keep these records as long as late writes are owed.
-///
-/// # Errors
-/// If the rows cannot be read.
-pub fn is_superseded(rows: &dyn Rows, key: &Bytes, late: &Record) -> Result<bool, Fault> {
+fn superseded_by(rows: &dyn Rows, key: &Bytes, late: &Record) -> Result<Option<(Bytes, Record)>, Fault> {
     let epoch = late.stamp.epoch;
-    let is_deleted = |key: &Bytes| Ok::<_, Fault>(rows.get(key)?.is_some_and(|plain| plain.stamp.epoch > epoch));
+    let deletion =
+        |key: Bytes| Ok(rows.get(&key)?.filter(|plain| plain.stamp.epoch > epoch).map(|plain| (key, plain)));
     match Row::parse(key).filter(|_| late.live().is_some()) {
-        Some(Row::Life(key)) => is_deleted(&key),
+        Some(Row::Life(key)) => deletion(key),
         Some(Row::Part(element, part)) if part.slot != Slot::Removed => {
             for found in rows.range(&KeyRange::prefix(row::element_prefix(&element)))? {
-                let (other, _) = found?;
+                let (other, record) = found?;
                 if row::split_part(&other)
                     .is_some_and(|(_, other)| other.slot == Slot::Value && other.writer.epoch > epoch)
                 {
-                    return Ok(true);
+                    return Ok(Some((other, record)));
                 }
             }
-            is_deleted(&element.key)
+            deletion(element.key)
         }
-        _ => Ok(false),
+        _ => Ok(None),
     }
 }

@@ -24,7 +24,9 @@
 //! | `parts.rs` | the rows of one element, and their fold |
 //! | `read.rs` | reads |
 //! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
-//! | `late.rs` | finds the late rows that a later epoch has superseded |
+//! | `late.rs` | decides about late writes |
+//! | `conflicts.rs` | describes the conflicts of a merge |
+//! | `once.rs` | additions with an id |
 //! | `sweep.rs` | removes the rows that no reader needs |
 //! | `hidden.rs` | counts those rows until then |
 //! | `events.rs` | turns changes of rows into events for watchers |
@@ -35,22 +37,26 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod conflicts;
 mod edit;
 mod events;
 mod hidden;
 mod late;
 #[cfg(feature = "ledger")]
 pub mod ledger;
+mod once;
 mod parts;
 mod planted;
 mod read;
 mod rows;
 mod sweep;
 
+pub use conflicts::{overwritten, second_type};
 pub use edit::{Changes, Context, Deleted, Editor};
 pub use events::{events, notice};
 pub use hidden::hidden;
-pub use late::is_superseded;
+pub use late::{LateVerdict, judge_late};
+pub use once::reversals;
 pub use planted::Planted;
 pub use read::{check_plain, get, page, read};
 pub use rows::{Fault, Observed, RowIter, Rows, Stored};

@@ -5,6 +5,7 @@ use std::iter::Peekable;
 use bytes::Bytes;
 use duet_proto::{
     Element, Hlc, KeyRange, Record, Stamp, number,
+    receipt::Reversal,
     row::{self, Count, Life, Part, Slot, Writer},
 };
 
@@ -21,7 +22,7 @@ pub(crate) struct LivePart {
 impl LivePart {
     /// Returns whether the row is a contribution from before the end of its value.
     pub(crate) fn has_ended(&self, cut: Hlc) -> bool {
-        self.part.slot != Slot::Removed && self.record.stamp.hlc < cut
+        matches!(self.part.slot, Slot::Value | Slot::Sum) && self.record.stamp.hlc < cut
     }
 }
 
@@ -70,6 +71,19 @@ impl Parts {
         }
     }
 
+    /// Returns whether an addition is in the part of its writer's sum that counts.
+    pub(crate) fn contains(&self, Reversal { writer, stamp, .. }: Reversal, cut: Hlc) -> bool {
+        self.sum(writer, cut).is_some_and(|(count, _)| count.stamp <= stamp)
+            && self.find(writer, Slot::Sum).is_some_and(|sum| stamp <= sum.record.stamp)
+            && self.removed(writer).is_none_or(|removed| removed.stamp < stamp)
+    }
+
+    /// Returns the sum to which a row refers, if the row is a reversal whose addition has arrived.
+    pub(crate) fn reversed_sum(&self, row: &LivePart) -> Option<&LivePart> {
+        let reversal = (row.part.slot == Slot::Reversal).then(|| Reversal::of(&row.record))??;
+        self.find(reversal.writer, Slot::Sum).filter(|sum| reversal.stamp <= sum.record.stamp)
+    }
+
     /// Returns the version and the value of the element, if it exists.
     ///
     /// Of several values, the latest one counts. Sums are added to it. If it is no number, then the value and the sums
@@ -82,7 +96,11 @@ impl Parts {
             Some((live.record.stamp, count.sum.saturating_sub(removed)))
         });
         let add = |one: (Stamp, i128), other: (Stamp, i128)| (one.0.max(other.0), one.1.saturating_add(other.1));
-        let Some(sums) = sums.reduce(add) else { return value };
+        let reversals =
+            of(Slot::Reversal).filter_map(|live| Reversal::of(&live.record)).filter(|it| self.contains(*it, cut));
+        let Some(sums) = sums.chain(reversals.map(|it| (it.stamp, -i128::from(it.amount)))).reduce(add) else {
+            return value;
+        };
         let (stamp, total) = match value {
             Some((stamp, value)) => match number(&value) {
                 Some(base) => add(sums, (stamp, base)),

@@ -18,6 +18,8 @@ pub enum Planted {
     /// Removes the lifetime with the value, although additions of other members may be left. Only the model of
     /// lifetimes finds it, so it is not in [`Planted::ALL`].
     RemovesLifetime,
+    /// Runs an addition again although its id is known.
+    IgnoresReceipts,
 }
 
 impl Planted {

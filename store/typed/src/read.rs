@@ -173,6 +173,11 @@ pub(crate) fn result(items: impl IntoIterator<Item = Item>, more: bool) -> Actio
     ActionResult::Read { entries, attributes, more, total: None }
 }
 
+/// Returns the first element in a range of rows.
+pub(crate) fn first_item(rows: &dyn Rows, range: KeyRange) -> Result<Option<Item>, Fault> {
+    Ok(items(rows, range, ScanLimit { entries: 1, ..ScanLimit::default() }, PAGE_PASSED.get())?.items.pop())
+}
+
 fn item(parts: Parts, life: &Life) -> Option<Item> {
     let (stamp, value) = parts.fold(life.cut)?;
     Some(Item::new(parts.element, value, stamp, life.deadline_ms))

@@ -1,16 +1,18 @@
-//! Sweeping: the removal of rows that no reader needs. Three kinds of rows [call for it](duet_proto::Record::litter):
+//! Sweeping: the removal of rows that no reader needs. Four kinds of rows [call for it](duet_proto::Record::litter):
 //!
 //! | row | rows to sweep | then |
 //! | --- | --- | --- |
 //! | a lifetime that has ended | those from before the end | it goes, unless it has another deadline |
 //! | a lifetime with the note of a removal | none | it goes, unless an element is left |
 //! | the note of a removed sum | the sum, if the note covers all of it | it goes, unless the writer has added since |
+//! | a receipt whose time is over | none | it goes |
 //!
 //! An exact epoch does both at once. In an eventual epoch, the members must agree before each of the two steps.
 
 use bytes::Bytes;
 use duet_proto::{
     Body, Hlc, KeyRange, Record,
+    receipt::is_receipt,
     row::{self, Count, Life, Row, Slot},
 };
 
@@ -84,6 +86,11 @@ impl Editor<'_> {
     /// If the rows cannot be read.
     pub fn finish(&mut self, row: &Bytes, time: Hlc, budget: &mut usize) -> Result<(), Fault> {
         *budget = budget.saturating_sub(1);
+        if is_receipt(row) {
+            self.sweeps = true;
+            let ended = self.rows.get(row)?.filter(|record| record.litter(row) == Some(time));
+            return ended.map_or(Ok(()), |record| self.remove_receipt(row, &record));
+        }
         let Some((parsed, record)) = self.litter(row, time)? else { return Ok(()) };
         let needed = match parsed {
             Row::Life(key) => !self.is_obsolete(&key, &life_of(Some(&record)))?,
@@ -133,7 +140,10 @@ impl Editor<'_> {
             // The writers of these sums have all seen the end, so none of them needs a note.
             let has_ended = |writer| parts.find(writer, Slot::Sum).is_some_and(|sum| sum.has_ended(cut));
             for live in &parts.live {
-                if live.has_ended(cut) || live.part.slot == Slot::Removed && has_ended(live.part.writer) {
+                if live.has_ended(cut)
+                    || live.part.slot == Slot::Removed && has_ended(live.part.writer)
+                    || parts.reversed_sum(live).is_some_and(|sum| sum.has_ended(cut))
+                {
                     self.remove_row(live.key.clone(), &live.record);
                 }
             }

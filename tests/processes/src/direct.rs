@@ -87,8 +87,15 @@ impl Direct {
     /// If there is no answer. Refusals of the node are in the inner result.
     pub async fn data(&mut self, namespace: &str, op: Op, consistency: Consistency) -> Result<Answered> {
         let namespace = NamespaceName::new(namespace)?;
-        let request =
-            DataRequest { namespace, epoch: Epoch::default(), op, attempt: None, tokens: Vec::new(), consistency };
+        let request = DataRequest {
+            tuning: Default::default(),
+            namespace,
+            epoch: Epoch::default(),
+            op,
+            attempt: None,
+            tokens: Vec::new(),
+            consistency,
+        };
         match self.ask(Request::Data(request), PATIENCE / 4).await? {
             Response::Data(answer) => Ok(Ok(answer)),
             Response::Error(error) => Ok(Err(error)),
@@ -125,6 +132,7 @@ impl Direct {
             let op = Op::Write { mutation: Mutation::put(key, value) };
             let consistency = Consistency::Local;
             let request = DataRequest {
+                tuning: Default::default(),
                 namespace: namespace.clone(),
                 epoch: Epoch::default(),
                 op,

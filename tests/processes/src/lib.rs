@@ -17,6 +17,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod cluster;
+mod conflict;
 mod direct;
 mod disk;
 mod etcd;
@@ -33,6 +34,7 @@ mod wait;
 use std::time::Duration;
 
 pub use cluster::{Cluster, Host, Layout};
+pub use conflict::contest;
 pub use direct::{Answered, Direct};
 pub use disk::Disk;
 pub use etcd::{EtcdApi, etcd_program, post};

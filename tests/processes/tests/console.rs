@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use duet_processes::{Cluster, Layout, Port, binary, installed, node_script, root};
+use duet_processes::{Cluster, Layout, Port, binary, contest, installed, node_script, root};
 
 #[test]
 fn each_task_works_with_the_mouse() -> Result<()> {
@@ -43,6 +43,9 @@ fn browse(mut cluster: Cluster, script: &str, argument: &str) -> Result<()> {
         match line?.split_once(' ') {
             Some(("kill", node)) => cluster.kill(node.parse()?)?,
             Some(("revive", node)) => cluster.revive(node.parse()?)?,
+            Some(("contest", key)) => tokio::runtime::Runtime::new()?.block_on(async {
+                anyhow::Ok(contest(&cluster.client().await?.namespace("carts")?, key.to_owned().into()).await?)
+            })?,
             other => bail!("the script asks for {other:?}"),
         }
         writeln!(answers, "done")?;

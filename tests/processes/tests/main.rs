@@ -6,6 +6,8 @@
 mod bench_command;
 mod benchmarks;
 mod command_line;
+mod commands;
+mod conflicts;
 mod console;
 mod coordination;
 mod crashes;

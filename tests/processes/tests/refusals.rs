@@ -229,6 +229,7 @@ async fn malformed_frames() -> Result<()> {
         let op = Op::Write { mutation: Mutation::put("k", "value") };
         let consistency = Consistency::Linearizable;
         let request = Request::Data(DataRequest {
+            tuning: Default::default(),
             namespace: name,
             epoch: Epoch::default(),
             op,

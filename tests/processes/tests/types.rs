@@ -12,34 +12,7 @@ use duet_processes::{Cluster, Layout, until};
 use futures::TryStreamExt;
 use tokio::runtime::Runtime;
 
-/// Runs a command whose arguments have no spaces. Returns its exit code, and all that it has printed.
-fn run(cluster: &Cluster, command: &str) -> Result<(i32, String)> {
-    let arguments: Vec<&str> = ["--timeout", "20s"].into_iter().chain(command.split(' ')).collect();
-    let output = cluster.duet(None, &arguments)?.output()?;
-    let text = if output.status.success() { output.stdout } else { output.stderr };
-    Ok((output.status.code().context("killed")?, String::from_utf8(text)?))
-}
-
-/// Runs commands that must succeed and print this.
-fn expect(cluster: &Cluster, commands: &[(&str, &str)]) -> Result<()> {
-    for (command, expected) in commands {
-        let found = run(cluster, command)?;
-        ensure!(found == (0, (*expected).to_owned()), "{command}: {found:?}");
-    }
-    Ok(())
-}
-
-fn succeed(cluster: &Cluster, command: &str) -> Result<String> {
-    let (code, text) = run(cluster, command)?;
-    ensure!(code == 0, "{command}: {code}, {text}");
-    Ok(text)
-}
-
-fn refuse(cluster: &Cluster, command: &str, exit: i32, part: &str) -> Result<()> {
-    let (code, text) = run(cluster, command)?;
-    ensure!(code == exit && text.contains(part), "{command}: {code}, {text}");
-    Ok(())
-}
+use crate::commands::{expect, refuse, run, succeed};
 
 /// Starts a single node, so that every command of an eventual namespace sees the one before.
 fn start() -> Result<Cluster> {

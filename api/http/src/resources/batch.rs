@@ -50,7 +50,7 @@ enum Step {
     Put { key: Text, value: Text, ttl: Option<Ttl>, lease: Option<LeaseName> },
     Delete { key: Text },
     DeletePrefix { prefix: Text },
-    Add { key: Text, field: Option<Text>, amount: Number },
+    Add { key: Text, field: Option<Text>, amount: Number, id: Option<Text> },
     GetCounter { key: Text },
     AddMember { key: Text, member: Text },
     RemoveMember { key: Text, member: Text },
@@ -130,7 +130,9 @@ fn action(step: Step) -> Result<Action, Problem> {
         Step::DeletePrefix { prefix } => {
             return Ok(Action::Delete { range: KeyRange::prefix(prefix.0), limit: u32::MAX });
         }
-        Step::Add { key, field, amount } => TypedAction::Add(numeric(key, field), amount.0),
+        Step::Add { key, field, amount, id } => {
+            TypedAction::addition(numeric(key, field), amount.0, id.map(|id| id.0))
+        }
         Step::GetCounter { key } => TypedAction::Get(Element::counter(key.0)),
         Step::AddMember { key, member } => TypedAction::Put(Element::member(key.0, member.0), Default::default()),
         Step::RemoveMember { key, member } => TypedAction::Remove(Element::member(key.0, member.0)),

@@ -103,7 +103,7 @@ fn branch(key: Bytes, expect: Expect, then: Vec<Action>, otherwise: Action) -> V
 }
 
 /// Returns the condition of a write.
-fn expectation(call: &Call) -> Result<Option<Expect>, Problem> {
+pub(super) fn expectation(call: &Call) -> Result<Option<Expect>, Problem> {
     Ok(match (call.header(&IF_MATCH)?.as_deref(), call.header(&IF_NONE_MATCH)?.as_deref()) {
         (None, None) => None,
         (None, Some("*")) => Some(Expect::Absent),

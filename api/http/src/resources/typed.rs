@@ -70,7 +70,10 @@ pub(crate) async fn put(call: &Call) -> Answer {
 
 /// Adds to a number. The answer has the sum, and the end of the value.
 pub(crate) async fn add(call: &Call) -> Answer {
-    let mut actions = with_lifetime(call, [TypedAction::Add(element(call)?, call.body.number()?.unwrap_or(1))])?;
+    let mut actions = with_lifetime(
+        call,
+        [TypedAction::addition(element(call)?, call.body.number()?.unwrap_or(1), call.bytes("id"))],
+    )?;
     if actions.len() > 1 {
         actions.push(Action::Typed(TypedAction::Get(element(call)?)));
     }

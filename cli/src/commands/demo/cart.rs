@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_client::{ClientError, Error, Map, Namespace};
+use duet_client::{ClientError, Element, Error, Map, Namespace};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{PATIENCE, detail};
@@ -13,10 +13,16 @@ const KEY: &str = "family-cart";
 
 /// Fills the cart before the partition.
 pub(super) async fn begin(carts: &Namespace) -> Result<(), Failure> {
-    // A new cluster reaches the feature level of maps after a moment.
+    // A new cluster reaches the feature level of maps and conflicts after a moment.
     let deadline = Instant::now() + PATIENCE;
     loop {
-        match carts.batch().add_to_field(KEY, "apples", 2).add_to_field(KEY, "milk", 1).run().await {
+        match carts
+            .batch()
+            .add_once(Element::field(KEY, "apples"), "first", 2)
+            .add_to_field(KEY, "milk", 1)
+            .run()
+            .await
+        {
             Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if Instant::now() < deadline => {
                 sleep(Duration::from_millis(100)).await;
             }

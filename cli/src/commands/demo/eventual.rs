@@ -9,7 +9,7 @@ use duet_report::{collect, status::NamespaceRow};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, cart, create, detail, load::PREFIX, step, strong};
+use super::{PATIENCE, cart, conflict, create, detail, load::PREFIX, step, strong};
 use crate::{
     args::Globals,
     commands::{playground::Links, playground::Playground},
@@ -103,6 +103,8 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
         verify(namespace, &expected).await?;
     }
     summary(&expected, &one, &other);
+    conflict::put_back(&carts_here, cart(CONTESTED.start), &mut expected).await?;
+    settled(client).await?;
     cart::verify([&carts_here, &carts_there]).await?;
     Ok(expected)
 }

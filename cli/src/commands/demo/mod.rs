@@ -12,6 +12,7 @@
 //! ```
 
 mod cart;
+mod conflict;
 mod eventual;
 mod load;
 mod strong;

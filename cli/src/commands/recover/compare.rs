@@ -125,6 +125,10 @@ impl Comparison<'_> {
     }
 
     fn print(&mut self, key: &Bytes, lost: Option<&Record>, present: Option<&Record>) -> Result<(), Failure> {
+        // Receipts and markers are no data of users.
+        if row::owner(key).is_empty() {
+            return Ok(());
+        }
         *self.found += 1;
         let value = lost.and_then(Record::live).cloned();
         let (kind, element, value) = match row::Row::parse(key) {
@@ -137,7 +141,7 @@ impl Comparison<'_> {
                     Slot::Sum => {
                         sum(lost).map(|lost| format!("{:+}", lost.saturating_sub(sum(present).unwrap_or(0))).into())
                     }
-                    Slot::Removed => None,
+                    Slot::Removed | Slot::Reversal => None,
                 };
                 (element.kind.to_string(), Some(element.name).filter(|name| !name.is_empty()), value)
             }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_proto::{
-    Epoch, Hlc, Mode, NamespaceId, NamespaceName, NodeId, Phase, Token, limits,
+    Epoch, Mode, NamespaceId, NamespaceName, NodeId, Phase, Token, limits,
     recovery::{Copies, Generation, GroupTerm, Inventory, LogState, RecoveryRequest, Replica, SurveyedNamespace},
 };
 
@@ -130,22 +130,18 @@ impl Survey {
 
     pub(super) fn copies(&self, entry: &SurveyedNamespace) -> Copies {
         let mut copies = Copies { namespace: entry.info.id, version: entry.version, ..Copies::default() };
-        let mut frontiers: BTreeMap<Epoch, BTreeMap<NodeId, Hlc>> = BTreeMap::new();
+        let mut frontiers: BTreeMap<Epoch, Token> = BTreeMap::new();
         for (node, own) in self.holders(entry) {
             copies.failed.extend((own.replica == Replica::Failed).then_some(node));
             let Replica::Whole { sealed, coverage, .. } = &own.replica else { continue };
             copies.whole.push(node);
             (copies.sealed, copies.coverage.last) =
                 (copies.sealed || *sealed, copies.coverage.last.max(coverage.last));
-            for Token { epoch, seen } in &coverage.frontiers {
-                let joined = frontiers.entry(*epoch).or_default();
-                for (origin, hlc) in seen {
-                    joined.entry(*origin).and_modify(|known| *known = *hlc.max(known)).or_insert(*hlc);
-                }
+            for token in &coverage.frontiers {
+                frontiers.entry(token.epoch).or_insert_with(|| token.clone()).join(token);
             }
         }
-        copies.coverage.frontiers =
-            frontiers.into_iter().map(|(epoch, seen)| Token { epoch, seen: seen.into_iter().collect() }).collect();
+        copies.coverage.frontiers = frontiers.into_values().collect();
         copies
     }
 }

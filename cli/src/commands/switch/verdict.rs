@@ -142,11 +142,8 @@ impl Verdict {
             text += &format!("completed without {}\n", nodes(&self.left_out));
         }
         for owed in &self.owed {
-            text += &format!(
-                "{}. If the node is lost for good: duet ns forget {namespace} {}\n",
-                owed.line(*to),
-                owed.node
-            );
+            text +=
+                &format!("{}. If the node is lost for good: duet ns forget {namespace} {}\n", owed.line(), owed.node);
         }
         text.push('\n');
         text += &verify::members_table(&self.members);
@@ -248,7 +245,7 @@ mod tests {
             "orders is strong now (epoch 4); it was eventual (epoch 3)",
             "writes were stopped 2 times",
             "completed without node 3",
-            "until then, tombstones are kept. If the node is lost for good: duet ns forget orders 3",
+            "until they arrive, tombstones are kept. If the node is lost for good: duet ns forget orders 3",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }

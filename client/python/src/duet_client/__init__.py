@@ -6,16 +6,20 @@
 from . import aio, step, when
 from ._blocking import Client, Lease, Lock, Namespace, Watch
 from ._errors import CompareFailed, DuetError, OutcomeUnknown
-from ._values import BatchResult, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
+from ._tuning import Freshness
+from ._values import BatchResult, Conflict, ConflictWrite, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
 
 __all__ = [
     "BatchResult",
     "Client",
     "CompareFailed",
+    "Conflict",
+    "ConflictWrite",
     "Data",
     "DuetError",
     "Entry",
     "Event",
+    "Freshness",
     "Holder",
     "Lease",
     "Lock",

@@ -6,10 +6,26 @@ from typing import Any, Literal, TypedDict, Unpack
 
 import httpx
 
-from ._exchange import Nodes, Operation, Query, Request, T, ignoring
+from ._exchange import Nodes, Operation, Query, Repeat, Request, T, ignoring
 from ._leases import LeaseState
 from ._session import Session
-from ._values import BatchResult, Data, Entry, Holder, StepResult, Window, from_body, from_row, from_text, span, to_bytes, to_json
+from ._tuning import Tuning
+from ._values import (
+    BatchResult,
+    Conflict,
+    Data,
+    Entry,
+    Holder,
+    StepResult,
+    Window,
+    from_body,
+    from_conflict,
+    from_row,
+    from_text,
+    span,
+    to_bytes,
+    to_json,
+)
 from .step import Step
 from .when import Condition
 
@@ -40,15 +56,35 @@ class Target:
     nodes: Nodes
     path: str
     session: Session
+    tuning: Tuning
 
     def read(self, path: str, query: Query) -> Operation[httpx.Response]:
-        return self.nodes.send(Request("GET", f"{self.path}/{path}", query=query, session=self.session))
+        query = {**self.tuning.query("GET", path), **query}
+        return self.nodes.send(
+            Request("GET", f"{self.path}/{path}", query=query, session=self.session, on_answer=self.tuning.note)
+        )
 
     def write(
-        self, method: str, path: str, query: Query, body: Data = b"", headers: dict[str, str] | None = None
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        body: Data = b"",
+        headers: dict[str, str] | None = None,
+        repeat: Repeat = "numbered",
     ) -> Operation[httpx.Response]:
+        query = {**self.tuning.query(method, path), **query}
         return self.nodes.send(
-            Request(method, f"{self.path}/{path}", "numbered", query, headers or {}, to_bytes(body), self.session)
+            Request(
+                method,
+                f"{self.path}/{path}",
+                repeat,
+                query,
+                headers or {},
+                to_bytes(body),
+                self.session,
+                on_answer=self.tuning.note,
+            )
         )
 
     def entry(self, path: str, key: Data, query: Query) -> Operation[Entry | None]:
@@ -95,8 +131,8 @@ def delete(target: Target, key: Data, *, if_version: str | None = None) -> Opera
 
 def expire(target: Target, key: Data, ttl: float | None) -> Operation[bool]:
     """Sets the lifetime of a key of any type, and returns whether the key exists. With `None`, the key stays."""
-    request = Request("PATCH", f"{target.path}/keys/", "never", {"key": key, "ttl": span(ttl) or "never"}, session=target.session)
-    return (yield from ignoring("not_found", target.nodes.send(request))) is not None
+    written = target.write("PATCH", "keys/", {"key": key, "ttl": span(ttl) or "never"}, repeat="never")
+    return (yield from ignoring("not_found", written)) is not None
 
 
 def scan(target: Target, **options: Unpack[Scan]) -> Pages[Entry]:
@@ -119,10 +155,16 @@ def revision(target: Target) -> Operation[int]:
     return int((yield from target.read("revision", {})).json()["revision"])
 
 
-def add(target: Target, key: Data, amount: int = 1, *, field: Data | None = None, ttl: float | None = None) -> Operation[int]:
-    """Adds to a counter, or to a field of a map. Returns the sum."""
+def add(
+    target: Target, key: Data, amount: int = 1, *, field: Data | None = None, ttl: float | None = None, id: Data | None = None
+) -> Operation[int]:
+    """Adds to a counter, or to a field of a map. Returns the sum. With an `id`, a retry within an hour is safe in both modes."""
     path, query = "counters/" if field is None else "maps/", {"key": key, "field": field, "ttl": span(ttl)}
-    return int((yield from target.write("POST", path, query, str(amount))).content)
+    return int(
+        (
+            yield from target.write("POST", path, {**query, "id": id}, str(amount), repeat="idempotent" if id else "numbered")
+        ).content
+    )
 
 
 def add_in_window(target: Target, key: Data, window: float, amount: int = 1) -> Operation[Window]:
@@ -199,6 +241,26 @@ def transaction(
         for row in done["results"]
     ]
     return BatchResult(done["held"], done["version"], results)
+
+
+def conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Operation[list[Conflict]]:
+    """Lists the writes that have lost a conflict, the oldest first."""
+    found = (yield from target.read("conflicts", {"key": key, **parameters(keys)})).json()
+    return [from_conflict(conflict) for conflict in found["conflicts"]]
+
+
+def put_back(target: Target, conflict: Conflict, *, if_version: str | None = None) -> Operation[str]:
+    """Writes the loser again. Returns its version. Unless the key has the winner or `if_version`, it raises `CompareFailed`."""
+    query = {"key": conflict.key, "conflict": conflict.id}
+    return from_body(
+        conflict.key, (yield from target.write("POST", "conflicts/", query, headers=_if_match(if_version), repeat="never"))
+    ).version
+
+
+def dismiss(target: Target, conflict: Conflict) -> Operation[None]:
+    """Removes a conflict from the list."""
+    request = Request("DELETE", f"{target.path}/conflicts/", query={"key": conflict.key, "conflict": conflict.id})
+    yield from ignoring("not_found", target.nodes.send(request))
 
 
 def lock_holder(target: Target, name: Data) -> Operation[Holder | None]:

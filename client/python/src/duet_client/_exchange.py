@@ -6,7 +6,7 @@ The blocking client and that for asyncio run the same generators.
 
 import random
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 from urllib.parse import quote, urlencode
@@ -20,7 +20,7 @@ from ._values import span, to_json
 T = TypeVar("T")
 Operation = Generator[httpx.Request | float, Any, T]
 Query = Mapping[str, object]
-Repeat = Literal["always", "numbered", "never"]
+Repeat = Literal["always", "numbered", "idempotent", "never"]
 """Whether a request is sent again after it may have run."""
 
 IN_FLIGHT = 64
@@ -42,6 +42,7 @@ class Request:
     timeout: float | None = None
     wait: float = 0
     """The time for which the server may hold the request."""
+    on_answer: Callable[[httpx.Response], None] = lambda _: None
 
 
 def is_stream(response: httpx.Response) -> bool:
@@ -91,6 +92,7 @@ class Nodes:
             if session and position:
                 headers |= session.writes.headers(number, position)
             response, error = yield from self._attempt(self._addresses[node], request, headers, min(timeout / 3, 60))
+            request.on_answer(response)
             # After `epoch_changed`, no copy has run. After `session_expired`, only this copy is known not to have.
             code = error and error.code
             is_outdated = position and (code == "epoch_changed" or (code == "session_expired" and not may_have_run))
@@ -105,7 +107,7 @@ class Nodes:
                 self.rotate(node)
             may_have_run |= error.kind == "unknown" and request.repeat != "always"
             delay, rounds = self._delay(response, rounds), rounds + 1
-            is_safe = not may_have_run or (position and code != "session_expired")
+            is_safe = not may_have_run or request.repeat == "idempotent" or (position and code != "session_expired")
             if not error.is_passing or not is_safe or time.monotonic() + delay >= deadline:
                 raise _final_error(error, may_have_run)
             yield delay

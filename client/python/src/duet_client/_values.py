@@ -77,6 +77,30 @@ class BatchResult:
     results: list[StepResult]
 
 
+@dataclass(frozen=True)
+class ConflictWrite:
+    """One side of a conflict."""
+
+    entry: Entry
+    deleted: bool
+    truncated: bool
+    """Whether only the beginning of the value was kept."""
+    node: int
+    written: float
+    """The time of the write, in seconds since 1970."""
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """Two writes of one key, of which neither had seen the other."""
+
+    id: str
+    key: bytes
+    cause: Literal["concurrent", "late", "two_types"]
+    loser: ConflictWrite
+    winner: ConflictWrite
+
+
 class NamespaceInfo(TypedDict):
     name: str
     mode: Mode
@@ -125,3 +149,13 @@ def from_body(key: Data, response: httpx.Response) -> Entry:
         revision=int(headers.get("duet-revision", 0)) or None,
         expires=int(headers.get("duet-expires-ms", 0)) / 1000 or None,
     )
+
+
+def from_conflict(found: dict[str, Any]) -> Conflict:
+    loser, winner = (
+        ConflictWrite(
+            from_row(row), "value" not in row and "type" not in row, row["truncated"], row["node"], row["written_ms"] / 1000
+        )
+        for row in (found["loser"], found["winner"])
+    )
+    return Conflict(found["id"], from_text(found["key"]), found["cause"], loser, winner)

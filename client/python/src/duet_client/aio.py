@@ -16,6 +16,7 @@ from ._errors import DuetError
 from ._exchange import IN_FLIGHT, LIMITS, Nodes, Operation, T, is_stream
 from ._leases import LeaseState
 from ._session import Session
+from ._tuning import Freshness, Tuning
 from ._values import Data, Event
 from ._watches import Watching, WatchState
 
@@ -102,7 +103,7 @@ class Client:
 
     def namespace(self, name: str) -> "Namespace":
         """Returns a namespace, without a request."""
-        return Namespace(self, _data.Target(self._nodes, _admin.path_of(name), self._nodes.session(name)))
+        return Namespace(self, _data.Target(self._nodes, _admin.path_of(name), self._nodes.session(name), Tuning()))
 
     status = _on_cluster(_admin.status)
     namespaces = _on_cluster(_admin.namespaces)
@@ -153,6 +154,9 @@ class Namespace:
     batch = _on_data(_data.batch)
     transaction = _on_data(_data.transaction)
     lock_holder = _on_data(_data.lock_holder)
+    conflicts = _on_data(_data.conflicts)
+    put_back = _on_data(_data.put_back)
+    dismiss = _on_data(_data.dismiss)
     scan = _in_pages(_data.scan)
     elements = _in_pages(_data.elements)
     history = _in_pages(_data.history)
@@ -167,6 +171,15 @@ class Namespace:
     def resume(self, session: str) -> "Namespace":
         """Returns a handle that continues the session of a text. This handle keeps its own."""
         return Namespace(self._client, replace(self._target, session=Session(self._target.session.writes, session)))
+
+    def tuned(self, *, freshness: Freshness | None = None, copies: int | None = None) -> "Namespace":
+        """Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members."""
+        return Namespace(self._client, replace(self._target, tuning=Tuning(freshness, copies)))
+
+    @property
+    def age(self) -> float:
+        """The greatest age of this handle's answers so far: 0 if all were current, and infinite if one age was unknown."""
+        return self._target.tuning.age
 
     async def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> "Watch":
         """Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch."""

@@ -25,9 +25,9 @@ def delete_prefix(prefix: Data) -> Step:
     return Step({"delete_prefix": {"prefix": prefix}})
 
 
-def add(key: Data, amount: int = 1, *, field: Data | None = None) -> Step:
-    """Adds to a counter, or to a field of a map."""
-    return Step({"add": {"key": key, "amount": amount, "field": field}})
+def add(key: Data, amount: int = 1, *, field: Data | None = None, id: Data | None = None) -> Step:
+    """Adds to a counter, or to a field of a map. With an `id`, the addition counts once."""
+    return Step({"add": {"key": key, "amount": amount, "field": field, "id": id}})
 
 
 def get_counter(key: Data) -> Step:

@@ -118,7 +118,9 @@ impl Naive {
                     };
                     Vec::new()
                 }
-                Action::Update { .. } | Action::Abort { .. } | Action::Typed(TypedAction::Restore(..)) => {
+                Action::Update { .. }
+                | Action::Abort { .. }
+                | Action::Typed(TypedAction::Restore(..) | TypedAction::AddOnce { .. }) => {
                     unreachable!()
                 }
             };

@@ -4,7 +4,7 @@ use duet_engine_eventual::{EventualReplicaError, EventualReplicaSpec, Standing, 
 use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, planted_bug, revision};
 use tokio::time::Instant;
 
-use super::{AT_ONCE, EngineError, Pace, Track, execute};
+use super::{AT_ONCE, EngineError, Pace, Track, execute, late};
 use crate::{
     catalog::{
         Entry, Held, NamespaceRecord, NamespaceState, StepRecord, Switch, View,
@@ -61,6 +61,11 @@ pub(super) async fn reconcile(
     let Some(standing) = inner.eventual.standing(id).await else { return Ok(Pace::Soon) };
     let standing = update_fence(inner, record, id, standing).await?;
     match &record.state {
+        NamespaceState::Stable
+            if standing.fence.is_none() && inner.view().cluster_level().level >= Level::CONFLICTS =>
+        {
+            late::reconcile(inner, name, entry, None).await
+        }
         NamespaceState::Stable => Ok(Pace::settled(standing.fence.is_none())),
         NamespaceState::Switching(switch) => {
             let converging = matches!(switch.step, StepRecord::Converging { .. })

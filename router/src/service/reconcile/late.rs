@@ -1,14 +1,15 @@
 //! Late writes: the writes of an eventual epoch that only a member outside the base set had.
 //!
-//! The member has stored them apart. Once it belongs to the strong group that followed, it proposes
-//! them there with their original stamps. When it has delivered all, or when an operator gives them
-//! up, the group deletes the tombstones that it kept for them.
+//! The member has stored them apart. Once it has a replica of a later epoch, it merges them there with their original
+//! stamps: through the log of a strong epoch, or with markers in an eventual one. When it has delivered all, or when an
+//! operator gives them up, the members delete the tombstones that they kept for them.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use duet_engine_eventual::LateWrites;
 use duet_engine_strong::{GroupInfo, machine::Command};
-use duet_proto::{Epoch, Error, NamespaceName, Stamp, portion::Portion};
+use duet_proto::{Epoch, EpochId, Error, Level, Mode, NamespaceName, Stamp, Token, portion::Portion};
 use tokio::time::Instant;
 
 use super::{EngineError, Pace, epoch_transition, execute};
@@ -27,12 +28,12 @@ const BATCH_BYTES: usize = 1 << 20;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 
-/// Takes the next step for the late writes of a strong namespace that was eventual before.
+/// Takes the next step for the late writes of a namespace. `group` is its replica if it is strong.
 pub(super) async fn reconcile(
     inner: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
-    group: &GroupInfo,
+    group: Option<&GroupInfo>,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     if epoch_transition::earlier_replica(inner, record).is_some() {
@@ -47,7 +48,7 @@ pub(super) async fn reconcile(
     if !stashed.is_empty() || owed {
         return deliver(inner, name, entry, stashed).await;
     }
-    if record.owed.is_empty() {
+    if let Some(group) = group.filter(|_| record.owed.is_empty()) {
         return drop_tombstones(inner, name, record, group).await;
     }
     // Other members have late writes. When they have delivered them, the entry changes.
@@ -87,20 +88,25 @@ async fn deliver(
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     // The replica must first have the state of the group.
-    if inner.strong.state(record.id, record.epoch)?.is_none() {
+    if record.mode == Mode::Strong && inner.strong.state(record.id, record.epoch)?.is_none() {
         return Ok(Pace::Soon);
     }
-    let last = inner.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len();
+    let last = match record.mode {
+        Mode::Strong => inner.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len(),
+        // A last, empty merge waits for all members.
+        Mode::Eventual => stashed.is_empty(),
+    };
     let stamps: Vec<Stamp> = stashed.iter().map(|(_, late)| late.stamp).collect();
     let mut brought = true;
-    if !stashed.is_empty() {
-        let bytes: usize = stashed.iter().map(|(key, late)| key.len() + late.live().map_or(0, Bytes::len)).sum();
-        let deadline =
-            Instant::now() + PROPOSAL_TIMEOUT + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-        let late = move |request| Command::Late { request, records: stashed };
-        match inner.strong.propose(record.id, record.epoch, late, deadline).await {
-            Ok(_) => {}
-            // The group no longer accepts late writes.
+    if !stashed.is_empty() || record.mode == Mode::Eventual {
+        let frontiers = inner.eventual.stash_frontiers(record.id)?;
+        let seen = frontiers
+            .iter()
+            .map(|(epoch, frontier)| Token { epoch: *epoch, seen: frontier.iter().collect() })
+            .collect();
+        match merge(inner, record, stashed, seen).await {
+            Ok(()) => {}
+            // The namespace no longer accepts late writes.
             Err(Error::InvalidRequest { .. }) => brought = false,
             Err(error) => {
                 tracing::debug!(namespace = %name, %error, "cannot deliver late writes yet");
@@ -121,7 +127,41 @@ async fn deliver(
     tracing::info!(namespace = %name, writes = stamps.len(), brought, "handled late writes");
     inner.count(|metrics| metrics.late(stamps.len() as u64, brought));
     inner.eventual.unstash(record.id, stamps, brought, last).await?;
-    Ok(Pace::Soon)
+    Ok(if last { Pace::Soon } else { Pace::AtOnce })
+}
+
+/// Merges late writes into the current epoch.
+async fn merge(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    records: Vec<(Bytes, duet_proto::Record)>,
+    seen: Vec<Token>,
+) -> Result<(), Error> {
+    let bytes: usize = records.iter().map(|(key, late)| key.len() + late.body.size()).sum();
+    let deadline = Instant::now()
+        + PROPOSAL_TIMEOUT
+        + inner.catalog_margin()
+        + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    if record.mode == Mode::Eventual {
+        // Each base set has a member of a majority. After the report, any member answers the sessions of these writes.
+        let members = record.members.len() as u32;
+        let late = LateWrites { copies: if records.is_empty() { members } else { members / 2 + 1 }, records, seen };
+        return inner
+            .eventual
+            .merge_late(EpochId { namespace: record.id, epoch: record.epoch }, late, deadline)
+            .await;
+    }
+    let (now_ms, is_judged) = (inner.clock.now_ms(), inner.view().cluster_level().level >= Level::CONFLICTS);
+    let late = move |request| {
+        if is_judged {
+            Command::JudgedLate { request, records, seen, now_ms }
+        } else {
+            Command::Late { request, records }
+        }
+    };
+    let merged = inner.strong.propose(record.id, record.epoch, late, deadline).await;
+    inner.conflicts.expect(record.id);
+    merged.map(drop)
 }
 
 /// Lets the group delete its tombstones, because no member has late writes any more.

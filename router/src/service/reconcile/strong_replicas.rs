@@ -70,7 +70,7 @@ pub(super) async fn reconcile(
             let late = if record.ended.is_empty() {
                 Pace::Settled
             } else {
-                late::reconcile(inner, name, entry, &group).await?
+                late::reconcile(inner, name, entry, Some(&group)).await?
             };
             Ok(late.min(configured))
         }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod lifetimes;
+mod once;
 
 use std::collections::BTreeMap;
 
@@ -71,7 +72,7 @@ impl Replica {
     /// Merges the rows of a member that an earlier epoch has ended without.
     fn merge_late(&mut self, other: &Replica) {
         let mut late = other.clone();
-        late.rows.retain(|key, record| !duet_typed::is_superseded(self, key, record).unwrap());
+        late.rows.retain(|key, record| duet_typed::judge_late(self, key, record, &[], 0).unwrap().wins);
         self.merge(&late);
     }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_client::{
-    ActionResult, Change, Changes, Check, Client, ClientError, Element, Event, Expect, KeyRange, Lease, Lock, Mode,
-    NewNamespace, Retention, Stamp,
+    ActionResult, Age, Change, Changes, Check, Client, ClientError, Element, Event, Expect, Freshness, KeyRange,
+    Lease, Lock, Mode, NewNamespace, Retention, Stamp,
 };
 use futures::{StreamExt, TryStreamExt, future::try_join_all};
 use percent_encoding::percent_decode_str;
@@ -61,6 +61,15 @@ impl Library {
             "count" => ns.scan(KeyRange::prefix(key)).count().await.to_string(),
             "counter" => or_none(ns.counter(key).get().await?.map(|sum| sum.to_string().into())),
             "add" => ns.counter(key).add(number).await?.to_string(),
+            "add_once" => ns.counter(key).add_once(second, number).await?.to_string(),
+            "is_current" => {
+                (ns.freshness(words[1].parse().unwrap()).get_with_age("none").await?.1 == Age::Current).to_string()
+            }
+            "get_quorum" => or_none(ns.freshness(Freshness::Quorum).get(key).await?.map(|found| found.value)),
+            "losers" => Vec::from_iter(
+                ns.conflicts(KeyRange::all()).all().await?.into_iter().map(|it| or_none(it.loser.value)),
+            )
+            .join(" "),
             "window" => {
                 let window = ns.counter(key).add_in_window(1, Duration::from_secs(3600)).await?;
                 assert!((3000..4000).contains(&ns.time_until(window.ends_ms).await?.as_secs()));
@@ -129,6 +138,10 @@ impl Library {
             "delete" => _ = ns.delete(key).await?,
             "set_counter" => ns.counter(key).set(number).await?,
             "add_at_once" => _ = try_join_all((0..number).map(|_| ns.batch().add(key.clone(), 1).run())).await?,
+            "contest" => duet_processes::contest(&ns, key).await?,
+            "put_copies" => _ = ns.copies(number as u32).put(key, second).await?,
+            "put_back" => _ = ns.put_back(&ns.conflicts(KeyRange::key(key)).all().await?[0], None).await?,
+            "dismiss" => ns.dismiss(&ns.conflicts(KeyRange::key(key)).all().await?[0]).await?,
             "set_field" => _ = ns.map(key).set(second, third).await?,
             "mark" => self.revision = ns.revision().await?,
             "lease" => self.lease = Some(ns.lease(LEASE).await?),

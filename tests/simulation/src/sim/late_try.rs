@@ -50,6 +50,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 epoch: Epoch::FIRST,
             };
             let late = DataRequest {
+                tuning: Default::default(),
                 namespace: carts.name().clone(),
                 epoch: Epoch::FIRST,
                 op: Op::Write { mutation: Mutation::put("k", "late") },
@@ -83,6 +84,7 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let latest = carts.put("k", "new").await.map_err(text)?;
         for node in 1..=plan.nodes {
             let data = DataRequest {
+                tuning: Default::default(),
                 namespace: carts.name().clone(),
                 epoch: Epoch::FIRST,
                 op: Op::Write { mutation: Mutation::put("k", "abandoned") },

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_client::{ClientError, Error, Event, KeyRange, Namespace, NewNamespace, WatchCursor};
+use duet_client::{ClientError, Event, KeyRange, Namespace, NewNamespace, WatchCursor};
 use duet_proto::NodeId;
 use tokio::time::{sleep, timeout};
 
@@ -10,8 +10,8 @@ use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until};
 
 const LIFETIME: Duration = Duration::from_secs(10);
 
-/// Lets a value end that a watcher knows. Other members must continue the watch before that. Afterwards they must
-/// report the end, or refuse the watch.
+/// Lets a value end that a watcher knows. Other members must continue the watch, and report the end. With
+/// odd seeds, the first member stays, so that the index is trimmed beyond the watcher's position.
 ///
 /// # Errors
 /// If the watcher keeps the value.
@@ -32,13 +32,14 @@ pub fn run_missed_end(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             found => Err(format!("the value exists: {found}")),
         };
         until(async || is_there(true).await).await?;
-        world.crash(1);
-        other.put("later", "").await.map_err(text)?;
+        if seed.is_multiple_of(2) {
+            world.crash(1);
+            other.put("later", "").await.map_err(text)?;
+        }
         changed_keys(&other, &cursor).await.map_err(|error| format!("before the end: {error}"))?;
-        sleep(LIFETIME).await;
+        sleep(3 * LIFETIME).await;
         until(async || is_there(false).await).await?;
         match changed_keys(&other, &cursor).await {
-            Err(ClientError::Cluster(Error::Compacted { .. })) => {}
             Ok(keys) if keys.iter().any(|key| key == "service") => {}
             other => return Err(format!("the watcher has missed the end of a value: {other:?}")),
         }

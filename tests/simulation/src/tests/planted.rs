@@ -83,6 +83,16 @@ planted! {
     a_restore_that_keeps_its_revision: snapshots, Router::RestoresKeepRevisions, ["timestamp fall"];
     a_recovery_that_keeps_its_revision: recovery, Router::RecoveriesKeepRevisions, ["timestamp fall"];
     lost_nodes_that_are_accepted: recovery, Router::LostNodesAccepted, ["is not refused"];
+
+    a_bounded_read_of_any_age: freshness, Router::BoundIgnored, ["a read with Within"];
+    a_fallback_that_is_not_marked: freshness, Router::FallbackUnmarked, ["a read with IfPossible"];
+    a_read_quorum_that_is_too_small: freshness, Router::ReadQuorumTooSmall, ["a read with Quorum"];
+    a_write_with_too_few_copies: choices, Eventual::AskedCopiesIgnored, ["a write with more copies"];
+    a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];
+    a_conflict_that_only_one_member_lists: rivals, Router::ConflictsNotSpread, ["neither present nor listed"];
+    an_id_that_is_ignored: rivals, Eventual::Typed(Typed::IgnoresReceipts), ["does not count once"];
+    an_addition_that_two_members_count: rivals, Eventual::NoReversals, ["does not count once"];
+    a_marker_without_its_late_write: late_merge, Eventual::EmptyMarkers, ["the late counter", "late/599"];
     heartbeats_behind_entries: slow_links, Strong::HeartbeatsBehindEntries, ["deposed leaders"];
     more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 

@@ -49,6 +49,9 @@ simulations! {
     locks: |seed, bug| with(seed, [Feature::Locks], bug), [];
     switched_locks: |seed, bug| with(seed, [Feature::Locks, Feature::Switches], bug), [];
     typed: |seed, bug| with(seed, [Feature::Typed, Feature::Switches], bug), [];
+    freshness, 1 of 8: |seed, bug| with(seed, [Feature::Freshness, Feature::Switches], bug), [20 "reads of a known age"];
+    rivals, 2 of 10: |seed, bug| with(seed, [Feature::Conflicts, Feature::RepeatedAdditions, Feature::Switches], bug),
+        [2 "judged conflicts", 10 "additions with an id"];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
     reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];
@@ -84,6 +87,9 @@ simulations! {
     lost_write, 1 of 6: |seed, bug| sim::run_lost_write(seed, bug).map(scripted), [];
     late_delete, 2 of 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
     late_write, 2 of 8: |seed, bug| sim::run_late_write(seed, bug).map(scripted), [];
+    late_merge, 2 of 6: |seed, bug| sim::run_late_merge(seed, bug).map(scripted), [];
+    choices, 2 of 4: |seed, bug| sim::run_choices(seed, bug).map(scripted), [];
+    missed_switches, 2 of 4: |seed, _| sim::run_missed_switches(seed).map(scripted), [];
     routes, 3 of 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
     dead_node, 1 of 4: |seed, bug| sim::run_dead_node(seed, bug).map(scripted), [];
     removals, 2 of 6: |seed, bug| sim::run_removals(seed, bug).map(scripted), [];

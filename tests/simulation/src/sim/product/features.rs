@@ -57,11 +57,17 @@ pub enum Feature {
     SmallPortions,
     /// `duet backup`, and `duet restore` into a new cluster, both interrupted and repeated.
     Restore,
+    /// Reads that choose their freshness, and writes that choose their copies.
+    Freshness,
+    /// Puts of one key through two members, and the list of conflicts.
+    Conflicts,
+    /// Additions with an id, each sent twice.
+    RepeatedAdditions,
 }
 
 impl Feature {
     /// All features, each with the name of its events.
-    pub const ALL: [(Feature, &'static str); 25] = [
+    pub const ALL: [(Feature, &'static str); 28] = [
         (Feature::Plain, "acknowledged writes"),
         (Feature::Transactions, "linearizable writes"),
         (Feature::Timestamps, "timestamps"),
@@ -87,6 +93,9 @@ impl Feature {
         (Feature::CleanStops, "clean stops"),
         (Feature::SmallPortions, "runs with small portions"),
         (Feature::Restore, "restored records"),
+        (Feature::Freshness, "reads of a known age"),
+        (Feature::Conflicts, "judged conflicts"),
+        (Feature::RepeatedAdditions, "additions with an id"),
     ];
 
     /// Draws about half of the features. Every run has small portions, and ends with a restore.

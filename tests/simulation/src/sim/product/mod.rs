@@ -13,6 +13,7 @@ mod etcd;
 mod expiring;
 mod features;
 mod files;
+mod freshness;
 mod locks;
 mod members;
 mod model;
@@ -21,6 +22,7 @@ mod plain;
 mod plan;
 mod resuming;
 mod reused;
+mod rivals;
 mod settling;
 mod switches;
 mod teams;
@@ -59,6 +61,7 @@ use self::{
     locks::Lockers,
     model::Model,
     plain::SwitchedSpace,
+    rivals::Rivals,
     switches::Switches,
     transactions::Transactors,
     watchers::Watcher,
@@ -139,6 +142,7 @@ struct Clients {
     transactors: Option<Transactors>,
     follower: Option<reused::Follower>,
     auditors: Vec<Auditor>,
+    rivals: Vec<Arc<Rivals>>,
 }
 
 /// The part of a run that a simple client needs.
@@ -154,6 +158,12 @@ impl Task {
     async fn pause(&mut self, longest_ms: u64) -> bool {
         sleep(Duration::from_millis(self.rng.random_range(1..longest_ms))).await;
         !self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Returns a handle that only a random member answers, even if it is cut off from the others.
+    fn on_any_member(&mut self, namespace: &Namespace, space: &SwitchedSpace) -> Namespace {
+        let members = space.members();
+        namespace.on(members[self.rng.random_range(0..members.len())])
     }
 
     fn new_key(&mut self, prefix: &str) -> String {
@@ -229,6 +239,13 @@ impl Run<'_> {
             self.spawn(Feature::ResumedWatches, resuming::write(namespace.clone(), write));
             self.spawn(Feature::ResumedWatches, resuming::resume(namespace, resume, self.clients.read_again.clone()));
         }
+        if plan.has(Feature::Freshness) {
+            let (namespace, tasks) = (self.open(first + 3, space).await?, [(); 3].map(|()| self.task(at)));
+            self.spawn(
+                Feature::Freshness,
+                freshness::work(namespace, space.clone(), tasks, freshness::Exceptions::of(plan)),
+            );
+        }
         if plan.has(Feature::Plain) && plan.stays(at, Mode::Eventual) && !plan.moves_members() {
             self.clients.auditors.push(Auditor::start(self.world.disks(), space.clone()));
         }
@@ -278,6 +295,18 @@ impl Run<'_> {
             let stop = self.clients.stop.clone();
             let clients = typed::Clients::start(self, first + 6, space, &stop).await?;
             self.clients.typed.push(clients);
+        }
+        if plan.has(Feature::Conflicts) || plan.has(Feature::RepeatedAdditions) {
+            super::newest_level(&self.operator).await?;
+            let rivals = Rivals::new(&self.open(first + 14, space).await?, space.clone());
+            let (putting, adding) = (rivals.clone().put(self.task(at)), rivals.clone().add(self.task(at)));
+            if plan.has(Feature::Conflicts) {
+                self.spawn(Feature::Conflicts, putting);
+            }
+            if plan.has(Feature::RepeatedAdditions) {
+                self.spawn(Feature::RepeatedAdditions, adding);
+            }
+            self.clients.rivals.push(rivals);
         }
         Ok(())
     }
@@ -351,7 +380,7 @@ impl Run<'_> {
         for space in &self.spaces {
             switches::wait_for_switches(&mut self.world, space, RECOVERY).await?;
             if self.plan.has(Feature::Switches) {
-                // Late writes are merged in a strong epoch. Without faults, each switch must be in time.
+                // Without faults, each switch must be in time.
                 switches::there_and_back(&mut self.world, space, PROMPT, &mut switches).await?;
             }
         }
@@ -404,6 +433,9 @@ impl Run<'_> {
         }
         if let Some(follower) = self.clients.follower.take() {
             follower.finish().await?;
+        }
+        for rivals in &self.clients.rivals {
+            until(async || rivals.judge().await).await?;
         }
         for import in &self.clients.imports {
             until(async || import.judge().await).await?;

@@ -193,7 +193,7 @@ pub(super) async fn wait_for_switches(
 }
 
 /// Switches a namespace to the other mode and back. Without faults, each switch must end in time.
-/// Late writes are merged while the namespace is strong.
+/// Late writes are merged before each of them.
 pub(super) async fn there_and_back(
     world: &mut World,
     space: &SwitchedSpace,
@@ -203,9 +203,7 @@ pub(super) async fn there_and_back(
     let admin = admin(world, Instant::now() + within).await?;
     for _ in 0..2 {
         let (epoch, mode) = space.now();
-        if mode == Mode::Strong {
-            until(&admin, space, Instant::now() + within, |info| info.owed.is_empty()).await?;
-        }
+        until(&admin, space, Instant::now() + within, |info| info.owed.is_empty()).await?;
         let deadline = Instant::now() + within;
         while let Err(error) = admin.switch_mode(&space.name, other(mode), Vec::new()).await {
             if Instant::now() >= deadline {

@@ -87,12 +87,12 @@ impl Teams {
     pub(super) async fn judge(&self, run: &Run<'_>) -> Result<(), String> {
         let (admin, name, members) = (run.operator.admin(), &run.spaces[0].name, &run.spaces[0].members());
         if run.plan.has(Feature::Quotas) {
+            let has_receipts = run.plan.has(Feature::RepeatedAdditions);
             // A scan does not show the rows of typed values.
             if !run.plan.has(Feature::Typed) && !run.plan.has(Feature::Imports) {
-                until(async || counts_are_right(&run.operator, name, members).await).await?;
+                until(async || counts_are_right(&run.operator, name, members, has_receipts).await).await?;
             }
-            retry(async || admin.set_quota(name, Quota { keys: Some(KEYS), ..Quota::default() }).await).await?;
-            fill_at_once(&run.operator, &self.team.on(members[0]), members).await?;
+            fill_at_once(&run.operator, &self.team.on(members[0]), members, has_receipts).await?;
         }
         if run.plan.has(Feature::Rights) {
             watches_end(&admin, &self.visitor, members).await?;
@@ -166,8 +166,14 @@ async fn intrude(clients: [Namespace; 2], mut rng: ChaCha8Rng, stop: Arc<AtomicB
     Ok(denied)
 }
 
-/// Returns the number of keys, if each member has counted the entries that it has.
-async fn counts_are_right(operator: &Client, name: &str, members: &[NodeId]) -> Result<u64, String> {
+/// Returns the number of counted keys, if each member has counted the entries that it has. The receipts of additions count,
+/// too, but no scan shows them.
+async fn counts_are_right(
+    operator: &Client,
+    name: &str,
+    members: &[NodeId],
+    has_receipts: bool,
+) -> Result<u64, String> {
     let (mut usage, mut most) = (operator.usage(Some(name)).await.map_err(text)?, 0);
     for member in members {
         let scan = operator.namespace(name).map_err(text)?.on(*member).scan(KeyRange::all());
@@ -177,33 +183,44 @@ async fn counts_are_right(operator: &Client, name: &str, members: &[NodeId]) -> 
             .remove(member)
             .and_then(|usage| usage.ok()?.pop()?.amount)
             .map(|amount| (amount.keys, amount.bytes));
-        if counted != Some((entries.len() as u64, Some(bytes))) {
+        let shown = Some((entries.len() as u64, Some(bytes)));
+        if counted < shown || counted > shown && !has_receipts {
             return Err(format!(
                 "node {member} has counted {counted:?}, but has {} keys with {bytes} bytes",
                 entries.len()
             ));
         }
-        most = most.max(entries.len() as u64);
+        most = most.max(counted.unwrap_or_default().0);
     }
     Ok(most)
 }
 
 /// Empties the namespace, and sends ten times its quota to one member at once.
-async fn fill_at_once(operator: &Client, team: &Namespace, members: &[NodeId]) -> Result<(), String> {
-    let count = async || counts_are_right(operator, team.name().as_str(), members).await;
-    until(async || {
-        operator.namespace(team.name().as_str()).map_err(text)?.delete_range(KeyRange::all()).await.map_err(text)?;
-        Some(count().await?).filter(|keys| *keys == 0).ok_or("the namespace does not become empty".into())
+async fn fill_at_once(
+    operator: &Client,
+    team: &Namespace,
+    members: &[NodeId],
+    has_receipts: bool,
+) -> Result<(), String> {
+    let name = team.name().as_str();
+    let count = async || counts_are_right(operator, name, members, has_receipts).await;
+    let left = until(async || {
+        operator.namespace(name).map_err(text)?.delete_range(KeyRange::all()).await.map_err(text)?;
+        Some(count().await?)
+            .filter(|keys| *keys == 0 || has_receipts)
+            .ok_or("the namespace does not become empty".into())
     })
     .await?;
+    let quota = left + KEYS;
+    retry(async || operator.admin().set_quota(name, Quota { keys: Some(quota), ..Quota::default() }).await).await?;
     // The member must know the quota, and the team must have noticed a restart of the member.
     retry(async || team.get("team/0").await).await?;
     sleep(Duration::from_secs(2)).await;
-    let written = join_all((0..10 * KEYS).map(|number| team.put(format!("team/new {number}"), "x"))).await;
+    let written = join_all((0..left + 10 * KEYS).map(|number| team.put(format!("team/new {number}"), "x"))).await;
     let (acknowledged, keys) = (written.iter().flatten().count() as u64, until(count).await?);
-    if acknowledged == 0 || acknowledged.max(keys) > KEYS {
+    if acknowledged == 0 || acknowledged.max(keys) > quota {
         return Err(format!(
-            "with a quota of {KEYS} keys, {acknowledged} writes were acknowledged, and {keys} are stored: {:?}",
+            "with a quota of {quota} keys, {acknowledged} writes were acknowledged, and {keys} are stored: {:?}",
             written[0]
         ));
     }

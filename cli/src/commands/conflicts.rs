@@ -1,0 +1,138 @@
+//! `duet conflicts`: lists the writes that have lost, and puts them back.
+
+use duet_client::{
+    Client, ClientError, Conflict, ConflictCause, ConflictId, ConflictWrite, Error, Expect, Namespace,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    args::Conflicts,
+    entries::Row,
+    failure::Failure,
+    output::{Printer, counted, moment, say},
+    signals::Stop,
+    text::{Text, escape, shorten},
+};
+
+/// The most characters of a value in the text. JSON has the whole value.
+const WIDTH: usize = 60;
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> Result<(), Failure> {
+    let (name, namespace) = (&verb.namespace, client.namespace(verb.namespace.as_str())?);
+    let conflicts = namespace.conflicts(verb.range.resolve()?);
+    if verb.follow {
+        return follow(conflicts.follow(), printer).await;
+    }
+    let listed = conflicts.all().await?;
+    let find = |id: ConflictId| {
+        let found = listed.iter().find(|conflict| conflict.id == id);
+        found.ok_or_else(|| Failure::not_found(format!("namespace {name} lists no conflict {id}")))
+    };
+    if let Some(id) = verb.put_back {
+        let expect = verb.expect.map(Expect::Stamp).or(verb.absent.then_some(Expect::Absent));
+        return put_back(&namespace, find(id)?, expect, printer).await;
+    }
+    if verb.dismiss_all || verb.dismiss.is_some() {
+        let chosen = verb.dismiss.map(find).transpose()?.map_or(&listed[..], std::slice::from_ref);
+        for conflict in chosen {
+            namespace.dismiss(conflict).await?;
+        }
+        return printer.answer(&json!({ "dismissed": chosen.len() }), || {
+            format!("dismissed {}", counted(chosen.len() as u64, "conflict"))
+        });
+    }
+    printer.answer(&json!({ "conflicts": Vec::from_iter(listed.iter().map(document)) }), || {
+        listed.iter().map(describe).collect()
+    })?;
+    match listed.len() as u64 {
+        _ if printer.json() => {}
+        0 => say("no conflicts are listed"),
+        number => say(format!(
+            "{}; to write a loser again, run: duet conflicts {name} --put-back ID",
+            counted(number, "conflict")
+        )),
+    }
+    Ok(())
+}
+
+async fn follow(mut conflicts: duet_client::Conflicts, printer: Printer) -> Result<(), Failure> {
+    let mut stop = Stop::new()?;
+    loop {
+        let conflict = tokio::select! {
+            () = stop.asked() => return Ok(()),
+            Some(conflict) = conflicts.next() => conflict?,
+        };
+        let text = if printer.json() { format!("{}\n", document(&conflict)) } else { describe(&conflict) };
+        if !printer.more(text.as_bytes())? {
+            return Ok(());
+        }
+    }
+}
+
+async fn put_back(
+    namespace: &Namespace,
+    conflict: &Conflict,
+    expect: Option<Expect>,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let key = escape(&conflict.key);
+    match namespace.put_back(conflict, expect).await {
+        Ok(stamp) => printer.answer(&Row::new(conflict.key.clone(), None, Some(stamp)), || {
+            format!("{key} is {} again", content(&conflict.loser))
+        }),
+        Err(error @ ClientError::Cluster(Error::CompareFailed { found })) => {
+            let flag = found.map_or("--absent".into(), |version| format!("--expect {version}"));
+            let message =
+                format!("{key} has changed since, so nothing was written; to replace that change too, add {flag}");
+            Err(Failure { message, ..error.into() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns three lines about a conflict.
+pub(super) fn describe(Conflict { id, key, cause, loser, winner, .. }: &Conflict) -> String {
+    let line = |fate: &str, write: &ConflictWrite| {
+        format!("  {fate:4}  {}  node {}  {}\n", moment(write.stamp.hlc.millis()), write.node(), content(write))
+    };
+    let (lost, won) = if *cause == ConflictCause::TwoTypes { ("kept", "kept") } else { ("lost", "won") };
+    format!("{id}  {}  ({cause})\n{}{}", escape(key), line(lost, loser), line(won, winner))
+}
+
+fn content(write: &ConflictWrite) -> String {
+    let Some(value) = &write.value else { return "deleted".into() };
+    let quote = |text: &[u8]| format!("\"{}\"", shorten(text, WIDTH));
+    match &write.element {
+        None => quote(value),
+        Some((kind, name)) => format!(
+            "a {kind} with {}",
+            Vec::from_iter([name, value].into_iter().filter(|part| !part.is_empty()).map(|part| quote(part)))
+                .join(" = ")
+        ),
+    }
+}
+
+fn document(conflict: &Conflict) -> Value {
+    let side = |write: &ConflictWrite| {
+        let (kind, name) = write.element.clone().unzip();
+        json!({
+            "value": write.value.clone().map(Text),
+            "truncated": write.truncated,
+            "type": kind,
+            "element": name.map(Text),
+            "version": write.stamp.to_string(),
+            "node": write.node(),
+            "written_ms": write.stamp.hlc.millis(),
+            "expires_ms": write.deadline_ms,
+        })
+    };
+    json!({
+        "id": conflict.id.to_string(),
+        "key": Text(conflict.key.clone()),
+        "cause": conflict.cause,
+        "found_ms": conflict.found_ms,
+        "loser": side(&conflict.loser),
+        "winner": side(&conflict.winner),
+    })
+}

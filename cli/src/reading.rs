@@ -1,0 +1,48 @@
+//! The reads of a command: how fresh they must be, and how old their answers are.
+
+use duet_client::{Age, CallOptions, Client, Freshness, Namespace};
+use duet_proto::NamespaceName;
+use serde::Serialize;
+
+use crate::{
+    args::Reading,
+    connection::open,
+    failure::Failure,
+    output::{Printer, say},
+};
+
+/// A JSON answer with the age of its data.
+#[derive(Serialize)]
+pub(crate) struct Aged<T> {
+    #[serde(flatten)]
+    answer: T,
+    /// Absent if the answer is current, and null if its age is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    age_ms: Option<serde_json::Value>,
+}
+
+impl Reading {
+    /// Returns a handle for these reads, which tracks their age.
+    pub(crate) fn open(self, client: &Client, name: &NamespaceName) -> Result<Namespace, Failure> {
+        let namespace = open(client, name, self.local)?;
+        let options =
+            CallOptions { revision: self.at, freshness: self.freshness.unwrap_or_default(), ..namespace.options() };
+        Ok(namespace.with(options).track_age())
+    }
+}
+
+pub(crate) fn aged<T>(namespace: &Namespace, answer: T) -> Aged<T> {
+    Aged { answer, age_ms: Some(namespace.age()).filter(|age| *age != Age::Current).map(|age| age.millis().into()) }
+}
+
+/// Tells the age of an answer in text, if the user has chosen a freshness. A missing key is an answer, too.
+pub(crate) fn tell_age(namespace: &Namespace, printer: Printer) {
+    match (namespace.options().freshness, namespace.age()) {
+        (Freshness::Default, _) | (_, Age::Current) => {}
+        (Freshness::IfPossible, age) => {
+            say(format!("there is no quorum, so the answer is the copy of one member, {age}"))
+        }
+        (_, age) if !printer.json() => say(format!("the answer is {age}")),
+        _ => {}
+    }
+}

@@ -1,0 +1,164 @@
+//! The conflicts of a namespace: the writes that last-writer-wins has discarded. They need feature level 4.
+
+use std::{collections::VecDeque, time::Duration};
+
+use duet_proto::{
+    Action, ActionResult, Class, Compare, Conflict, ConflictCause, ConflictId, ConflictScan, Error, Expect, KeyRange,
+    Lifetime, Op, Outcome, Stamp, limits,
+};
+
+use crate::{ClientError, Namespace, batch::millis, data::Precondition, typed::first_value};
+
+/// The time between two requests for new conflicts.
+const POLL: Duration = Duration::from_millis(500);
+
+/// The conflicts of a range of keys, the oldest first.
+///
+/// ```no_run
+/// # async fn example(carts: duet_client::Namespace) -> Result<(), duet_client::ClientError> {
+/// let mut conflicts = carts.conflicts(duet_client::KeyRange::all()).follow();
+/// while let Some(conflict) = conflicts.next().await.transpose()? {
+///     // This program prefers a value to a concurrent delete.
+///     if conflict.winner.value.is_none() {
+///         carts.put_back(&conflict, None).await?;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Conflicts {
+    namespace: Namespace,
+    range: KeyRange,
+    known: VecDeque<ConflictId>,
+    fetched: VecDeque<Conflict>,
+    more: bool,
+    follows: bool,
+}
+
+impl Conflicts {
+    /// Waits for new conflicts after the listed ones, also while the cluster cannot be reached.
+    #[must_use]
+    pub fn follow(self) -> Conflicts {
+        Conflicts { follows: true, ..self }
+    }
+
+    /// Returns the next conflict, or `None` at the end of the list.
+    pub async fn next(&mut self) -> Option<Result<Conflict, ClientError>> {
+        while self.fetched.is_empty() && (self.more || self.follows) {
+            if !self.more {
+                tokio::time::sleep(POLL).await;
+            }
+            let scan = ConflictScan { range: self.range.clone(), known: self.known.iter().copied().collect() };
+            match self.namespace.session(false).call(Op::Conflicts(Box::new(scan))).await {
+                Ok(Outcome::Conflicts { conflicts, more }) => {
+                    self.known.extend(conflicts.iter().map(|conflict| conflict.id));
+                    // A list that is renewed faster than it is read would never end.
+                    self.more = more && (self.follows || self.known.len() < 2 * limits::CONFLICTS);
+                    self.known.drain(..self.known.len().saturating_sub(2 * limits::CONFLICTS));
+                    self.fetched = conflicts.into();
+                }
+                Ok(other) => return Some(Err(self.namespace.unexpected(&other))),
+                Err(error) if self.follows && error.class() == Class::Retry => self.more = false,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        self.fetched.pop_front().map(Ok)
+    }
+
+    /// Returns all listed conflicts.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError`].
+    pub async fn all(self) -> Result<Vec<Conflict>, ClientError> {
+        let (mut rest, mut all) = (Conflicts { follows: false, ..self }, Vec::new());
+        while let Some(conflict) = rest.next().await {
+            all.push(conflict?);
+        }
+        Ok(all)
+    }
+}
+
+impl Namespace {
+    /// Returns the conflicts of a range of keys. It needs the right to read them.
+    #[must_use]
+    pub fn conflicts(&self, range: KeyRange) -> Conflicts {
+        Conflicts {
+            namespace: self.clone(),
+            range,
+            known: VecDeque::new(),
+            fetched: VecDeque::new(),
+            more: true,
+            follows: false,
+        }
+    }
+
+    /// Writes the loser of a conflict again, dismisses the conflict, and returns the new version.
+    ///
+    /// The key must still have the winner, or else the state `expect`. In an eventual namespace, one member compares. A
+    /// write that this member has not seen becomes a new conflict.
+    ///
+    /// # Errors
+    ///
+    /// As [`Namespace::cas`]. `InvalidRequest` if the loser is no plain value, was too large to be kept, or has expired.
+    pub async fn put_back(&self, conflict: &Conflict, expect: Option<Expect>) -> Result<Stamp, ClientError> {
+        let Conflict { key, winner, .. } = conflict;
+        let expect = expect.unwrap_or(winner.value.as_ref().map(|_| winner.stamp).into());
+        let actions = vec![
+            Action::If {
+                conditions: vec![Compare { key: key.clone(), expect }.into()],
+                at_start: false,
+                then: 1,
+                otherwise: 1,
+            },
+            self.repetition(conflict).await?,
+            Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true },
+        ];
+        let precondition = Precondition { compares_locally: true, ..Precondition::NONE };
+        let mut done = match self.shared.data(&self.state, precondition, Op::Batch { actions }, self.options).await?.0
+        {
+            Outcome::Batch(done) => done,
+            other => return Err(self.unexpected(&other)),
+        };
+        if let Some(read @ ActionResult::Read { .. }) = done.results.pop() {
+            return Err(Error::CompareFailed { found: first_value(read).map(|found| found.stamp) }.into());
+        }
+        // An error would tell the caller that nothing was written.
+        if let Err(error) = self.dismiss(conflict).await {
+            tracing::warn!(%error, conflict = %conflict.id, "the loser was put back, but its conflict is still listed");
+        }
+        Ok(done.stamp)
+    }
+
+    /// Removes a conflict with its values from the list. It needs the right to write the key.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError`].
+    pub async fn dismiss(&self, conflict: &Conflict) -> Result<(), ClientError> {
+        match self.session(false).call(Op::Dismiss { key: conflict.key.clone(), id: conflict.id }).await {
+            Ok(_) | Err(ClientError::Cluster(Error::Compacted { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the action that repeats the loser of a conflict.
+    async fn repetition(&self, Conflict { key, cause, loser, .. }: &Conflict) -> Result<Action, ClientError> {
+        let lifetime = match loser.deadline_ms {
+            Some(deadline_ms) => Lifetime::Millis(millis(self.time_until(deadline_ms).await?)),
+            None => Lifetime::Unlimited,
+        };
+        let why = match loser.value.clone() {
+            _ if *cause == ConflictCause::TwoTypes => {
+                "the key has kept both values; delete the key, and write one of them again"
+            }
+            _ if loser.element.is_some() => "it is a part of a counter, a set or a map; add it again instead",
+            _ if loser.truncated => "its value was too large to be kept",
+            _ if lifetime == Lifetime::Millis(0) => "its value has expired since",
+            Some(value) => return Ok(Action::Put { key: key.clone(), value, lifetime }),
+            None => return Ok(Action::Delete { range: KeyRange::key(key.clone()), limit: 0 }),
+        };
+        Err(Error::InvalidRequest { why: format!("this write cannot be put back: {why}") }.into())
+    }
+}

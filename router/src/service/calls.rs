@@ -1,0 +1,142 @@
+//! Calls between the routers of two nodes, from feature level 4 on. A call can be lost, so each one has a deadline.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use bytes::Bytes;
+use duet_engine_eventual::Frontier;
+use duet_proto::{Boot, ConflictId, Epoch, EpochId, NamespaceId, NodeId};
+use duet_store::conflicts::Listed;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    RouterState, admission,
+    conflicts::{self, Version},
+    survey::{self, Inventory},
+};
+
+/// The id of a call. An answer to an earlier start of the node must fit none.
+type CallId = (Boot, u64);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// A question. Without an id, it gets no answer.
+    Question(Option<CallId>, Question),
+    /// `None` if the node cannot answer now.
+    Answer(CallId, Option<Reply>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// Asks for the inventory, for the placement driver.
+    Survey,
+    /// Asks the leader of these groups to hand each over to a node.
+    Transfer(Vec<(NamespaceId, Epoch, NodeId)>),
+    /// Asks for the durable frontier of a replica.
+    Frontier(NamespaceId, Epoch),
+    /// Asks which entries of the sender's list the node lacks.
+    OfferConflicts(NamespaceId, Vec<(ConflictId, Version)>),
+    TakeConflicts(NamespaceId, Vec<Listed>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Reply {
+    Done,
+    Inventory(Inventory),
+    Frontier(Frontier),
+    Wanted(Vec<ConflictId>),
+}
+
+/// The calls of this node that wait for answers.
+pub(super) struct Calls {
+    out: mpsc::WeakSender<(Option<NodeId>, Bytes)>,
+    next: AtomicU64,
+    waiting: Mutex<BTreeMap<(CallId, NodeId), oneshot::Sender<Reply>>>,
+}
+
+/// A call that is forgotten when its caller leaves.
+struct OpenCall<'a>(&'a Calls, (CallId, NodeId));
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.lock().remove(&self.1);
+    }
+}
+
+impl Calls {
+    pub(super) fn new(out: &mpsc::Sender<(Option<NodeId>, Bytes)>) -> Calls {
+        Calls { out: out.downgrade(), next: AtomicU64::new(0), waiting: Mutex::default() }
+    }
+
+    async fn send(&self, to: NodeId, message: Message) {
+        if let Some(out) = self.out.upgrade() {
+            let _ = out.send((Some(to), admission::encode_call(message))).await;
+        }
+    }
+}
+
+/// Asks a node, which may be this one.
+pub(super) async fn ask(inner: &RouterState, to: NodeId, question: Question, deadline: Instant) -> Option<Reply> {
+    let call = async {
+        if to == inner.config.me {
+            return Box::pin(answer(inner, question)).await;
+        }
+        let (calls, (reply, answer)) = (&inner.calls, oneshot::channel());
+        let id = (inner.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
+        let _open = OpenCall(calls, (id, to));
+        calls.waiting.lock().insert((id, to), reply);
+        calls.send(to, Message::Question(Some(id), question)).await;
+        answer.await.ok()
+    };
+    timeout_at(deadline, call).await.ok()?
+}
+
+/// Like [`ask`], without an answer.
+pub(super) async fn notify(inner: &RouterState, to: NodeId, question: Question) {
+    if to == inner.config.me {
+        answer(inner, question).await;
+    } else {
+        inner.calls.send(to, Message::Question(None, question)).await;
+    }
+}
+
+/// Handles a message of another node.
+pub(super) async fn receive(inner: &RouterState, from: NodeId, message: Message) {
+    match message {
+        Message::Question(id, question) => {
+            if let (reply, Some(id)) = (answer(inner, question).await, id) {
+                inner.calls.send(from, Message::Answer(id, reply)).await;
+            }
+        }
+        Message::Answer(id, reply) => {
+            if let Some((caller, reply)) = inner.calls.waiting.lock().remove(&(id, from)).zip(reply) {
+                let _ = caller.send(reply);
+            }
+        }
+    }
+}
+
+async fn answer(inner: &RouterState, question: Question) -> Option<Reply> {
+    match question {
+        Question::Survey => survey::inventory(inner).await.map(Reply::Inventory),
+        Question::Transfer(groups) => {
+            for (namespace, epoch, to) in groups {
+                // The next survey shows whether it has worked.
+                let _ = inner.strong.transfer(namespace, epoch, to).await;
+            }
+            Some(Reply::Done)
+        }
+        Question::Frontier(namespace, epoch) => {
+            inner.eventual.frontier(EpochId { namespace, epoch }).map(Reply::Frontier)
+        }
+        Question::OfferConflicts(id, offered) => conflicts::wanted(inner, id, offered).await.map(Reply::Wanted),
+        Question::TakeConflicts(id, entries) => conflicts::take(inner, id, entries).await.map(|()| Reply::Done),
+    }
+}

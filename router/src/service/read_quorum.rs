@@ -1,0 +1,80 @@
+//! The frontier that covers every acknowledged write of an eventual namespace.
+//!
+//! A write is on `copies` members, so any `members − copies + 1` of them include one that has it. That holds only if this
+//! node knows the present members, copies and epoch. So it reads the catalog at the same time.
+
+use std::collections::BTreeSet;
+
+use duet_engine_eventual::Frontier;
+use duet_proto::{Error, NamespaceName, NodeId, QuorumView, planted_bug};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::Instant;
+
+use super::{
+    RouterState,
+    calls::{self, Question, Reply},
+    dispatch::changing,
+};
+use crate::catalog::NamespaceRecord;
+
+/// Returns a frontier with all writes that were acknowledged before the call.
+pub(super) async fn frontier(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    deadline: Instant,
+) -> Result<Frontier, Error> {
+    let (joined, catalog) = tokio::join!(biased; ask_members(inner, name, record, deadline), inner.refresh(deadline));
+    if inner.view().by_id(record.id).is_none_or(|(_, now)| (now.epoch, now.version) != (record.epoch, record.version))
+    {
+        return Err(changing(name, "its mode or its members have just changed"));
+    }
+    joined.and_then(|joined| catalog.map(|()| joined))
+}
+
+async fn ask_members(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    deadline: Instant,
+) -> Result<Frontier, Error> {
+    let ask = |node| async move {
+        (node, calls::ask(inner, node, Question::Frontier(record.id, record.epoch), deadline).await)
+    };
+    // The frontier of a member does not have its late writes yet.
+    let asked = record.involved().into_iter().filter(|node| record.owed.iter().all(|(owed, _)| owed != node));
+    let mut replies = FuturesUnordered::from_iter(Vec::from_iter(asked.map(ask)));
+    let (mut joined, mut answered, mut slack, mut is_opening) = (Frontier::default(), BTreeSet::new(), 0, false);
+    planted_bug!(inner, ReadQuorumTooSmall, slack = 1);
+    while let Some((node, reply)) = replies.next().await {
+        let Some(Reply::Frontier(frontier)) = reply else {
+            is_opening = Instant::now() < deadline;
+            continue;
+        };
+        joined.join(&frontier);
+        answered.insert(node);
+        if is_quorum(record, &answered, slack) {
+            return Ok(joined);
+        }
+    }
+    if is_opening {
+        return Err(changing(name, "a member has not opened its replica yet"));
+    }
+    let seen = QuorumView {
+        term: 0,
+        leader: None,
+        voters: record.members.clone(),
+        reachable: answered.into_iter().collect(),
+    };
+    Err(Error::NoQuorum { namespace: name.clone(), seen })
+}
+
+/// Returns whether some nodes have each acknowledged write, also those from before a change that is not complete.
+fn is_quorum(record: &NamespaceRecord, answered: &BTreeSet<NodeId>, slack: usize) -> bool {
+    record.before().iter().chain([&record.electorate()]).all(|electorate| {
+        let mut missing = electorate.nodes.iter().filter(|node| !answered.contains(node));
+        // An operator may have given up the others.
+        missing.clone().count() < electorate.copies.max(1) as usize + slack
+            || missing.all(|node| record.left.contains(node) && !record.members.contains(node))
+    })
+}

@@ -1,0 +1,70 @@
+//! The conflicts that a merge can cause. The engines know which writes have seen each other.
+
+use bytes::Bytes;
+use duet_proto::{
+    Conflict, ConflictCause, ConflictWrite, Item, Kind, Record, Stamp,
+    row::{self, Count, Row, Slot},
+};
+
+use crate::{Fault, Rows, parts::life, read::first_item};
+
+/// Returns the conflict between two records of a key that have not seen each other, if the loser differs from the winner.
+#[must_use]
+pub fn overwritten(
+    key: &Bytes,
+    loser: &Record,
+    winner: &Record,
+    cause: ConflictCause,
+    now_ms: u64,
+) -> Option<Conflict> {
+    let writer = |record: &Record| (record.stamp.epoch, record.stamp.node);
+    (row::is_plain(key) && writer(loser) != writer(winner) && loser.live() != winner.live())
+        .then(|| Conflict::new(key.clone(), cause, loser.into(), winner.into(), now_ms))
+}
+
+/// Returns a conflict if a record gives its key a second type. `has_seen` tells the versions that its sender knew.
+///
+/// # Errors
+///
+/// If the rows cannot be read.
+pub fn second_type(
+    rows: &dyn Rows,
+    row: &Bytes,
+    new: &Record,
+    has_seen: impl Fn(Stamp) -> bool,
+    now_ms: u64,
+) -> Result<Option<Conflict>, Fault> {
+    let (key, kind, one) = match contribution(row, new) {
+        Some(item) => (item.element.key.clone(), Some(item.element.kind), ConflictWrite::from(item)),
+        None if row::is_plain(row) && new.live().is_some() => (row.clone(), None, new.into()),
+        None => return Ok(None),
+    };
+    let plain = if kind.is_some() { rows.get(&key)?.filter(|plain| plain.live().is_some()) } else { None };
+    let mut other = plain.as_ref().map(ConflictWrite::from);
+    for kinds in Kind::ALL.split(|other| Some(*other) == kind) {
+        if let Some((first, last)) = kinds.first().zip(kinds.last())
+            && let range = row::rows_of_kinds(&key, *first, *last)
+            && other.is_none()
+            && !rows.is_gap(&range)?
+        {
+            other = first_item(rows, range)?.map(ConflictWrite::from);
+        }
+    }
+    let Some(other) = other.filter(|other| !has_seen(other.stamp)) else { return Ok(None) };
+    if kind.is_some() && new.stamp.hlc < life(rows, &key)?.cut {
+        return Ok(None);
+    }
+    let (earlier, later) = if one.stamp < other.stamp { (one, other) } else { (other, one) };
+    Ok(Some(Conflict::new(key, ConflictCause::TwoTypes, earlier, later, now_ms)))
+}
+
+/// Returns the part that a row gives to its element: a value, or the sum of one writer.
+pub(crate) fn contribution(row: &Bytes, record: &Record) -> Option<Item> {
+    let Row::Part(element, part) = Row::parse(row)? else { return None };
+    let value = match part.slot {
+        Slot::Value => record.live()?.clone(),
+        Slot::Sum => Count::of(record)?.sum.to_string().into(),
+        Slot::Removed | Slot::Reversal => return None,
+    };
+    Some(Item::new(element, value, record.stamp, None))
+}

@@ -1,0 +1,92 @@
+//! Additions with an id: receipts, and the reversal of an addition that two writers have run.
+//!
+//! ```text
+//!   node 1   sum 5, receipt(order-7) ──┐
+//!                                      ├─► both receipts meet ─► reversal(node 1, 5) ─► 5 + 5 − 5
+//!   node 2   sum 5, receipt(order-7) ──┘
+//! ```
+//!
+//! Receipts lie apart from the rows of their element, so a read costs the same with any number of them.
+
+use bytes::Bytes;
+use duet_proto::{
+    Body, Element, Error, Hlc, Item, Record, Stamp, frame,
+    readable::quoted,
+    receipt::{self, Receipt, Reversal},
+};
+
+use crate::{Editor, Fault, Planted, Rows, get, parts::Parts};
+
+/// Returns the rows that a member must write when it merges a record: if that is a receipt, the reversals of all runs of
+/// its addition but the last. The last run is the one whose answer the caller has.
+///
+/// # Errors
+///
+/// If the rows cannot be read.
+pub fn reversals(rows: &dyn Rows, key: &Bytes, merged: &Record) -> Result<Vec<(Bytes, Body)>, Fault> {
+    let Some(new) = receipt::is_receipt(key).then(|| Receipt::of(merged)).flatten() else { return Ok(Vec::new()) };
+    let mut runs = receipts(rows, key)?;
+    runs.retain(|(other, ..)| other != key);
+    runs.push((key.clone(), merged.stamp, new));
+    runs.sort_by_key(|(_, stamp, _)| *stamp);
+    runs.pop();
+    let mut missing = Vec::new();
+    for (key, _, receipt) in runs {
+        let row = receipt.reversal_key(&key);
+        if rows.get(&row)?.is_none_or(|record| record.live().is_none()) {
+            missing.push((row, Body::Value(frame::encode(&receipt.reversal))));
+        }
+    }
+    Ok(missing)
+}
+
+/// Returns the receipts of all writers for the same addition as one key, with their keys and versions.
+fn receipts(rows: &dyn Rows, key: &Bytes) -> Result<Vec<(Bytes, Stamp, Receipt)>, Fault> {
+    let read = |(key, record): (Bytes, Record)| Some((key, record.stamp, Receipt::of(&record)?));
+    rows.range(&receipt::siblings(key))?.filter_map(|row| row.map(read).transpose()).collect()
+}
+
+impl Editor<'_> {
+    /// Adds an amount unless the id is known, and returns the present number.
+    pub(crate) fn add_once(
+        &mut self,
+        element: &Element,
+        amount: i64,
+        id: &[u8],
+        keep_ms: u64,
+    ) -> Result<Item, Fault> {
+        let (writer, stamp) = (self.cx.writer(), self.cx.stamp);
+        let key = receipt::key(element, id, writer);
+        let known = receipts(self.rows, &key)?.into_iter().max_by_key(|(_, stamp, _)| *stamp);
+        let Some((_, version, first)) = known.filter(|_| !self.cx.has_planted(Planted::IgnoresReceipts)) else {
+            let sum = self.add(element, amount)?;
+            // The receipt goes last, so a member whose frontier covers it has the sum.
+            let receipt = Receipt { element: element.clone(), reversal: Reversal { writer, stamp, amount } };
+            self.write(key, receipt.body(stamp.hlc.millis().saturating_add(keep_ms)));
+            return Ok(sum);
+        };
+        if first.reversal.amount != amount {
+            let why = format!(
+                "the id {} was used to add {}, not {amount}; give each addition an id of its own",
+                quoted(id),
+                first.reversal.amount
+            );
+            return Err(Error::InvalidRequest { why }.into());
+        }
+        self.repeated = Some(version);
+        Ok(get(self.rows, element)?.unwrap_or_else(|| Item::new(element.clone(), "0".into(), version, None)))
+    }
+
+    /// Removes a receipt whose time is over, and its reversal if that has lost its sum.
+    pub(crate) fn remove_receipt(&mut self, key: &Bytes, record: &Record) -> Result<(), Fault> {
+        if let Some(receipt) = Receipt::of(record)
+            && let row = receipt.reversal_key(key)
+            && let Some(reversal) = self.rows.get(&row)?.filter(|reversal| reversal.live().is_some())
+            && !Parts::read(self.rows, &receipt.element)?.contains(receipt.reversal, Hlc::ZERO)
+        {
+            self.remove_row(row, &reversal);
+        }
+        self.remove_row(key.clone(), record);
+        Ok(())
+    }
+}
