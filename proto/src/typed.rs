@@ -107,6 +107,8 @@ pub enum TypedAction {
         /// The least time for which the id is known, up to [`limits::ADDITION_ID_MS`].
         keep_ms: u64,
     },
+    /// Reads the amount of the element's addition with this id, if the id is known: `Read`. From protocol version 4 on.
+    Receipt(Element, Bytes),
 }
 
 /// A condition on an element.
@@ -237,6 +239,7 @@ impl TypedAction {
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
             | TypedAction::AddOnce { element, .. }
+            | TypedAction::Receipt(element, _)
             | TypedAction::Put(element, _)
             | TypedAction::Restore(element, _)
             | TypedAction::Remove(element) => &element.key,
@@ -247,7 +250,7 @@ impl TypedAction {
     /// Returns whether the action can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        !matches!(self, TypedAction::Get(_) | TypedAction::List { .. })
+        !matches!(self, TypedAction::Get(_) | TypedAction::List { .. } | TypedAction::Receipt(..))
     }
 
     /// Returns whether the action only takes away.
@@ -261,7 +264,8 @@ impl TypedAction {
         match self {
             TypedAction::Put(Element { kind: Kind::Counter, .. }, _)
             | TypedAction::Restore(..)
-            | TypedAction::AddOnce { .. } => 4,
+            | TypedAction::AddOnce { .. }
+            | TypedAction::Receipt(..) => 4,
             _ => 3,
         }
     }
@@ -274,7 +278,9 @@ impl TypedAction {
                 after_ms.iter().copied().try_for_each(check_lifetime_ms)?;
                 return check_typed_key(key).map(|()| 0);
             }
-            TypedAction::AddOnce { id, .. } if !(1..=limits::ADDITION_ID).contains(&id.len()) => {
+            TypedAction::AddOnce { id, .. } | TypedAction::Receipt(_, id)
+                if !(1..=limits::ADDITION_ID).contains(&id.len()) =>
+            {
                 return invalid(format!("the id of an addition must have 1 to {} bytes", limits::ADDITION_ID));
             }
             TypedAction::AddOnce { keep_ms, .. } if !(1..=limits::ADDITION_ID_MS).contains(keep_ms) => {
@@ -295,6 +301,7 @@ impl TypedAction {
             | TypedAction::List { from: element, .. }
             | TypedAction::Add(element, _)
             | TypedAction::AddOnce { element, .. }
+            | TypedAction::Receipt(element, _)
             | TypedAction::Remove(element) => (element, 0),
         };
         element.validate()?;

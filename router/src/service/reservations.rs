@@ -145,7 +145,8 @@ impl RouterState {
             );
             return Ok((reserved, turn));
         }
-        let mut values = replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_)));
+        let mut values =
+            replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_) | Replaced::Receipt(..)));
         if values.next().is_some_and(|first| values.any(|other| other != first)) {
             drop(turn);
             turn = (None, Some(writes.write_owned().await));
@@ -180,6 +181,7 @@ impl RouterState {
         let action = match replaced {
             Replaced::Key(key) => Action::get(key),
             Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
+            Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
             Replaced::Lifetime(key) => return Ok(self.has_lifetime(record, name, key, deadline).await?.then_some(0)),
         };
         Ok(match self.read_latest(record, name, action, deadline).await? {
@@ -235,6 +237,8 @@ enum Replaced {
     Element(Element),
     /// The lifetime of the typed value with this key.
     Lifetime(Bytes),
+    /// The receipt of an element's addition with this id.
+    Receipt(Element, Bytes),
 }
 
 /// Returns the size of a replaced value, if it exists.
@@ -300,7 +304,10 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
         // The key and the value of the receipt each name the element.
         TypedAction::AddOnce { element, amount, id, .. } => {
             let receipt = 2 * ROW_BYTES + (2 * (element.key.len() + element.name.len()) + id.len()) as i64;
-            of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth::of(receipt, None, Some(0))
+            let first =
+                of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth::of(receipt, None, Some(0));
+            // A retry writes nothing. Its refusal would tell the caller that the addition has not counted.
+            old(Replaced::Receipt(element.clone(), id.clone())).map_or(first, |_| Growth::default())
         }
         // A lifetime is a row, even if the value has no element yet.
         TypedAction::Expire { key, after_ms: Some(_), .. } => {

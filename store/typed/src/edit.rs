@@ -116,7 +116,9 @@ impl<'a> Editor<'a> {
     /// [`Fault`].
     pub fn run(&mut self, action: &TypedAction) -> Result<ActionResult, Fault> {
         match action {
-            TypedAction::Get(_) | TypedAction::List { .. } => read::read_at(self.rows, action, self.cx.level),
+            TypedAction::Get(_) | TypedAction::List { .. } | TypedAction::Receipt(..) => {
+                read::read_at(self.rows, action, self.cx.level)
+            }
             TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
             TypedAction::AddOnce { element, amount, id, keep_ms } => {
                 Ok(read::result([self.add_once(element, *amount, id, *keep_ms)?], false))

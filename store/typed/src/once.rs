@@ -13,6 +13,7 @@ use duet_proto::{
     Body, Element, Error, Hlc, Item, Record, Stamp, frame,
     readable::quoted,
     receipt::{self, Receipt, Reversal},
+    row::Writer,
 };
 
 use crate::{Editor, Fault, Planted, Rows, get, parts::Parts};
@@ -46,6 +47,12 @@ fn receipts(rows: &dyn Rows, key: &Bytes) -> Result<Vec<(Bytes, Stamp, Receipt)>
     rows.range(&receipt::siblings(key))?.filter_map(|row| row.map(read).transpose()).collect()
 }
 
+/// Returns the version of the latest receipt for an id, and its amount.
+pub(crate) fn last_run(rows: &dyn Rows, element: &Element, id: &[u8]) -> Result<Option<(Stamp, i64)>, Fault> {
+    let runs = receipts(rows, &receipt::key(element, id, Writer::default()))?;
+    Ok(runs.into_iter().map(|(_, stamp, receipt)| (stamp, receipt.reversal.amount)).max())
+}
+
 impl Editor<'_> {
     /// Adds an amount unless the id is known, and returns the present number.
     pub(crate) fn add_once(
@@ -57,19 +64,18 @@ impl Editor<'_> {
     ) -> Result<Item, Fault> {
         let (writer, stamp) = (self.cx.writer(), self.cx.stamp);
         let key = receipt::key(element, id, writer);
-        let known = receipts(self.rows, &key)?.into_iter().max_by_key(|(_, stamp, _)| *stamp);
-        let Some((_, version, first)) = known.filter(|_| !self.cx.has_planted(Planted::IgnoresReceipts)) else {
+        let known = last_run(self.rows, element, id)?;
+        let Some((version, first)) = known.filter(|_| !self.cx.has_planted(Planted::IgnoresReceipts)) else {
             let sum = self.add(element, amount)?;
             // The receipt goes last, so a member whose frontier covers it has the sum.
             let receipt = Receipt { element: element.clone(), reversal: Reversal { writer, stamp, amount } };
             self.write(key, receipt.body(stamp.hlc.millis().saturating_add(keep_ms)));
             return Ok(sum);
         };
-        if first.reversal.amount != amount {
+        if first != amount {
             let why = format!(
-                "the id {} was used to add {}, not {amount}; give each addition an id of its own",
-                quoted(id),
-                first.reversal.amount
+                "the id {} was used to add {first}, not {amount}; give each addition an id of its own",
+                quoted(id)
             );
             return Err(Error::InvalidRequest { why }.into());
         }

@@ -10,6 +10,7 @@ use duet_proto::{
 
 use crate::{
     Fault, Rows,
+    once::last_run,
     parts::{Group, Groups, Parts, life, life_of},
 };
 
@@ -52,6 +53,10 @@ pub(crate) fn read_at(rows: &dyn Rows, action: &TypedAction, level: Level) -> Re
 fn find(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
     match action {
         TypedAction::Get(element) => Ok(result(get(rows, element)?, false)),
+        TypedAction::Receipt(element, id) => {
+            let item = |(stamp, amount): (_, i64)| Item::new(element.clone(), amount.to_string().into(), stamp, None);
+            Ok(result(last_run(rows, element, id)?.map(item), false))
+        }
         TypedAction::List { from, limit } => {
             let (entries, bytes) = match *limit {
                 0 => (limits::SCAN_ENTRIES, limits::TXN_BYTES as u32),

@@ -120,7 +120,7 @@ impl Naive {
                 }
                 Action::Update { .. }
                 | Action::Abort { .. }
-                | Action::Typed(TypedAction::Restore(..) | TypedAction::AddOnce { .. }) => {
+                | Action::Typed(TypedAction::Restore(..) | TypedAction::AddOnce { .. } | TypedAction::Receipt(..)) => {
                     unreachable!()
                 }
             };
