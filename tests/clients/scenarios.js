@@ -5,7 +5,7 @@ import readline from "node:readline";
 import { Client, DuetError, Entry } from "../../client/javascript/src/index.js";
 
 const connect = (fetch) => new Client(process.env.DUET_URLS, { user: "ops", password: "secret", timeout: 60_000, fetch });
-let name, ns, loss, read, revision, lease, lock, queued, watch, events;
+let name, ns, loss, read, revision, lease, lock, queued, watch, events, conflicts;
 
 const duet = connect(async (...request) => {
   const response = await fetch(...request);
@@ -20,6 +20,7 @@ for (const options of [{ if_absent: true }, 5000]) await assert.rejects(duet.nam
 
 /** These answer "ok". */
 const actions = {
+  follow_conflicts: () => (conflicts = ns.followConflicts()),
   use(word, mode) {
     watch?.close();
     ns = duet.namespace((name = `${word}`));
@@ -67,6 +68,7 @@ const questions = {
     return tuned.age === 0;
   },
   getQuorum: async (key) => (await ns.tuned({ freshness: "quorum" }).get(key)).value,
+  next_conflict: async () => (await conflicts.next()).value.key,
   losers: async () => (await ns.conflicts()).map(({ loser }) => loser.entry.value),
   async window(key) {
     const { count, endsMs } = await ns.addInWindow(key, 3_600_000);

@@ -85,6 +85,10 @@ class Commands:
                 return (await call(ns.tuned(freshness="quorum").get, key)).value
             case "put_copies", key, value, copies:
                 await call(ns.tuned(copies=int(copies)).put, key, value)
+            case ["follow_conflicts"]:
+                self.conflicts = ns.follow_conflicts()
+            case ["next_conflict"]:
+                return (await call(next if BLOCKS else anext, self.conflicts)).key
             case ["losers"]:
                 return [conflict.loser.entry.value for conflict in await call(ns.conflicts)]
             case (("put_back" | "dismiss"), key):

@@ -13,7 +13,9 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
 };
 use bytes::Bytes;
-use duet_client::{Admin, Age, BatchResult, CallOptions, Consistency, KeyRange, Namespace, SessionToken, limits};
+use duet_client::{
+    Admin, Age, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Namespace, SessionToken, limits,
+};
 use duet_proto::{
     Action, Op, Outcome, WayInBug,
     readable::{parse_span, quoted},
@@ -142,11 +144,15 @@ impl Call {
         }
         let tokens = self.tokens()?;
         let consistency = if self.flag("local")? { Consistency::Local } else { Consistency::Linearizable };
+        let freshness = self.parsed("freshness")?.unwrap_or_default();
+        if consistency == Consistency::Local && freshness != Freshness::Default {
+            return Err(Problem::invalid("a read takes either local or freshness"));
+        }
         let options = CallOptions {
             timeout: Some(self.timeout()?),
             revision: self.parsed("revision")?,
             consistency,
-            freshness: self.parsed("freshness")?.unwrap_or_default(),
+            freshness,
             copies: self.parsed("copies")?.unwrap_or_default(),
             ..CallOptions::default()
         };

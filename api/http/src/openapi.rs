@@ -94,7 +94,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         "content": content(route.answers, schemas),
     });
     if route.method == Method::GET && takes("If-None-Match") {
-        operation["responses"]["304"] = json!({ "description": "The key still has this version." });
+        operation["responses"]["304"] = json!({ "description": "The answer still has this ETag." });
     }
     if let Some(body) = route.body {
         operation["requestBody"] = json!({ "content": content(&[body], schemas) });

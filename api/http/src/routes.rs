@@ -109,7 +109,7 @@ pub(crate) static ROUTES: &[Route] = &[
 
     // Conflicts.
     route!(GET "/v1/ns/{namespace}/conflicts", conflicts::list, "Lists the writes that have lost a conflict, the oldest first")
-        .takes(&[RANGE, "key"]).answers(StatusCode::OK, &[json::<conflicts::Conflicts>()]),
+        .takes(&[RANGE, "key If-None-Match"]).answers(StatusCode::OK, &[json::<conflicts::Conflicts>()]),
     route!(POST "/v1/ns/{namespace}/conflicts/{key}", conflicts::put_back, "Writes the loser again, if the key still has the winner")
         .takes(&["Duet-Session conflict! copies If-Match If-None-Match"]).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(DELETE "/v1/ns/{namespace}/conflicts/{key}", conflicts::dismiss, "Removes a conflict from the list")

@@ -1,7 +1,8 @@
 import { batchResult } from "./batch.js";
 import { Entry, bytes, checked, conflictOf, data, encodeJson, entryOf, span, text } from "./encoding.js";
-import { ignoring } from "./error.js";
+import { ignoring, isPassing } from "./error.js";
 import { Lease, Lock } from "./lease.js";
+import { pause } from "./transport.js";
 import { Watch } from "./watch.js";
 
 /** @import { Condition, Step } from "./batch.js" */
@@ -9,6 +10,11 @@ import { Watch } from "./watch.js";
 /** @import { LockOptions } from "./lease.js" */
 /** @import { Session } from "./session.js" */
 /** @import { Request, Transport } from "./transport.js" */
+
+/** The time between two requests for new conflicts, in milliseconds. */
+const CONFLICT_POLL = 500;
+/** The ids that a follower remembers. Two members may have different lists of 1,000 for a moment. */
+const KNOWN_CONFLICTS = 2000;
 
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
@@ -300,13 +306,36 @@ export class Namespace {
   }
 
   /**
-   * Writes the loser again, and returns its version. Unless the key has the winner or `ifVersion`, it throws `compare_failed`.
+   * Lists the conflicts, and then waits for new ones until the `signal`, also while the cluster cannot be reached.
+   * @param {Range & { key?: Data, signal?: AbortSignal }} options
+   * @returns {AsyncGenerator<Conflict, void>}
+   */
+  async *followConflicts({ signal, ...keys } = {}) {
+    /** @type {Set<string>} */
+    const known = new Set();
+    /** @type {string | undefined} */
+    let tag;
+    for (; !signal?.aborted; await pause(CONFLICT_POLL)) {
+      const request = this.#send("GET", "conflicts", keys, { headers: { "if-none-match": tag } });
+      const answer = await request.catch((error) => (isPassing(error) ? null : Promise.reject(error)));
+      if (answer?.status !== 200) continue;
+      tag = answer.headers.get("etag") ?? undefined;
+      for (const conflict of JSON.parse(text(answer.body)).conflicts) {
+        if (!known.has(conflict.id)) yield conflictOf(conflict);
+        known.add(conflict.id);
+      }
+      for (const id of [...known].slice(0, -KNOWN_CONFLICTS)) known.delete(id);
+    }
+  }
+
+  /**
+   * Writes the loser again, and returns its version. Unless the key has the winner or the given state, it throws `compare_failed`.
    * @param {Conflict} conflict
-   * @param {{ ifVersion?: string }} options
+   * @param {{ ifVersion?: string, ifAbsent?: boolean }} options
    */
   async putBack({ key, id }, options = {}) {
-    const { ifVersion } = checked(options, "ifVersion");
-    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"` };
+    const { ifVersion, ifAbsent } = checked(options, "ifVersion", "ifAbsent");
+    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" };
     return entryOf(key, await this.#send("POST", "conflicts/", { key, conflict: id }, { headers, repeat: "never" })).version;
   }
 

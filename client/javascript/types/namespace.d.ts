@@ -23,11 +23,6 @@ export type Tuning = {
     freshness?: number | "default" | "quorum" | "if-possible";
     copies?: number;
 };
-/** @import { Condition, Step } from "./batch.js" */
-/** @import { Conflict, Data, Query, Row } from "./encoding.js" */
-/** @import { LockOptions } from "./lease.js" */
-/** @import { Session } from "./session.js" */
-/** @import { Request, Transport } from "./transport.js" */
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
@@ -232,12 +227,22 @@ export declare class Namespace {
         key?: Data;
     }): Promise<Conflict[]>;
     /**
-     * Writes the loser again, and returns its version. Unless the key has the winner or `ifVersion`, it throws `compare_failed`.
+     * Lists the conflicts, and then waits for new ones until the `signal`, also while the cluster cannot be reached.
+     * @param {Range & { key?: Data, signal?: AbortSignal }} options
+     * @returns {AsyncGenerator<Conflict, void>}
+     */
+    followConflicts({ signal, ...keys }?: Range & {
+        key?: Data;
+        signal?: AbortSignal;
+    }): AsyncGenerator<Conflict, void>;
+    /**
+     * Writes the loser again, and returns its version. Unless the key has the winner or the given state, it throws `compare_failed`.
      * @param {Conflict} conflict
-     * @param {{ ifVersion?: string }} options
+     * @param {{ ifVersion?: string, ifAbsent?: boolean }} options
      */
     putBack({ key, id }: Conflict, options?: {
         ifVersion?: string;
+        ifAbsent?: boolean;
     }): Promise<string>;
     /**
      * Removes a conflict from the list.

@@ -1,8 +1,17 @@
 //! The conflicts of a namespace. The list is bounded, so it has no pages.
 
+use axum::{
+    http::{
+        StatusCode,
+        header::{ETAG, IF_NONE_MATCH},
+    },
+    response::IntoResponse,
+};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use duet_client::{ConflictCause, ConflictId, ConflictWrite, Element, KeyRange};
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
 use super::keys::expectation;
@@ -64,7 +73,14 @@ pub(crate) async fn list(call: &Call) -> Answer {
         key: Text(key),
     };
     let listed = call.namespace()?.conflicts(call.range()?).all().await?;
-    document(Conflicts { conflicts: listed.into_iter().map(describe).collect() })
+    // A client follows the list by asking again, which must not transfer its values each time.
+    let ids = listed.iter().fold(Sha256::new(), |hasher, conflict| hasher.chain_update(conflict.id.to_string()));
+    let tag = format!("\"{}\"", URL_SAFE_NO_PAD.encode(ids.finalize()));
+    let answer = match call.header(&IF_NONE_MATCH)?.is_some_and(|tags| tags.contains(&tag)) {
+        true => StatusCode::NOT_MODIFIED.into_response(),
+        false => document(Conflicts { conflicts: listed.into_iter().map(describe).collect() })?,
+    };
+    Ok(([(ETAG, tag)], answer).into_response())
 }
 
 pub(crate) async fn put_back(call: &Call) -> Answer {

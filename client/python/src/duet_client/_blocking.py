@@ -152,6 +152,7 @@ class Namespace:
     conflicts = _on_data(_data.conflicts)
     put_back = _on_data(_data.put_back)
     dismiss = _on_data(_data.dismiss)
+    follow_conflicts = _in_pages(_data.follow_conflicts)
     scan = _in_pages(_data.scan)
     elements = _in_pages(_data.elements)
     history = _in_pages(_data.history)

@@ -1,11 +1,13 @@
 """The operations on the data of a namespace."""
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Literal, TypedDict, Unpack
 
 import httpx
 
+from ._errors import DuetError
 from ._exchange import Nodes, Operation, Query, Repeat, Request, T, ignoring
 from ._leases import LeaseState
 from ._session import Session
@@ -31,6 +33,10 @@ from .when import Condition
 
 Pages = Callable[[str | None], Operation[tuple[list[T], str | None]]]
 """Takes a cursor, and returns a page with the next cursor."""
+CONFLICT_POLL = 0.5
+"""The time between two requests for new conflicts."""
+KNOWN_CONFLICTS = 2000
+"""The ids that a follower remembers. Two members may have different lists of 1,000 for a moment."""
 
 
 class Read(TypedDict, total=False):
@@ -119,7 +125,7 @@ def put(
     if_absent: bool = False,
 ) -> Operation[str]:
     """Writes a value, and returns its version. If a condition fails, it raises `CompareFailed`."""
-    headers = _if_match(if_version) | ({"if-none-match": "*"} if if_absent else {})
+    headers = _if_match(if_version, if_absent)
     query = {"key": key, "ttl": span(ttl), "lease": lease and lease.id}
     return from_body(key, (yield from target.write("PUT", "keys/", query, value, headers))).version
 
@@ -249,11 +255,34 @@ def conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range])
     return [from_conflict(conflict) for conflict in found["conflicts"]]
 
 
-def put_back(target: Target, conflict: Conflict, *, if_version: str | None = None) -> Operation[str]:
-    """Writes the loser again. Returns its version. Unless the key has the winner or `if_version`, it raises `CompareFailed`."""
-    query = {"key": conflict.key, "conflict": conflict.id}
+def follow_conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Pages[Conflict]:
+    """Lists the conflicts, and then waits for new ones, also while the cluster cannot be reached."""
+    query = {"key": key, **parameters(keys)}
+    known: deque[str] = deque(maxlen=KNOWN_CONFLICTS)
+
+    def page(tag: str | None) -> Operation[tuple[list[Conflict], str | None]]:
+        if tag is not None:
+            yield CONFLICT_POLL
+        request = Request("GET", f"{target.path}/conflicts", query=query, headers={"if-none-match": tag} if tag else {})
+        try:
+            response = yield from target.nodes.send(request)
+        except DuetError as error:
+            if not error.is_passing:
+                raise
+            return [], tag or ""
+        listed, seen = response.json()["conflicts"] if response.is_success else [], set(known)
+        new = [from_conflict(conflict) for conflict in listed if conflict["id"] not in seen]
+        known.extend(conflict.id for conflict in new)
+        return new, response.headers.get("etag", "")
+
+    return page
+
+
+def put_back(target: Target, conflict: Conflict, *, if_version: str | None = None, if_absent: bool = False) -> Operation[str]:
+    """Writes the loser again. Returns its version. Unless the key has the winner or the given state, it raises `CompareFailed`."""
+    query, headers = {"key": conflict.key, "conflict": conflict.id}, _if_match(if_version, if_absent)
     return from_body(
-        conflict.key, (yield from target.write("POST", "conflicts/", query, headers=_if_match(if_version), repeat="never"))
+        conflict.key, (yield from target.write("POST", "conflicts/", query, headers=headers, repeat="never"))
     ).version
 
 
@@ -268,5 +297,5 @@ def lock_holder(target: Target, name: Data) -> Operation[Holder | None]:
     return Holder(int(found.json()["token"]), from_text(found.json()["value"])) if found else None
 
 
-def _if_match(version: str | None) -> dict[str, str]:
-    return {} if version is None else {"if-match": f'"{version}"'}
+def _if_match(version: str | None, absent: bool = False) -> dict[str, str]:
+    return ({} if version is None else {"if-match": f'"{version}"'}) | ({"if-none-match": "*"} if absent else {})

@@ -140,7 +140,7 @@ class Nodes:
             return httpx.Response(0), DuetError(
                 "unreachable", "retry" if isinstance(answer, _UNSENT) else "unknown", f"{address}: {answer!r}"
             )
-        if answer.is_success:
+        if answer.is_success or answer.status_code == httpx.codes.NOT_MODIFIED:
             return answer, None
         error = problem(answer.status_code, answer.content)
         if self._login and error.code == "invalid_token":

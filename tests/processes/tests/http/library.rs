@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_client::{
-    ActionResult, Age, Change, Changes, Check, Client, ClientError, Element, Event, Expect, Freshness, KeyRange,
-    Lease, Lock, Mode, NewNamespace, Retention, Stamp,
+    ActionResult, Age, Change, Changes, Check, Client, ClientError, Conflicts, Element, Event, Expect, Freshness,
+    KeyRange, Lease, Lock, Mode, NewNamespace, Retention, Stamp,
 };
 use futures::{StreamExt, TryStreamExt, future::try_join_all};
 use percent_encoding::percent_decode_str;
@@ -22,6 +22,7 @@ pub(super) struct Library {
     lock: Option<Lock>,
     queued: Option<JoinHandle<Result<Lock, ClientError>>>,
     watch: Option<Changes>,
+    conflicts: Option<Conflicts>,
 }
 
 impl Library {
@@ -35,6 +36,7 @@ impl Library {
             lock: None,
             queued: None,
             watch: None,
+            conflicts: None,
         }
     }
 
@@ -66,6 +68,7 @@ impl Library {
                 (ns.freshness(words[1].parse().unwrap()).get_with_age("none").await?.1 == Age::Current).to_string()
             }
             "get_quorum" => or_none(ns.freshness(Freshness::Quorum).get(key).await?.map(|found| found.value)),
+            "next_conflict" => or_none(self.conflicts.as_mut().unwrap().next().await.transpose()?.map(|it| it.key)),
             "losers" => Vec::from_iter(
                 ns.conflicts(KeyRange::all()).all().await?.into_iter().map(|it| or_none(it.loser.value)),
             )
@@ -138,6 +141,7 @@ impl Library {
             "delete" => _ = ns.delete(key).await?,
             "set_counter" => ns.counter(key).set(number).await?,
             "add_at_once" => _ = try_join_all((0..number).map(|_| ns.batch().add(key.clone(), 1).run())).await?,
+            "follow_conflicts" => self.conflicts = Some(ns.conflicts(KeyRange::all()).follow()),
             "contest" => duet_processes::contest(&ns, key).await?,
             "put_copies" => _ = ns.copies(number as u32).put(key, second).await?,
             "put_back" => _ = ns.put_back(&ns.conflicts(KeyRange::key(key)).all().await?[0], None).await?,
