@@ -2,9 +2,11 @@
 
 use std::{fmt, io, process::ExitCode};
 
-use duet_client::ClientError;
+use duet_client::{Age, ClientError};
 use duet_proto::{Class, Error, RightsFault};
 use serde::Serialize;
+
+use crate::reading::Aged;
 
 /// Exit codes: a contract with scripts (`docs/command-line.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,8 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// The class of an error from a node or the client library.
     pub(crate) class: Option<Class>,
+    /// The age of the data in which a read has found nothing.
+    pub(crate) age: Age,
 }
 
 /// The JSON document of a failure.
@@ -98,17 +102,17 @@ struct Detail<'a> {
 impl Failure {
     /// A failure of this process or its machine.
     pub(crate) fn failed(message: impl Into<String>) -> Failure {
-        Failure { exit: Exit::Failed, code: "failed", message: message.into(), class: None }
+        Failure { exit: Exit::Failed, code: "failed", message: message.into(), class: None, age: Age::Current }
     }
 
     /// The command line is wrong.
     pub(crate) fn usage(message: impl Into<String>) -> Failure {
-        Failure { exit: Exit::Usage, code: "usage", message: message.into(), class: None }
+        Failure { exit: Exit::Usage, code: "usage", message: message.into(), class: None, age: Age::Current }
     }
 
     /// The object of the command does not exist.
     pub(crate) fn not_found(message: impl Into<String>) -> Failure {
-        Failure { exit: Exit::NotFound, code: "not_found", message: message.into(), class: None }
+        Failure { exit: Exit::NotFound, code: "not_found", message: message.into(), class: None, age: Age::Current }
     }
 
     /// Puts the failed action in front of the message.
@@ -121,9 +125,10 @@ impl Failure {
     /// The JSON document for standard output.
     #[must_use]
     pub(crate) fn document(&self) -> String {
-        let Failure { exit, code, message, class } = self;
+        let Failure { exit, code, message, class, age } = self;
         let document = Document { error: Detail { code, message, class: *class, exit: exit.code() } };
-        serde_json::to_string(&document).unwrap_or_else(|e| format!("{{\"error\":{{\"message\":\"{e}\"}}}}"))
+        serde_json::to_string(&Aged::new(document, *age))
+            .unwrap_or_else(|e| format!("{{\"error\":{{\"message\":\"{e}\"}}}}"))
     }
 }
 
@@ -137,7 +142,13 @@ impl std::error::Error for Failure {}
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure { exit: Exit::of(&error), code: error.code(), class: Some(error.class()), message: error.to_string() }
+        Failure {
+            exit: Exit::of(&error),
+            code: error.code(),
+            class: Some(error.class()),
+            message: error.to_string(),
+            age: Age::Current,
+        }
     }
 }
 
@@ -150,7 +161,13 @@ impl From<ClientError> for Failure {
             ClientError::Configuration { .. } => Exit::Usage,
             _ => Exit::Failed,
         };
-        Failure { exit, code: error.code(), class: Some(error.class()), message: error.to_string() }
+        Failure {
+            exit,
+            code: error.code(),
+            class: Some(error.class()),
+            message: error.to_string(),
+            age: Age::Current,
+        }
     }
 }
 

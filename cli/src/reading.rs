@@ -31,8 +31,19 @@ impl Reading {
     }
 }
 
+impl<T> Aged<T> {
+    pub(crate) fn new(answer: T, age: Age) -> Aged<T> {
+        Aged { answer, age_ms: (age != Age::Current).then(|| age.millis().into()) }
+    }
+}
+
 pub(crate) fn aged<T>(namespace: &Namespace, answer: T) -> Aged<T> {
-    Aged { answer, age_ms: Some(namespace.age()).filter(|age| *age != Age::Current).map(|age| age.millis().into()) }
+    Aged::new(answer, namespace.age())
+}
+
+/// Returns the failure for a key or an element that a read has not found.
+pub(crate) fn missing(namespace: &Namespace, message: String) -> Failure {
+    Failure { age: namespace.age(), ..Failure::not_found(message) }
 }
 
 /// Tells the age of an answer in text, if the user has chosen a freshness. A missing key is an answer, too.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Epoch, LateState, LateWrite, NamespaceId, Record, Stamp, row};
+use duet_proto::{Epoch, LateState, LateWrite, NamespaceId, Record, Stamp, receipt::is_receipt, row};
 use duet_store::{Batch, Family, StoreError, View, conflicts, layout};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -121,10 +121,13 @@ pub(crate) fn late(view: &dyn View, namespace: NamespaceId, limit: usize) -> Res
     let mut late = Vec::new();
     let (from, to) = range(namespace, WAITING);
     // The values are read one at a time, because together they may not fit into memory.
-    for row in view.scan(Family::Namespace, &from, Some(&to))?.take(limit) {
+    for row in view.scan(Family::Namespace, &from, Some(&to))? {
+        if late.len() == limit {
+            break;
+        }
         let (row, value) = row?;
         let (key, record): (Bytes, Record) = decode(&row, &value)?;
-        late.push(late_write(Bytes::copy_from_slice(&key), &record, LateState::Waiting));
+        late.extend(late_write(Bytes::copy_from_slice(&key), &record, LateState::Waiting));
     }
     let (from, to) = range(namespace, RESULT);
     for row in view.scan_reverse(Family::Namespace, &from, Some(&to))?.take(limit - late.len()) {
@@ -150,8 +153,9 @@ pub(crate) fn record_results(
         let Some(value) = view.get(Family::Namespace, &row)? else { continue };
         let (of, record): (Bytes, Record) = decode(&row, &value)?;
         batch.delete(Family::Namespace, row);
+        let Some(result) = late_write(of, &record, state) else { continue };
         let row = key(namespace, RESULT, *stamp);
-        let value = encode(&row, &late_write(of, &record, state))?;
+        let value = encode(&row, &result)?;
         batch.put(Family::Namespace, row.clone(), value);
         results.insert(row);
     }
@@ -183,9 +187,13 @@ pub(crate) fn purge(batch: &mut Batch, namespace: NamespaceId) {
     }
 }
 
-fn late_write(key: Bytes, record: &Record, state: LateState) -> LateWrite {
+/// Describes a late record for operators. A receipt is left out: its addition is listed.
+fn late_write(key: Bytes, record: &Record, state: LateState) -> Option<LateWrite> {
+    if is_receipt(&key) {
+        return None;
+    }
     let key = if row::is_reserved(&key) { row::owner(&key).into_owned().into() } else { key };
-    LateWrite { key, stamp: record.stamp, tombstone: record.live().is_none(), state }
+    Some(LateWrite { key, stamp: record.stamp, tombstone: record.live().is_none(), state })
 }
 
 fn epoch_of(row: &[u8]) -> Result<Epoch, StoreError> {

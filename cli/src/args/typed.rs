@@ -85,6 +85,8 @@ pub(crate) struct Expire {
     /// Let the value stay
     #[arg(long, conflicts_with = "time")]
     pub(crate) never: bool,
+    #[command(flatten)]
+    pub(crate) writing: Writing,
 }
 
 /// The commands for sets.

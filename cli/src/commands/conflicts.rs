@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> 
         _ if printer.json() => {}
         0 => say("no conflicts are listed"),
         number => say(format!(
-            "{}; to write a loser again, run: duet conflicts {name} --put-back ID",
+            "{}; to write a loser again, repeat this command with --put-back ID",
             counted(number, "conflict")
         )),
     }

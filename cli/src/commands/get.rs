@@ -10,7 +10,7 @@ use crate::{
     entries::{Row, next_item},
     failure::Failure,
     output::{Printer, say},
-    reading::{aged, tell_age},
+    reading::{aged, missing, tell_age},
     text::{Text, escape},
 };
 
@@ -30,8 +30,8 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
                     return list(&namespace, item.element.kind, key, Some(item), items, u64::MAX, printer).await;
                 }
                 None => {
-                    let (key, namespace) = (escape(&key), &verb.namespace);
-                    return Err(Failure::not_found(format!("the key {key} does not exist in namespace {namespace}")));
+                    let (key, name) = (escape(&key), &verb.namespace);
+                    return Err(missing(&namespace, format!("the key {key} does not exist in namespace {name}")));
                 }
             }
         }

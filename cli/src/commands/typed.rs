@@ -13,7 +13,7 @@ use crate::{
     failure::Failure,
     output::{Printer, say},
     prompt,
-    reading::{aged, tell_age},
+    reading::{aged, missing, tell_age},
     text::{Text, escape},
 };
 
@@ -36,7 +36,7 @@ pub(super) async fn add(client: &Client, verb: &Add, printer: Printer) -> Result
 
 /// Runs `duet expire`.
 pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> Result<(), Failure> {
-    let Value { namespace, key, .. } = Value::new(client.namespace(verb.of.namespace.as_str())?, &verb.of, printer)?;
+    let Value { namespace, key, .. } = Value::new(verb.writing.open(client, &verb.of.namespace)?, &verb.of, printer)?;
     if !namespace.expire(key.clone(), verb.time).await? {
         return Err(Failure::not_found(format!(
             "the key {} does not exist in namespace {}",
@@ -221,7 +221,7 @@ impl<'a> Value<'a> {
 
     fn lacks(&self, what: &str, name: &[u8]) -> Failure {
         let (key, name, namespace) = (escape(&self.key), escape(name), &self.of.namespace);
-        Failure::not_found(format!("the key {key} has no {what} {name} in namespace {namespace}"))
+        missing(&self.namespace, format!("the key {key} has no {what} {name} in namespace {namespace}"))
     }
 
     /// Runs actions in one request, and then sets the lifetime.

@@ -19,8 +19,8 @@ use std::{
 
 use duet_gate::Policy;
 use duet_proto::{
-    Answer, ConflictId, ConflictScan, Error, Meta, NamespaceId, NamespaceName, NodeId, Op, Outcome, Stamp, limits,
-    planted_bug, portion::PAGE_BYTES,
+    Answer, ConflictId, ConflictScan, Error, Meta, NamespaceId, NodeId, Op, Outcome, Stamp, limits, planted_bug,
+    portion::PAGE_BYTES,
 };
 use duet_store::{
     Batch, StoreError,
@@ -37,7 +37,7 @@ use super::{
     calls::{self, Question, Reply},
     monitor,
 };
-use crate::catalog::{NamespaceRecord, View};
+use crate::catalog::NamespaceRecord;
 
 /// The time between two looks at the lists.
 const TICK: Duration = Duration::from_millis(500);
@@ -87,12 +87,8 @@ impl ConflictLists {
         self.of(id).progress.lock().found = Some(Instant::now());
     }
 
-    pub(super) fn counts(&self, view: &View) -> Vec<(NamespaceName, u64)> {
-        self.0
-            .lock()
-            .iter()
-            .filter_map(|(id, list)| Some((view.by_id(*id)?.0.clone(), list.open.load(Relaxed))))
-            .collect()
+    pub(super) fn count(&self, id: NamespaceId) -> u64 {
+        self.0.lock().get(&id).map_or(0, |list| list.open.load(Relaxed))
     }
 }
 

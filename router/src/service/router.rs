@@ -266,10 +266,15 @@ impl Router {
         self.inner.last_storage()
     }
 
-    /// Returns the number of listed conflicts of each namespace that has had some on this node.
+    /// Returns the number of listed conflicts of each namespace that this node serves.
     #[must_use]
     pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
-        self.inner.conflicts.counts(&self.view())
+        let view = self.view();
+        let served = view
+            .namespaces
+            .iter()
+            .filter(|(_, entry)| entry.record.id != NamespaceId::SYSTEM && self.inner.serves(&entry.record));
+        served.map(|(name, entry)| (name.clone(), self.inner.conflicts.count(entry.record.id))).collect()
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.

@@ -45,6 +45,21 @@ fn each_request_chooses_its_guarantees() -> Result<()> {
         (2..=3).try_for_each(|node| cluster.kill(node))?;
         refuse(&cluster, "get shop sold --freshness quorum", 5, "no quorum")?;
         ensure!(succeed(&cluster, "-o json scan shop --freshness if-possible")?.contains("age_ms"));
+        let missing = cluster.duet(None, &["-ojson", "get", "shop", "none", "--freshness=if-possible"])?.output()?;
+        ensure!(String::from_utf8(missing.stdout)?.contains("age_ms"));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_full_quota_does_not_refuse_the_retry_of_an_addition() -> Result<()> {
+    for mode in ["strong", "eventual"] {
+        let cluster = start(mode)?;
+        let order = ("add shop sold 5 --id order-7 --copies 3", "5\n");
+        expect(&cluster, &[order])?;
+        succeed(&cluster, "ns quota shop --keys 2")?;
+        until("the quota is full", || Ok(run(&cluster, "put shop other 1")?.0 != 0))?;
+        expect(&cluster, &[order; 3])?;
     }
     Ok(())
 }

@@ -68,7 +68,7 @@ pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Re
 
 /// Surveys the survivors. Fails unless all of them answer, and no lost node does.
 async fn check(client: &Client, lost: &BTreeSet<NodeId>) -> Result<Survey, Failure> {
-    let refuse = |message| Err(Failure { exit: Exit::Unhealthy, code: "not_lost", message, class: None });
+    let refuse = |message| Err(Failure { exit: Exit::Unhealthy, code: "not_lost", ..Failure::failed(message) });
     let deadline = Instant::now() + NOTICE_TIME;
     // With many silent nodes, the first attempts may reach no survivor.
     let topology = loop {

@@ -91,7 +91,7 @@ impl Verdict {
                      {was} again by itself"
                 ),
             };
-            return Err(Failure { exit: Exit::Failed, code: "aborted", message, class: None });
+            return Err(Failure { exit: Exit::Failed, code: "aborted", ..Failure::failed(message) });
         }
         let told = past.map(Past::of);
         let phases = told.as_ref().map_or_else(Vec::new, |past| phases(past, before.namespace.mode));

@@ -203,7 +203,7 @@ impl Screen {
             "the switch of {name} continues. To watch it again: duet ns switch {name} --to {to}. To abort it: \
              duet ns switch {name} --abort"
         );
-        Failure { exit: Exit::Unknown, code: "interrupted", message, class: None }
+        Failure { exit: Exit::Unknown, code: "interrupted", ..Failure::failed(message) }
     }
 
     fn late(&self, name: &NamespaceName, after: Duration) -> Failure {
@@ -219,7 +219,7 @@ impl Screen {
              progress: duet ns show {name}",
             after.as_secs_f64()
         );
-        Failure { exit: Exit::Unknown, code: "timed_out", message, class: None }
+        Failure { exit: Exit::Unknown, code: "timed_out", ..Failure::failed(message) }
     }
 }
 

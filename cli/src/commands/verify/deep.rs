@@ -108,7 +108,7 @@ impl Cursor {
                 "the namespace was switched to {} during the comparison; run the command again",
                 crossed.mode
             );
-            return Err(Failure { exit: Exit::Unknown, code: "epoch_changed", message, class: None });
+            return Err(Failure { exit: Exit::Unknown, code: "epoch_changed", ..Failure::failed(message) });
         }
         self.read += u64::from(self.next.is_some());
         Ok(())
