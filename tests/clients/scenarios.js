@@ -20,7 +20,7 @@ for (const options of [{ if_absent: true }, 5000]) await assert.rejects(duet.nam
 
 /** These answer "ok". */
 const actions = {
-  follow_conflicts: () => (conflicts = ns.followConflicts()),
+  followConflicts: () => (conflicts = ns.followConflicts()),
   use(word, mode) {
     watch?.close();
     ns = duet.namespace((name = `${word}`));
@@ -68,7 +68,7 @@ const questions = {
     return tuned.age === 0;
   },
   getQuorum: async (key) => (await ns.tuned({ freshness: "quorum" }).get(key)).value,
-  next_conflict: async () => (await conflicts.next()).value.key,
+  nextConflict: async () => (await conflicts.next()).value.key,
   losers: async () => (await ns.conflicts()).map(({ loser }) => loser.entry.value),
   async window(key) {
     const { count, endsMs } = await ns.addInWindow(key, 3_600_000);
