@@ -27,7 +27,7 @@ async function enter(page, user, link) {
   await user.sees("This page needs its link");
   await look(page, "entrance");
   await page.goto(link);
-  await user.sees("Nobody is affected. 3 namespaces on 3 nodes.", FIRST);
+  await user.sees("Healthy. 3 namespaces on 3 nodes.", FIRST);
   assert.doesNotMatch(page.url(), /token/);
   const theme = () => page.evaluate(() => getComputedStyle(document.documentElement).colorScheme);
   await user.press("Change between light and dark");
@@ -58,7 +58,7 @@ async function helpWithAQuota(page, user) {
   await user.press("Copy duet ns quota logs --keys 2");
   await user.sees("Copied.", "#said");
   duet((await page.evaluate(() => navigator.clipboard.readText())).replace("duet ", ""));
-  await user.sees("Nobody is affected", FIRST);
+  await user.sees("Healthy", FIRST);
 }
 
 async function browse(page, user) {
@@ -92,6 +92,10 @@ async function edit(page, user) {
   const stored = () => duet("get orders config/shop").trim();
   await user.press("Edit");
   await user.type("Value", '{"currency":"CHF"}');
+  await user.follow("Nodes");
+  await user.sees("Free disk");
+  await page.goBack();
+  assert.equal(await page.inputValue("#text"), '{"currency":"CHF"}');
   duet("put orders config/shop", '{"currency":"NOK"}');
   await user.sees("Somebody has changed this key");
   await user.press("Save");
@@ -108,15 +112,15 @@ async function edit(page, user) {
   await look(page, "past");
 
   await user.press("New key");
-  await user.type(/^Key/, "config/grüße");
+  await user.type(/^Key/, "config/grüße\\new");
   await user.type("Value", "two\nlines");
   await user.press("Save");
   await user.sees("config/grüße", "#entry");
-  assert.equal(duet("get orders config/grüße"), "two\nlines\n");
+  assert.equal(duet("get orders config/grüße\\new"), "two\nlines\n");
   await user.press("Delete");
   await user.press("Delete the key");
   await user.misses("grüße");
-  assert.throws(() => duet("get orders config/grüße"));
+  assert.throws(() => duet("get orders config/grüße\\new"));
 }
 
 async function putALoserBack(page, user, link) {
@@ -158,6 +162,9 @@ async function switchWhileNodesDie(page, user) {
 
   await user.press("Plan another switch");
   await user.tick("Switch without node 3");
+  await user.sees("only on node 3 will be missing");
+  await user.misses("No acknowledged write is lost");
+  await look(page, "left-out");
   await user.press("Switch to strong");
   await user.sees("orders is strong");
   await user.sees("without node 3", "[aria-label='Earlier switches']");
@@ -169,13 +176,13 @@ async function loseTheQuorum(page, user) {
   await control("kill", 2);
   await user.sees(/No quorum: .*orders.* Too few copies: carts/, FIRST);
   await user.follow("See why, and what helps");
-  await user.sees("No answers from nodes 2 and 3.");
+  await user.sees("The nodes 2 and 3 are down");
   await look(page, "trouble");
   await user.follow("See nodes 2 and 3");
-  await user.sees("Node 2Does not answer");
+  await user.sees("Node 2 is down");
   await look(page, "dead-nodes");
   for (const node of [2, 3]) await control("revive", node);
-  await user.sees("Nobody is affected", FIRST);
+  await user.sees("Healthy", FIRST);
 }
 
 harness.run(async (openTab) => {

@@ -41,7 +41,7 @@ run(async (openTab) => {
   await look(page, "login");
   await user.type("Password", "right one");
   await user.press("Log in");
-  await user.sees("Nobody is affected. 1 namespace on 3 nodes.", ".first");
+  await user.sees("Healthy. 1 namespace on 3 nodes.", ".first");
 
   await user.follow("shop");
   await user.follow("Keys");

@@ -58,7 +58,7 @@ function firstLine({ value, error, at }) {
   if (troubles.length) return line(value.affected[0].failing ? "bad" : "warning", troubles.join(" "), link);
   if (value.problems.length) return line("warning", `No namespace is affected, but the cluster has ${counted(value.problems.length, "problem")}.`, link);
   const served = value.namespaces.filter(({ name }) => name !== "_system").length;
-  return line("good", `Nobody is affected. ${counted(served, "namespace")} on ${counted(value.nodes.length, "node")}.`);
+  return line("good", `Healthy. ${counted(served, "namespace")} on ${counted(value.nodes.length, "node")}.`);
 }
 
 function toggleTheme() {

@@ -96,7 +96,7 @@ function node({ row, requests, replicas, leads, lag_entries, lag_ms, certificate
   const name = `Node ${row.id}`;
   if (!row.reachable) {
     const help = [h("p.quiet", "See why duetd does not run there"), command("systemctl status duetd")];
-    return card(name, h("p", state("bad", "Does not answer")), facts(["Address", row.address], ["Replicas", count(replicas)]), h("p", sentence(row.error)), help);
+    return card(name, h("p", state("bad", `${name} is down`)), facts(["Address", row.address], ["Replicas", count(replicas)]), h("p", sentence(row.error)), help);
   }
   const left = certificate_s * 1000 - Date.now();
   const certificate = left <= 0 ? state("bad", "expired") : left < MONTH_MS ? state("warning", `${span(left)} left`) : `${span(left)} left`;

@@ -9,6 +9,13 @@ import { count, indented, isJson, moment, size, span } from "./words.js";
 /** Longer JSON is shown as it is stored. */
 const INDENTED_BYTES = 200_000;
 
+/**
+ * The unsaved edits of this tab, by namespace and key. An edit continues when the user opens its key again.
+ * @type {Map<string, object>}
+ */
+const unsaved = new Map();
+addEventListener("beforeunload", (event) => unsaved.size > 0 && event.preventDefault());
+
 const isReadable = ({ text, escaped, bytes }) => !escaped && bytes < INDENTED_BYTES && isJson(text);
 
 function value(version, label, asStored) {
@@ -22,12 +29,15 @@ function value(version, label, asStored) {
 
 /** Without a `key`, the pane creates one. It calls `changed` with the key that exists after a change, if any. */
 export function entryPane(namespace, key, prefix, changed) {
+  const place = `${namespace}/${key ?? ""}`;
   // The draft keeps the version that it began with. If the key has another one by now, saving fails.
-  let draft = key ? null : { key: prefix, text: "", escaped: false };
+  // A new key is stored as typed, unless the name of its folder needs escapes.
+  let draft = unsaved.get(place) ?? (key ? null : { key: prefix, keyHasEscapes: prefix.includes("\\"), text: "", escaped: false });
   let [error, isBusy, asStored, past] = [null, false, false, null];
   const live = key && new Live(1000, (last) => read(duet.namespace(namespace), key, last));
   const set = (next, focus) => () => {
     [draft, error] = [next, null];
+    if (!next) unsaved.delete(place);
     redraw(focus);
   };
 
@@ -35,12 +45,14 @@ export function entryPane(namespace, key, prefix, changed) {
     event.preventDefault();
     if (isBusy) return;
     const edit = { key, ...draft };
+    if (!key && !draft.keyHasEscapes) edit.key = draft.key.replaceAll("\\", "\\\\");
     isBusy = true;
     const conflict = { message: `${key ? "the key was changed meanwhile" : "this key exists already"}; nothing was saved` };
     error = await change(duet.namespace(namespace), edit).then((held) => (held ? null : conflict), (error) => error);
     isBusy = false;
     if (key) live.refresh();
     if (error) return redraw();
+    unsaved.delete(place);
     say(edit.text === null ? "Deleted." : "Saved.");
     changed(edit.text === null ? undefined : edit.key);
     if (key && edit.text !== null) set(null, "#entry")();
@@ -60,9 +72,10 @@ export function entryPane(namespace, key, prefix, changed) {
     const isOvertaken = now && now.version !== draft.version;
     const typed = (field) => (event) => {
       draft[field] = event.target.value;
+      unsaved.set(place, draft);
       redraw();
     };
-    const cancel = key ? set(null, "#entry") : () => changed(undefined);
+    const cancel = key ? set(null, "#entry") : () => (unsaved.delete(place), changed(undefined));
     const onkeydown = (event) => {
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) save(event);
       if (event.key === "Escape" && draft.text === (now?.text ?? "")) cancel();
@@ -72,7 +85,7 @@ export function entryPane(namespace, key, prefix, changed) {
     return h(
       "form.editor",
       { onsubmit: save, onkeydown },
-      !key && h("label", "Key", h("input.mono", { id: "new-key", value: draft.key, oninput: typed("key"), required: true, autocomplete: "off" })),
+      !key && h("label", draft.keyHasEscapes ? "Key, with escapes such as \\\\ and \\x00" : "Key", h("input.mono", { id: "new-key", value: draft.key, oninput: typed("key"), required: true, autocomplete: "off" })),
       deletes ? h("p", "Delete this key?") : h("label", draft.escaped ? "Value, with escapes such as \\x00" : "Value", h("textarea.mono", text)),
       !deletes && now?.text && isJson(now.text) && !isJson(draft.text) && h("p.notice.warning", "The value was JSON, and this text is not."),
       isOvertaken &&
@@ -108,7 +121,7 @@ export function entryPane(namespace, key, prefix, changed) {
   }
 
   function shown(now, about) {
-    const ends = ["Ends", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
+    const ends = ["Expires", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
     if (now.kind === "absent") return h("p.quiet", "The key has no value.");
     if (now.kind === "counter") return [h("p.large", now.elements[0][1]), facts(["Type", now.kind], ends)];
     if (now.kind !== "value") {

@@ -25,6 +25,11 @@ const AFTERWARDS = {
 const MARGIN = 600;
 const PULSE = 20;
 
+/** @type {(excluded: number[]) => string} */
+const riskOf = (excluded) =>
+  `Acknowledged writes that exist only on ${nodes(excluded)} will be missing after this switch. ` +
+  "They return with their node, unless a newer write has replaced them. If that node never returns, they are lost.";
+
 const other = (word) => (word === "strong" ? "eventual" : "strong");
 
 export function switchPage({ name: namespace }, latest) {
@@ -117,18 +122,19 @@ export function switchPage({ name: namespace }, latest) {
     const columns = [["Node"], ["State"], ["Keys", "number wide"], ["Writes under way", "number wide"], ["Leave out", "number"]].slice(0, to === "strong" ? 5 : 4);
     const cells = ({ node, reachable, state: text, keys, writes }) =>
       [node, `Node ${node}`, state(reachable ? "good" : "bad", text), count(keys), count(writes), leaveOut(node)].slice(0, columns.length + 1);
-    const begin = () => watch(to, { wait: false, without: to === "strong" ? without : [] });
+    const excluded = to === "strong" ? without : [];
+    const begin = () => watch(to, { wait: false, without: excluded });
     return h(
       "section.card",
       { key: "plan", "aria-labelledby": "plan" },
       h("h2", { id: "plan" }, "Plan: from ", mode(from), " to ", mode(to)),
-      h("p", AFTERWARDS[to], " No acknowledged write is lost."),
+      excluded.length ? h("p.notice.bad", { role: "alert" }, riskOf(excluded)) : h("p", AFTERWARDS[to], " No acknowledged write is lost."),
       table("Members", columns, members.map(cells)),
       blocks.map((text) => h("p.notice.bad", sentence(text))),
       notes.map((text) => h("p.notice.warning", sentence(text))),
       stopped_ms !== null && blocks.length === 0 && h("p", `Writes will wait for about ${span(stopped_ms)}. Reads continue.`),
       failure(error ?? plan.error),
-      h("button.primary", { id: "begin", onclick: begin }, blocks.length ? `Switch to ${to} as soon as possible` : `Switch to ${to}`),
+      h("button", { key: "begin", id: "begin", class: excluded.length ? "danger" : "primary", onclick: begin }, blocks.length ? `Switch to ${to} as soon as possible` : `Switch to ${to}`),
     );
   }
 

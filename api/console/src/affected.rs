@@ -63,8 +63,8 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Affected> {
     let left = row.members.len() - away.len();
     let cause = match &away[..] {
         [] => "All members answer, but they do not reach each other or have not elected a leader yet.".to_owned(),
-        [_] => format!("No answer from {}.", nodes(&away)),
-        _ => format!("No answers from {}.", nodes(&away)),
+        [node] => format!("Node {node} is down, or cannot be reached from here."),
+        _ => format!("The {} are down, or cannot be reached from here.", nodes(&away)),
     };
     let found = |failing, trouble, effect| {
         let found = Affected { nodes: away.clone(), ..Affected::new(failing, trouble, effect, cause.clone()) };
