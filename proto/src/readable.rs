@@ -77,14 +77,25 @@ fn parse_time(
     names: &str,
     (most, shown): (f64, &str),
 ) -> Result<Duration, String> {
-    let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_at);
-    let Some((_, seconds_per_unit)) = units.iter().find(|(name, _)| *name == unit) else {
-        return Err(format!("{text:?} has an unknown unit: expected {names}, as in 5s"));
-    };
-    let number: f64 =
-        number.parse().map_err(|_| format!("{text:?} is not a time: expected a number and a unit, as in 5s"))?;
-    let seconds = number * seconds_per_unit;
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let malformed = || format!("{text:?} is not a time: expected a number and a unit, as in 5s or 1h30m");
+    let (mut seconds, mut rest) = (0.0, text);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let Some((_, seconds_per_unit)) = units.iter().find(|(name, _)| *name == unit) else {
+            return Err(format!("{text:?} has an unknown unit: expected {names}, as in 5s"));
+        };
+        // The end of `1h30` may mean minutes or seconds.
+        if unit.is_empty() && number != text {
+            return Err(malformed());
+        }
+        seconds += number.parse::<f64>().map_err(|_| malformed())? * seconds_per_unit;
+        rest = after;
+        if rest.is_empty() {
+            break;
+        }
+    }
     match Duration::try_from_secs_f64(seconds) {
         Ok(time) if !time.is_zero() && seconds <= most => Ok(time),
         _ => Err(format!("{text:?} is out of range: expected a time above zero and up to {shown}")),
@@ -131,6 +142,15 @@ pub fn quoted(key: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_may_have_several_units() {
+        assert_eq!(parse_span("1h30m"), Ok(Duration::from_secs(5400)));
+        assert_eq!(parse_lifetime("1d1m500ms"), Ok(Duration::from_millis(86_460_500)));
+        for text in ["1h30", "h30m", "1h 30m", "23h61m", "1h1d"] {
+            assert!(parse_span(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn counts_have_separators() {

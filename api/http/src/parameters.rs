@@ -15,7 +15,7 @@ pub(crate) enum Form {
 use Form::{Any, Flag, Limit, Pattern};
 
 const NAME: Form = Pattern("^[a-z0-9._-]{1,128}$");
-const TIME: Form = Pattern("^[0-9.]+(ms|s|m|h)?$");
+const TIME: Form = Pattern("^([0-9.]+|([0-9.]+(ms|s|m|h))+)$");
 
 /// The parameters in paths and queries, and the headers of requests.
 #[rustfmt::skip]
@@ -35,12 +35,12 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("keys_only", Flag, "Returns each key once, without its value."),
     ("revision", Pattern("^[0-9]+$"), "Reads as of this revision. The namespace must keep a history."),
     ("local", Flag, "Lets any member of a strong namespace answer, even with old data."),
-    ("freshness", Pattern("^(default|quorum|if-possible|[0-9.]+(ms|s|m|h)?)$"), "`quorum`, `if-possible`, or the greatest age of the answer, such as `2s`."),
+    ("freshness", Pattern("^(default|quorum|if-possible|([0-9.]+|([0-9.]+(ms|s|m|h))+))$"), "`quorum`, `if-possible`, or the greatest age of the answer, such as `2s`."),
     ("copies", Pattern("^[0-9]$"), "The members that must sync an eventual write, if the namespace asks for fewer."),
     ("id", Any, "Up to 255 bytes with which an addition counts once, if it is retried within an hour."),
     ("conflict", Pattern("^[0-9a-f]{16}$"), "The id of a conflict."),
-    ("ttl", Pattern("^([0-9.]+(ms|s|m|h|d)?|never|keep)$"), "The lifetime, or `never`. A put of a plain key can also `keep` it."),
-    ("window", Pattern("^[0-9.]+(ms|s|m|h|d)?$"), "A lifetime that is set only if the value has none."),
+    ("ttl", Pattern("^(([0-9.]+|([0-9.]+(ms|s|m|h|d))+)|never|keep)$"), "The lifetime, or `never`. A put of a plain key can also `keep` it."),
+    ("window", Pattern("^([0-9.]+|([0-9.]+(ms|s|m|h|d))+)$"), "A lifetime that is set only if the value has none."),
     ("lease", Pattern("^[0-9a-fA-F]{1,16}$"), "The id of a lease."),
     ("wait", TIME, "The time to wait for the lock, up to 60s. By default, the request does not wait."),
     ("stay", Flag, "Keeps the place in the queue after the wait, for the next request."),
