@@ -94,7 +94,7 @@ layout: linked load-program ## renews only the profile with which BOLT arranges 
 	tools/profile/fit layout
 
 demo: build ## shows both modes on three nodes: a killed leader, a partition, and mode switches under load
-	$(BIN)/duet demo --data cli/data/UnicodeData.txt
+	$(BIN)/duet demo
 
 playground: build ## runs a three-node cluster on this machine until Ctrl-C (DIR=…)
 	$(BIN)/duet playground --dir $(DIR)

@@ -34,7 +34,7 @@
               installShellCompletion --zsh pages/zsh/_duet pages/zsh/_duetd
               installShellCompletion --fish pages/fish/duet.fish pages/fish/duetd.fish
 
-              install -Dm644 packaging/duetd.toml cli/data/UnicodeData.txt -t $out/share/duet
+              install -Dm644 packaging/duetd.toml -t $out/share/duet
               install -Dm644 README.md ARCHITECTURE.md CHANGELOG.md -t $out/share/doc/duet
               install -Dm644 docs/*.* -t $out/share/doc/duet/docs
               install -Dm644 specs/*.* -t $out/share/doc/duet/specs

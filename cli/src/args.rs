@@ -2,8 +2,10 @@
 
 mod bench;
 mod conflicts;
+mod contexts;
 mod disasters;
 mod formats;
+pub(crate) mod help;
 mod ns;
 mod placement;
 mod teams;
@@ -26,6 +28,7 @@ use rustls_pki_types::ServerName;
 pub(crate) use self::{
     bench::Bench,
     conflicts::Conflicts,
+    contexts::Context,
     disasters::{Recover, RestoreSnapshot, SaveSnapshot, Snapshot},
     formats::{ExportFormat, ImportFormat},
     ns::{Ns, Switch, Verify},
@@ -35,7 +38,7 @@ pub(crate) use self::{
     },
     typed::{Add, Addition, Ends, Expire, Map, Reading, Set, Target, Writing},
 };
-use crate::text::unescape;
+use crate::{contexts::ContextName, text::unescape};
 
 /// Read, write and manage a Duet cluster
 #[derive(Debug, Parser)]
@@ -69,6 +72,9 @@ const RECORDS: &str = "A record in JSON lines:  {\"key\":\"order/1\",\"value\":\
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct Globals {
+    /// Use the addresses and certificates of this context [default: the one from `duet context use`]
+    #[arg(long, global = true, env = "DUET_CONTEXT", value_name = "NAME")]
+    pub(crate) context: Option<ContextName>,
     /// Addresses of one or more nodes, separated by commas; the client finds the others itself
     #[arg(long, global = true, env = "DUET_ENDPOINTS", value_delimiter = ',', value_name = "HOST:PORT")]
     pub(crate) endpoints: Vec<String>,
@@ -97,6 +103,9 @@ pub(crate) struct Globals {
     /// Output format
     #[arg(short, long, global = true, env = "DUET_OUTPUT", default_value = "table", value_name = "FORMAT")]
     pub(crate) output: Output,
+    /// The same as --output json
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
 }
 
 /// The form of the answer on standard output.
@@ -111,7 +120,7 @@ pub(crate) enum Output {
 /// The definition of the command line, for manual pages and completion scripts.
 #[must_use]
 pub fn command() -> clap::Command {
-    hinted(Cli::command())
+    help::with_examples(hinted(Cli::command()), "duet")
 }
 
 /// Keeps shells from offering files where no file can stand.
@@ -142,7 +151,7 @@ pub(crate) enum Command {
     /// Change or read a map: set, add, remove, get
     #[command(subcommand)]
     Map(Map),
-    /// Set the lifetime of a key of any type
+    /// Set the TTL of a key of any type
     Expire(Expire),
     /// Write a value only if the key is in the expected state (strong namespaces)
     Cas(Cas),
@@ -178,10 +187,10 @@ pub(crate) enum Command {
     Revoke(Revoke),
     /// Show the user of this client, and its rights
     Whoami,
-    /// Manage users: add, delete, password, give, take
+    /// Manage users: add, list, show, delete, password, give, take
     #[command(subcommand)]
     User(User),
-    /// Manage roles: add, delete
+    /// Manage roles: add, list, delete
     #[command(subcommand)]
     Role(UserRole),
     /// Show, follow or verify the audit log: changes of the cluster, and refusals
@@ -192,7 +201,7 @@ pub(crate) enum Command {
     /// Show, hold or resume the moves of replicas and leaders; the exit code is 5 if some are blocked
     Balance(Balance),
     /// Show the state of all nodes and replicas; the exit code is 5 if there is a problem
-    Status,
+    Status(Status),
     /// Show, raise or hold the cluster's feature level, which lets nodes use what a new release
     /// brings
     Upgrade(Upgrade),
@@ -212,6 +221,11 @@ pub(crate) enum Command {
     Playground(Playground),
     /// Run a demonstration: a leader crash, a network partition and mode switches under load
     Demo(Demo),
+    /// Save and choose the addresses and certificates of clusters
+    #[command(subcommand)]
+    Context(Context),
+    /// Print the version of this program
+    Version,
     /// Print a completion script for a shell
     Completion {
         /// Shell to write the script for
@@ -234,6 +248,16 @@ pub(crate) enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<OsString>,
     },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Status {
+    /// Show every replica [default: unless the output is a terminal]
+    #[arg(long, conflicts_with = "brief")]
+    pub(crate) all: bool,
+    /// Show a summary that fits a screen, with the problems first [default: on a terminal]
+    #[arg(long)]
+    pub(crate) brief: bool,
 }
 
 /// The options of `duet upgrade`.
@@ -417,6 +441,9 @@ pub(crate) struct Get {
     /// Print the version before the value, for use with `duet cas --expect`
     #[arg(long)]
     pub(crate) version: bool,
+    /// Print the type, version, revision and TTL of the key instead of its value
+    #[arg(long, conflicts_with_all = ["raw", "version", "at"])]
+    pub(crate) details: bool,
     #[command(flatten)]
     pub(crate) reading: Reading,
     #[command(flatten)]
@@ -480,12 +507,21 @@ pub(crate) struct Scan {
     /// Print only the keys
     #[arg(long)]
     pub(crate) keys_only: bool,
+    /// Print only the number of keys
+    #[arg(long, conflicts_with_all = ["limit", "reverse"])]
+    pub(crate) count: bool,
+    /// Begin with the last key; this reads the whole range
+    #[arg(long)]
+    pub(crate) reverse: bool,
     #[command(flatten)]
     pub(crate) reading: Reading,
 }
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("expected").required(true), group = clap::ArgGroup::new("change").required(true))]
+#[command(
+    override_usage = "duet cas [OPTIONS] <NAMESPACE> <KEY> <VALUE|--delete> <--expect <VERSION>|--absent|--present>"
+)]
 pub(crate) struct Cas {
     /// The namespace
     pub(crate) namespace: NamespaceName,
@@ -678,8 +714,7 @@ pub(crate) struct Playground {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Demo {
-    /// File with records of the form KEY;VALUE [default: cli/data/UnicodeData.txt, else the installed
-    /// copy]
+    /// File with records of the form KEY;VALUE [default: 30,000 Unicode characters]
     #[arg(long, value_name = "FILE")]
     pub(crate) data: Option<PathBuf>,
     /// Directory for the cluster's data [default: a temporary directory that is deleted afterwards]

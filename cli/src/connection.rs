@@ -54,7 +54,7 @@ impl Globals {
     ///
     /// # Errors
     /// Names all that are missing.
-    fn complete(&self) -> Result<(), Failure> {
+    pub(crate) fn complete(&self) -> Result<(), Failure> {
         let missing: Vec<&str> = [
             (self.endpoints.iter().all(|endpoint| endpoint.trim().is_empty()), "--endpoints (DUET_ENDPOINTS)"),
             (self.cacert.is_none(), "--cacert (DUET_CACERT)"),
@@ -68,7 +68,7 @@ impl Globals {
             return Ok(());
         }
         Err(Failure::usage(format!(
-            "missing {}. Set these options or variables; for a playground, load its client.env",
+            "missing {}. Set these options or variables, or choose a context, as in: duet context use playground",
             missing.join(", ")
         )))
     }

@@ -20,6 +20,7 @@
 mod args;
 mod commands;
 mod connection;
+mod contexts;
 mod entries;
 mod failure;
 mod files;

@@ -3,12 +3,13 @@
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use clap::{
-    CommandFactory, Parser,
+    CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
+    parser::ValueSource,
 };
 
 use crate::{
-    args::{Cli, Command, Output},
+    args::{Cli, Command, Output, help},
     commands,
     failure::{Exit, Failure},
     output::{Printer, say},
@@ -17,7 +18,7 @@ use crate::{
 /// Everything that `duet` does.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let mut cli = match Cli::try_parse_from(&arguments) {
+    let mut cli = match parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return refused(error, &arguments),
     };
@@ -52,6 +53,23 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut matches = Cli::command().try_get_matches_from(arguments)?;
+    // A command that names a context must not reach the cluster that the variables of its shell name.
+    if matches.value_source("context") == Some(ValueSource::CommandLine) {
+        let saved = ["endpoints", "cacert", "cert", "private_key", "zone"];
+        let command = saved
+            .into_iter()
+            .fold(Cli::command(), |command, id| command.mut_arg(id, |option| option.env(None::<&str>)));
+        matches = command.try_get_matches_from(arguments)?;
+    }
+    let mut cli = Cli::from_arg_matches_mut(&mut matches)?;
+    if cli.globals.json {
+        cli.globals.output = Output::Json;
+    }
+    Ok(cli)
+}
+
 /// Runs a command with a given client, and prints nothing. On a runtime with one thread, `import`, `backup` and `restore`
 /// use no other thread and no signal, so a simulation can repeat them exactly.
 ///
@@ -81,10 +99,10 @@ fn failed(printer: Printer, failure: &Failure) -> ExitCode {
 /// Answers a request for help or the version, and reports wrong usage.
 fn refused(error: clap::Error, arguments: &[OsString]) -> ExitCode {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        let _ = error.print();
+        let _ = help::for_terminal().try_get_matches_from(arguments).err().unwrap_or(error).print();
         return Exit::Done.into();
     }
-    let error = without_hidden(without_environment(error, arguments));
+    let error = with_nested_commands(without_hidden(without_environment(error, arguments)));
     let _ = error.print();
     if json_is_asked(arguments) {
         let text = error.to_string();
@@ -102,6 +120,9 @@ fn refused(error: clap::Error, arguments: &[OsString]) -> ExitCode {
 fn without_environment(error: clap::Error, arguments: &[OsString]) -> clap::Error {
     let command = Cli::command().mut_args(|argument| argument.env(None::<&str>));
     match command.try_get_matches_from(arguments) {
+        Err(same) if same.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            help::for_terminal().try_get_matches_from(arguments).err().unwrap_or(same)
+        }
         Err(same) if same.kind() == error.kind() => same,
         // The value of a variable is wrong.
         _ => error,
@@ -126,11 +147,23 @@ fn without_hidden(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// Suggests `duet ns switch` for `duet switch`, instead of a command with a similar spelling.
+fn with_nested_commands(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    let cli = Cli::command();
+    let mut parents = cli.get_subcommands().filter(|parent| parent.find_subcommand(word).is_some());
+    if let (Some(parent), None) = (parents.next(), parents.next()) {
+        let command = format!("duet {} {word}", parent.get_name());
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![command]));
+    }
+    error
+}
+
 fn json_is_asked(arguments: &[OsString]) -> bool {
     let mut words = arguments.iter().filter_map(|a| a.to_str()).peekable();
     while let Some(word) = words.next() {
         match word {
-            "--output=json" | "-ojson" | "-o=json" => return true,
+            "--json" | "--output=json" | "-ojson" | "-o=json" => return true,
             "-o" | "--output" if words.peek() == Some(&"json") => return true,
             _ => {}
         }

@@ -15,7 +15,8 @@ fn duet(arguments: &[&str]) -> Command {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("DUET")) {
         command.env_remove(name);
     }
-    command.args(arguments);
+    // The user's own context must not be used.
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR")).args(arguments);
     command
 }
 
@@ -95,7 +96,12 @@ fn what_a_connection_lacks_is_named() {
 
 #[test]
 fn errors_are_one_json_document_too() {
-    for arguments in [&["-o", "json", "nonsense"][..], &["status", "--output=json", "--bad"], &["status", "-ojson"]] {
+    for arguments in [
+        &["-o", "json", "nonsense"][..],
+        &["status", "--output=json", "--bad"],
+        &["status", "-ojson"],
+        &["status", "--json"],
+    ] {
         let ended = run(duet(arguments));
         let document: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
         assert_eq!(document["error"]["code"], "usage", "{arguments:?}");
@@ -135,6 +141,7 @@ fn help_and_version_are_answers() {
     assert!(ended.out.contains("Exit codes: 0 done, 1 failed, 2 usage"));
     let version = run(duet(&["-V"]));
     assert_eq!((version.code, version.out), (Some(0), format!("duet {}\n", env!("CARGO_PKG_VERSION"))));
+    assert_eq!(run(duet(&["version"])).out, run(duet(&["--version"])).out);
     // The commit stands behind it where it is known.
     let build = run(duet(&["--version"]));
     assert!(build.out.starts_with(concat!("duet ", env!("CARGO_PKG_VERSION"))) && build.out.lines().count() == 1);
@@ -143,8 +150,12 @@ fn help_and_version_are_answers() {
 #[test]
 fn help_tells_what_is_of_a_verb_and_what_is_for_people() {
     let top = run(duet(&["top", "--help"])).out;
-    let (own, cluster) = top.split_once("\nCluster:\n").unwrap();
-    assert!(own.contains("--interval") && !own.contains("--endpoints") && cluster.contains("--endpoints"), "{top}");
+    assert!(
+        top.contains("--interval") && !top.contains("--endpoints") && top.contains("Examples:\n  duet top"),
+        "{top}"
+    );
+    assert!(run(duet(&["cas", "--help"])).out.contains("<NAMESPACE> <KEY> <VALUE|--delete>"));
+    assert!(run(duet(&["switch"])).err.contains("'duet ns switch'"));
     assert!(top.contains("by name, lag, requests, p99, writes or keys"), "{top}");
     let verbs = run(duet(&["-o", "json"])).err;
     assert!(verbs.contains("completion") && !verbs.contains("leashed"), "{verbs}");
@@ -156,9 +167,7 @@ fn what_both_modes_take_is_in_the_help() {
     for verb in ["set-copies", "members", "set-members", "show", "switch", "verify", "forget"] {
         assert!(ns.out.contains(verb), "{verb} in {}", ns.out);
     }
-    for verb in ["get", "scan", "export", "import"] {
-        assert!(run(duet(&[verb, "--help"])).out.contains("--no-session"), "{verb}");
-    }
+    assert!(run(duet(&["--help"])).out.contains("--no-session"));
 }
 
 #[test]

@@ -17,6 +17,8 @@ fn duet(arguments: &[&str], input: &[u8]) -> Ended {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("DUET")) {
         command.env_remove(name);
     }
+    // The user's own context must not be used.
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
     let output = command.args(arguments).write_stdin(input).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     Ended { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }

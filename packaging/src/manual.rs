@@ -65,10 +65,7 @@ pub(crate) fn daemon(command: Command) -> io::Result<Vec<u8>> {
     for (path, what) in [
         ("/etc/duet/duetd.toml", "Configuration of the node that the systemd unit runs."),
         ("/var/lib/duet", "Data directory of that node."),
-        (
-            "/usr/share/duet",
-            "Example configuration, alerts for Prometheus, a dashboard for Grafana, and data for `duet demo`.",
-        ),
+        ("/usr/share/duet", "Example configuration, alerts for Prometheus, and a dashboard for Grafana."),
     ] {
         entry(&mut more, path, &[what]);
     }

@@ -112,6 +112,8 @@ pub(crate) enum User {
         #[arg(long)]
         password: bool,
     },
+    /// List the users with their roles
+    List(Scope),
     /// Show the rights that a user has by all its roles, in all namespaces
     Show(Named),
     /// Delete a user and its own grants; without --in, in all namespaces
@@ -144,8 +146,17 @@ pub(crate) enum User {
 pub(crate) enum UserRole {
     /// Create a role; duet grant --role gives it rights
     Add(Named),
+    /// List the roles with their users
+    List(Scope),
     /// Delete a role, and take it from all users
     Delete(Named),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Scope {
+    /// List only those that belong to this namespace
+    #[arg(long = "in", value_name = "NAMESPACE")]
+    pub(crate) namespace: Option<NamespaceName>,
 }
 
 /// A quota, or `None` for `off`.

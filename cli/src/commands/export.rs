@@ -95,6 +95,9 @@ fn is_gzip(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("gz"))
 }
 
+/// The code with which an export ends if the reader of standard output has seen enough, as `head` does.
+const READER_LEFT: &str = "reader_left";
+
 /// The result of an export.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Exported {
@@ -108,7 +111,10 @@ pub(crate) struct Exported {
 
 /// Runs `duet export`.
 pub(super) async fn run(client: &Client, verb: &Export, printer: Printer) -> Result<(), Failure> {
-    let done = export_file(client, verb).await?;
+    let done = match export_file(client, verb).await {
+        Err(failure) if failure.code == READER_LEFT => return Ok(()),
+        done => done?,
+    };
     let text = format!("{} ({}) in {:.1} s", counted(done.records, "record"), size(done.bytes), done.seconds);
     if verb.file == Path::new("-") {
         say(text);
@@ -157,7 +163,11 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
         None => Box::new(io::stdout()),
     };
     let mut to = Out::new(out, is_gzip(&verb.file));
-    to.write_all(format.heading().as_bytes()).map_err(about(&verb.file))?;
+    let unwritten = |error: io::Error| match error.kind() {
+        io::ErrorKind::BrokenPipe if to_stdout => Failure { code: READER_LEFT, ..error.into() },
+        _ => about(&verb.file)(error),
+    };
+    to.write_all(format.heading().as_bytes()).map_err(unwritten)?;
     while let Some(record) = next {
         if let Some(notice) = records.notice() {
             bar.suspend(|| say(notice));
@@ -170,7 +180,7 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
         })?;
-        to.write_all(&record).map_err(about(&verb.file))?;
+        to.write_all(&record).map_err(unwritten)?;
         done.bytes += record.len() as u64;
         done.records += 1;
         if done.records % 1000 == 0 {
@@ -179,7 +189,7 @@ pub(crate) async fn export_file(client: &Client, verb: &Export) -> Result<Export
         }
         next = records.next().await?;
     }
-    to.finish().map_err(about(&verb.file))?;
+    to.finish().map_err(unwritten)?;
     // A pipe, such as /dev/stdout, cannot be synced.
     if let Some(file) = file
         && file.metadata()?.is_file()

@@ -1,15 +1,18 @@
 //! `duet get`: reads a value of any type.
 
 use std::io::{self, IsTerminal};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use duet_client::{Client, KeyRange, Kind, Value};
+use bytes::Bytes;
+use duet_client::{ActionResult, Client, KeyRange, Kind, Namespace, Value};
+use serde_json::json;
 
 use super::typed::list;
 use crate::{
     args::Get,
     entries::{Row, next_item},
     failure::Failure,
-    output::{Printer, say},
+    output::{Printer, moment, say, span},
     reading::{aged, missing, tell_age},
     text::{Text, escape},
 };
@@ -18,6 +21,9 @@ use crate::{
 pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result<(), Failure> {
     let namespace = verb.reading.open(client, &verb.namespace)?;
     let key = verb.escapes.bytes(&verb.key)?;
+    if verb.details {
+        return details(&namespace, key, printer).await;
+    }
     let found = namespace.get(key.clone()).await?;
     tell_age(&namespace, printer);
     let row = match found {
@@ -29,10 +35,7 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
                 Some(item) => {
                     return list(&namespace, item.element.kind, key, Some(item), items, u64::MAX, printer).await;
                 }
-                None => {
-                    let (key, name) = (escape(&key), &verb.namespace);
-                    return Err(missing(&namespace, format!("the key {key} does not exist in namespace {name}")));
-                }
+                None => return Err(absent(&namespace, &key)),
             }
         }
     };
@@ -51,6 +54,44 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
         bytes.push(b'\n');
     }
     printer.bytes(&bytes)
+}
+
+/// Prints the facts about a key. A typed value has no single version.
+async fn details(namespace: &Namespace, key: Bytes, printer: Printer) -> Result<(), Failure> {
+    let read = namespace.batch().get(key.clone()).run().await?.results.pop();
+    tell_age(namespace, printer);
+    let (kind, version, attributes, expires_ms) = match read {
+        Some(ActionResult::Read { entries, attributes, .. }) if !entries.is_empty() => {
+            let known = attributes.first().map(|(_, known)| *known).unwrap_or_default();
+            ("plain".into(), Some(entries[0].stamp), known, known.expiry.and_then(|expiry| expiry.deadline()))
+        }
+        _ => {
+            let item = next_item(&mut namespace.items(KeyRange::key(key.clone())).page(1))
+                .await?
+                .ok_or_else(|| absent(namespace, &key))?;
+            (item.element.kind.to_string(), None, Default::default(), item.deadline_ms)
+        }
+    };
+    let version = version.map(|stamp| stamp.to_string());
+    let revision = attributes.revisions.map(|revisions| revisions.changed);
+    let lease = attributes.expiry.and_then(|expiry| expiry.lease()).map(|id| id.to_string());
+    let document = json!({ "key": Text(key), "type": kind, "version": version, "revision": revision, "expires_ms": expires_ms, "lease": lease });
+    printer.answer(&aged(namespace, document), || {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let ttl = expires_ms.map(|end| format!("{}, until {} UTC", span(end.saturating_sub(now_ms)), moment(end)));
+        let facts = [
+            ("type", Some(kind)),
+            ("version", version),
+            ("revision", revision.map(|number| number.to_string())),
+            ("TTL", ttl),
+            ("lease", lease),
+        ];
+        facts.map(|(name, fact)| format!("{name:10}{}\n", fact.as_deref().unwrap_or("–"))).concat()
+    })
+}
+
+fn absent(namespace: &Namespace, key: &[u8]) -> Failure {
+    missing(namespace, format!("the key {} does not exist in namespace {}", escape(key), namespace.name()))
 }
 
 /// Returns whether a terminal would take a part of a value for a command.

@@ -7,6 +7,7 @@ mod bench;
 mod cas;
 mod completion;
 mod conflicts;
+mod context;
 mod continuity;
 mod del;
 mod demo;
@@ -44,6 +45,7 @@ use duet_client::Client;
 use crate::{
     args::{Command, Globals, Snapshot},
     connection::connect,
+    contexts,
     failure::{Exit, Failure},
     output::{Printer, say},
     session::Session,
@@ -55,6 +57,11 @@ use crate::{
 /// All that the command can end with.
 pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -> Result<Exit, Failure> {
     match command {
+        Command::Context(verb) => return context::run(verb, globals, printer).map(|()| Exit::Done),
+        Command::Version => {
+            let document = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "build": env!("DUET_BUILD") });
+            return printer.answer(&document, || concat!("duet ", env!("DUET_BUILD")).into()).map(|()| Exit::Done);
+        }
         Command::Pki(command) => return pki::run(command, printer),
         Command::Playground(options) => return playground::run(&options, printer).await,
         Command::Demo(options) => return demo::run(&options, globals).await,
@@ -69,6 +76,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
         Command::Top(options) => top::fits(&options, printer)?,
         _ => {}
     }
+    let globals = &contexts::apply(globals.clone())?;
     let client = connect(globals).await?;
     let session = match (&globals.session, command.namespace()) {
         (Some(file), Some(namespace)) if !globals.no_session => {
@@ -121,13 +129,15 @@ pub(crate) async fn with_cluster(
         Command::Lock(verb) => return lock::run(client, &verb, printer).await,
         Command::Txn(verb) => return txn::run(client, &verb, printer).await,
         Command::Ns(verb) => return ns::run(client, verb, printer).await,
-        Command::Status => return status::run(client, printer).await,
+        Command::Status(verb) => return status::run(client, verb, printer).await,
         Command::Upgrade(verb) => return upgrade::run(client, &verb, globals.timeout, printer).await,
         Command::Top(verb) => return top::run(client, &verb, printer).await,
         Command::Web(verb) => web::run(client, &verb, printer).await,
         Command::Bench(verb) => return bench::run(client, &verb, globals, printer).await,
         // `run` has handled them.
         Command::Pki(_)
+        | Command::Context(_)
+        | Command::Version
         | Command::Playground(_)
         | Command::Demo(_)
         | Command::Completion { .. }

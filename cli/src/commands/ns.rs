@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
 use duet_proto::{
-    KeyRange, LateState, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Request, Response, Retention,
-    Safeguards,
+    KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Request,
+    Response, Retention, Safeguards,
 };
 use duet_report::{
     collect::report,
@@ -65,7 +65,17 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
         Ns::DefaultQuota(verb) => terms::default_quota(client, &verb, printer).await,
         Ns::Record(verb) => terms::record(client, &verb, printer).await,
         Ns::List => {
-            let mut list = admin.namespaces().await?;
+            let mut list = match admin.namespaces().await.map_err(Failure::from) {
+                Err(failure) if failure.exit == Exit::Unhealthy && !printer.json() => {
+                    let Ok(mut known) = client.topology().await.map(|topology| topology.namespaces.clone()) else {
+                        return Err(failure);
+                    };
+                    known.retain(|info| info.id != NamespaceId::SYSTEM);
+                    printer.bytes(namespace_table(&known).as_bytes())?;
+                    return Err(failure.context("this list is the copy of one node, and may be out of date"));
+                }
+                list => list?,
+            };
             find_leaders(client, &mut list).await;
             printer.answer(&json!({ "namespaces": list }), || namespace_table(&list))
         }

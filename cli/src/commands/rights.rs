@@ -2,6 +2,7 @@
 
 mod effective;
 mod listing;
+mod names;
 
 use std::collections::BTreeSet;
 
@@ -152,6 +153,7 @@ fn loser(Ungranted { user, address, needed }: &Ungranted) -> Vec<String> {
 pub(super) async fn user(client: &Client, verb: User, printer: Printer) -> Result<(), Failure> {
     let (user, change) = match &verb {
         User::Add { user, password } => (user, RightsChange::AddUser(user.name.clone(), hash(*password)?)),
+        User::List(scope) => return names::users(client, scope.namespace.as_ref(), printer).await,
         User::Show(user) => return effective::show(client, user, printer).await,
         User::Delete(user) => (user, RightsChange::DeleteUser(user.name.clone())),
         User::Password { user, none } => (user, RightsChange::SetPassword(user.name.clone(), hash(!none)?)),
@@ -168,6 +170,7 @@ pub(super) async fn user(client: &Client, verb: User, printer: Printer) -> Resul
 /// Runs `duet role`.
 pub(super) async fn role(client: &Client, verb: UserRole, printer: Printer) -> Result<(), Failure> {
     match &verb {
+        UserRole::List(scope) => names::roles(client, scope.namespace.as_ref(), printer).await,
         UserRole::Add(role) => apply(client, "role", role, RightsChange::AddRole(role.name.clone()), printer).await,
         UserRole::Delete(role) => {
             apply(client, "role", role, RightsChange::DeleteRole(role.name.clone()), printer).await

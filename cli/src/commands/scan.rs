@@ -1,11 +1,13 @@
 //! `duet scan`: lists keys and values.
 
+use std::collections::VecDeque;
+
 use duet_client::Client;
 use duet_proto::limits;
 
 use crate::{
     args::Scan,
-    entries::{Listing, crossing},
+    entries::{Listing, Row, crossing},
     failure::Failure,
     output::{Printer, say},
     reading::{aged, tell_age},
@@ -15,14 +17,28 @@ use crate::{
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Result<(), Failure> {
     let namespace = verb.reading.open(client, &verb.namespace)?;
-    let page = u32::try_from(verb.limit.saturating_add(1)).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
-    let mut entries = Listing::new(&namespace, verb.range.resolve()?, page, verb.keys_only);
+    let wanted = if verb.count || verb.reverse { u64::MAX } else { verb.limit.saturating_add(1) };
+    let page = u32::try_from(wanted).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
+    let mut entries = Listing::new(&namespace, verb.range.resolve()?, page, verb.keys_only || verb.count);
+    if verb.count {
+        let mut count = 0_u64;
+        while next(&mut entries, verb).await?.is_some() {
+            count += 1;
+        }
+        tell_age(&namespace, printer);
+        return printer.answer(&aged(&namespace, serde_json::json!({ "count": count })), || count.to_string());
+    }
+    // Members only scan forwards. One row beyond the limit tells that there are more.
+    let mut last = VecDeque::new();
+    while verb.reverse
+        && let Some(row) = next(&mut entries, verb).await?
+    {
+        last.truncate(usize::try_from(verb.limit).unwrap_or(usize::MAX));
+        last.push_front(row);
+    }
     let (mut rows, mut shown, mut more) = (Vec::new(), 0, false);
     let mut lines = String::new();
-    while let Some(row) = entries.next().await? {
-        if let Some(crossed) = entries.plain.crossed() {
-            say(crossing(&verb.namespace, &crossed));
-        }
+    while let Some(row) = if verb.reverse { last.pop_front() } else { next(&mut entries, verb).await? } {
         if shown == verb.limit {
             more = true;
             break;
@@ -54,4 +70,13 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
         say(format!("there are more keys; only the first {} are shown (--limit)", verb.limit));
     }
     Ok(())
+}
+
+/// Returns the next row, and tells the user if the mode has changed before it.
+async fn next(entries: &mut Listing, verb: &Scan) -> Result<Option<Row>, Failure> {
+    let row = entries.next().await?;
+    if let Some(crossed) = entries.plain.crossed() {
+        say(crossing(&verb.namespace, &crossed));
+    }
+    Ok(row)
 }

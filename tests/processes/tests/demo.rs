@@ -3,14 +3,12 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{binary, root};
+use duet_processes::binary;
 
 #[test]
 fn the_demo_keeps_its_promises() -> Result<()> {
-    let data = root().join("cli/data/UnicodeData.txt");
     let output = Command::new(binary("duet")?)
-        .args(["demo", "--data"])
-        .arg(data)
+        .arg("demo")
         .env("DUETD", binary("duetd")?)
         .env("NO_COLOR", "1")
         .output()

@@ -20,6 +20,7 @@ mod etcd;
 mod etcd_clients;
 mod etcd_server;
 mod eventual;
+mod everyday_commands;
 mod http;
 mod kubernetes;
 mod packaging;

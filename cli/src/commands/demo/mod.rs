@@ -2,7 +2,7 @@
 //! acknowledged write is missing.
 //!
 //! ```text
-//! strong     real data, a leader that is killed
+//! strong     an import, a leader that is killed
 //! eventual   a partition, with writes on both sides
 //! switch     both namespaces change their mode under load, there and back, with nodes killed
 //!            load      clients, and a ledger of their answers; also used by `strong`
@@ -42,10 +42,8 @@ use crate::{
 
 /// The time limit for each step of the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The data file: seen from the root of the source tree, from `cli/`, and in the installed package.
-const DATA: &str = "cli/data/UnicodeData.txt";
-const DATA_IN_CLI: &str = "data/UnicodeData.txt";
-const INSTALLED: &str = "share/duet/UnicodeData.txt";
+/// The number of records without `--data`.
+const RECORDS: usize = 30_000;
 
 /// Runs the demonstration, and stops its cluster in every case.
 ///
@@ -53,12 +51,15 @@ const INSTALLED: &str = "share/duet/UnicodeData.txt";
 /// If a step fails or an acknowledged write is missing.
 pub(crate) async fn run(options: &Demo, globals: &Globals) -> Result<Exit, Failure> {
     // Check the data before a cluster is started.
-    let data = data(options.data.as_deref())?;
+    if let Some(path) = &options.data {
+        File::open(path).map_err(about(path))?;
+    }
     let temporary = std::env::temp_dir().join(format!("duet-demo-{}", std::process::id()));
     let dir = options.dir.clone().unwrap_or_else(|| temporary.clone());
     let playground =
         args::Playground { nodes: Some(3), dir, base_port: Some(0).filter(|_| options.dir.is_none()), etcd: false };
     let mut nodes = Playground::prepare(&playground, true)?;
+    let data = options.data.clone().map_or_else(|| write_characters(nodes.dir()), Ok)?;
     let result = tokio::select! {
         result = show(&data, globals, &mut nodes) => result,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed("interrupted")),
@@ -74,22 +75,13 @@ pub(crate) async fn run(options: &Demo, globals: &Globals) -> Result<Exit, Failu
     result.map(|()| Exit::Done)
 }
 
-/// The chosen data file, or the first of the usual ones that exists.
-fn data(asked: Option<&Path>) -> Result<PathBuf, Failure> {
-    if let Some(path) = asked {
-        return File::open(path).map(|_| path.to_owned()).map_err(about(path));
-    }
-    let here = std::env::current_exe().and_then(std::fs::canonicalize).unwrap_or_default();
-    // For /usr/bin/duet, this is /usr.
-    let installed = here.ancestors().nth(2).unwrap_or(Path::new("/usr")).join(INSTALLED);
-    let found =
-        [Path::new(DATA), Path::new(DATA_IN_CLI), &installed].into_iter().find(|path| File::open(path).is_ok());
-    found.map(Path::to_owned).ok_or_else(|| {
-        Failure::failed(format!(
-            "neither {DATA} nor {} can be read; name a data file with --data",
-            installed.display()
-        ))
-    })
+/// Writes a file with a record for each of the first letters and digits of Unicode.
+fn write_characters(dir: &Path) -> Result<PathBuf, Failure> {
+    let characters = ('0'..=char::MAX).filter(|c| c.is_alphanumeric()).take(RECORDS);
+    let text = String::from_iter(characters.map(|c| format!("{:04X};{c}\n", u32::from(c))));
+    let path = dir.join("characters.txt");
+    std::fs::write(&path, text).map_err(about(&path))?;
+    Ok(path)
 }
 
 async fn show(data: &Path, globals: &Globals, nodes: &mut Playground) -> Result<(), Failure> {
@@ -125,7 +117,7 @@ fn admin(globals: &Globals, nodes: &Playground) -> Globals {
         timeout: globals.timeout.max(Duration::from_secs(20)),
         no_session: false,
         session: None,
-        output: globals.output,
+        ..globals.clone()
     }
 }
 

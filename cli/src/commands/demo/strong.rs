@@ -1,4 +1,4 @@
-//! The strong part: an import of real data, and a leader that is killed while clients write.
+//! The strong part: an import, and a leader that is killed while clients write.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ const WRITERS: u32 = 8;
 
 /// Shows steps 2 to 5. Returns the imported records.
 pub(super) async fn show(data: &Path, client: &Client, nodes: &mut Playground) -> Result<Known, Failure> {
-    step(2, "A strong namespace takes real data");
+    step(2, "A strong namespace imports a file");
     let name = NamespaceName::new(NAMESPACE).map_err(|e| Failure::failed(e.to_string()))?;
     create(client, NAMESPACE, NewNamespace::strong()).await?;
     let namespace = client.namespace(NAMESPACE)?;

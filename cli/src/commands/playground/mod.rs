@@ -287,7 +287,8 @@ impl Playground {
             command.env_remove(format!("DUETD_TLS_{own}"));
         }
         if let Some(port) = self.etcd.get(index(node)) {
-            command.env("DUETD_ETCD_LISTENERS", format!("127.0.0.1:{port}={ETCD_NAMESPACE}"));
+            let config = fs::read_to_string(self.config(node)).map_err(about(&self.config(node)))?;
+            command.env("DUETD_ETCD_LISTENERS", etcd_listeners(&config, *port));
         }
         if let Some(port) = self.api.get(index(node)) {
             command.env("DUETD_API_LISTEN", format!("127.0.0.1:{port}"));
@@ -573,6 +574,19 @@ fn choose_ports(nodes: u16, base: Option<u16>) -> Result<Vec<u16>, Failure> {
     }
 }
 
+/// Returns the listeners of a node's file together with that of `--etcd`, because a variable replaces the file's table.
+/// If the file is invalid, the node reports that.
+fn etcd_listeners(config: &str, port: u16) -> String {
+    let config: toml::Table = config.parse().unwrap_or_default();
+    let mut listeners =
+        config.get("etcd").and_then(|etcd| etcd.get("listeners")?.as_table()).cloned().unwrap_or_default();
+    listeners.entry(format!("127.0.0.1:{port}")).or_insert(ETCD_NAMESPACE.into());
+    Vec::from_iter(
+        listeners.iter().filter_map(|(address, namespace)| Some(format!("{address}={}", namespace.as_str()?))),
+    )
+    .join(",")
+}
+
 /// Returns ports for etcd clients: those after the nodes' own ports if a base was chosen, else those of
 /// etcd's own examples if they are free.
 fn etcd_ports(ports: &[u16], base: Option<u16>) -> Result<Vec<u16>, Failure> {
@@ -661,6 +675,13 @@ fn index(node: NodeId) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_listener_for_etcd_joins_those_of_the_file() {
+        let config = "[etcd.listeners]\n\"127.0.0.1:1\" = \"carts\"";
+        assert_eq!(etcd_listeners(config, 2), "127.0.0.1:1=carts,127.0.0.1:2=default");
+        assert_eq!(etcd_listeners(config, 1), "127.0.0.1:1=carts");
+    }
 
     #[test]
     fn ports_follow_the_base() {

@@ -8,11 +8,15 @@ use tokio::sync::mpsc;
 use super::Playground;
 use crate::{
     args,
+    contexts::{Context, Contexts},
     failure::{Exit, Failure},
     files::quoted,
     output::{Printer, counted, say, table},
     signals::Stop,
 };
+
+/// The context of the playground that was started last.
+const CONTEXT: &str = "playground";
 
 /// Runs the command.
 pub(crate) async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, Failure> {
@@ -36,14 +40,20 @@ pub(crate) async fn run(options: &args::Playground, printer: Printer) -> Result<
         return Err(failure);
     }
     let summary = cluster.summary();
-    let env = cluster.dir().join("client.env");
+    let connect = match save_context(&cluster) {
+        Ok(()) => format!("duet context use {CONTEXT}"),
+        Err(failure) => {
+            say(format!("the context {CONTEXT} was not saved: {failure}"));
+            format!("set -a; . {}; set +a", quoted(&summary.env))
+        }
+    };
     printer.answer(&summary, || {
         let rows = summary.nodes.iter().map(|n| {
             let http = format!("http://{}/metrics", n.http);
             vec![n.id.to_string(), n.address.to_string(), n.pid.to_string(), http, n.log.display().to_string()]
         });
         let nodes = table(&[">NODE", "ADDRESS", ">PID", "METRICS", "LOG"], rows);
-        let env = quoted(&env);
+
         let url = format!("{}/v1/ns/shop", summary.api.first().map_or("", String::as_str));
         let curl = format!(
             "Over HTTP, every program on this machine is an administrator:\n\n  curl -X PUT {url}\n  \
@@ -54,11 +64,11 @@ pub(crate) async fn run(options: &args::Playground, printer: Printer) -> Result<
             return format!(
                 "\n{nodes}\nThe cluster serves etcd clients. In another terminal:\n\n  export ETCDCTL_API=3 \
                  ETCDCTL_ENDPOINTS={urls}\n  etcdctl put a b\n  etcdctl get a\n\nThe same data, as Duet sees \
-                 it:\n\n  set -a; . {env}; set +a\n  duet get default a\n\n{curl}Ctrl-C stops the cluster.\n"
+                 it:\n\n  {connect}\n  duet get default a\n\n{curl}Ctrl-C stops the cluster.\n"
             );
         }
         format!(
-            "\n{nodes}\nThe cluster is ready. In another terminal:\n\n  set -a; . {env}; set +a\n  duet ns \
+            "\n{nodes}\nThe cluster is ready. In another terminal:\n\n  {connect}\n  duet ns \
              create orders\n  duet put orders 1 'two apples'\n  duet get orders 1\n  duet status\n\n{curl}Ctrl-C \
              stops the cluster. The next `duet playground` in this directory starts it again with its data.\n"
         )
@@ -92,6 +102,12 @@ pub(crate) async fn run(options: &args::Playground, printer: Printer) -> Result<
         // Asked twice: what still runs is killed as `cluster` is dropped.
         () = stop.asked() => Ok(Exit::Failed),
     }
+}
+
+fn save_context(cluster: &Playground) -> Result<(), Failure> {
+    let [cacert, cert, key] = ["ca.pem", "admin.pem", "admin.key"].map(|name| cluster.dir().join(name));
+    let context = Context { endpoints: cluster.summary().endpoints, cacert, cert, key, zone: None };
+    Contexts::of_user()?.save(&CONTEXT.parse().map_err(Failure::failed)?, &context)
 }
 
 fn is_in_foreground() -> bool {

@@ -55,7 +55,7 @@ pub(in crate::commands) async fn whoami(client: &Client, printer: Printer) -> Re
 }
 
 /// Returns the way in which a user proves its name.
-fn proof(user: &User) -> &'static str {
+pub(super) fn proof(user: &User) -> &'static str {
     match &user.password {
         Some(hash) if hash.is_of_key() => "key",
         Some(_) => "password",

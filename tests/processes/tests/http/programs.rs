@@ -21,9 +21,18 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 #[test]
 fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
     let (folder, tools) = (TempDir::new()?, tools()?.join("languages"));
-    let mut playground =
-        Program::start(Command::new(binary("duet")?).args(["playground", "--base-port", "0"]).current_dir(&folder))?;
+    let mut playground = Program::start(
+        Command::new(binary("duet")?)
+            .args(["playground", "--base-port", "0"])
+            .env("XDG_CONFIG_HOME", folder.path())
+            .current_dir(&folder),
+    )?;
     let printed = [(); 3].map(|()| format!("curl {}\n", playground.after("  curl ").unwrap())).concat();
+    output(
+        Command::new(binary("duet")?)
+            .args(["--context", "playground", "whoami"])
+            .env("XDG_CONFIG_HOME", folder.path()),
+    )?;
     let shell = |script: &str| {
         let mut command = Command::new("sh");
         command.arg("-ec").arg(format!("set -a; . .playground/client.env; no_proxy=127.0.0.1,$no_proxy; {script}"));

@@ -1,0 +1,106 @@
+//! The layout of the help: commands in groups, examples, and the global options in one place.
+
+use clap::Command;
+
+/// One command on each line. The help of a command shows the first ones that begin with its name.
+const EXAMPLES: &str = include_str!("examples.txt");
+const SHOWN_EXAMPLES: usize = 3;
+
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Getting started", &["playground", "demo", "context", "completion", "version"]),
+    ("Data", &["put", "get", "del", "scan", "expire", "add", "set", "map", "watch", "conflicts"]),
+    ("Coordination", &["cas", "txn", "lock", "timestamp"]),
+    ("Cluster", &["ns", "node", "balance", "upgrade"]),
+    ("Monitoring", &["status", "top", "web", "bench"]),
+    ("Backup and recovery", &["import", "export", "snapshot", "backup", "restore", "recover"]),
+    ("Security", &["whoami", "user", "role", "grant", "revoke", "audit", "pki"]),
+];
+
+/// Adds examples to all commands below one, whose full name is `path`.
+pub(super) fn with_examples(command: Command, path: &str) -> Command {
+    command.mut_subcommands(|inner| {
+        let path = format!("{path} {}", inner.get_name());
+        let lines: String = examples(&path).take(SHOWN_EXAMPLES).flat_map(|line| ["\n  ", line]).collect();
+        with_examples(append(inner, &format!("Examples:{lines}")), &path)
+    })
+}
+
+/// Returns the definition for `--help`. Manual pages and completion scripts keep the global options with each command.
+pub(crate) fn for_terminal() -> Command {
+    let root = super::command();
+    let groups = GROUPS
+        .map(|(title, names)| {
+            let members = names.iter().filter_map(|name| root.find_subcommand(name)).enumerate();
+            let group =
+                Command::new("duet").subcommands(members.map(|(at, member)| member.clone().display_order(at)));
+            group
+                .disable_help_subcommand(true)
+                .help_template(format!("{title}:\n{{subcommands}}"))
+                .render_help()
+                .to_string()
+        })
+        .join("\n");
+    let mut root = root.help_template(format!(
+        "{{about}}\n\nUsage: {{usage}}\n\n{groups}\nOptions of every command:\n{{options}}{{after-help}}"
+    ));
+    // This copies the global options to the commands.
+    root.build();
+    root.mut_subcommands(without_globals)
+}
+
+fn without_globals(command: Command) -> Command {
+    append(command, "`duet --help` lists the options for the connection and the output.")
+        .mut_args(|argument| if argument.is_global_set() { argument.hide(true) } else { argument })
+        .mut_subcommands(without_globals)
+}
+
+fn examples(path: &str) -> impl Iterator<Item = &'static str> {
+    EXAMPLES
+        .lines()
+        .filter(move |line| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')))
+}
+
+fn append(command: Command, paragraph: &str) -> Command {
+    let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    command.after_help(before + paragraph)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::command;
+
+    fn shown(command: &Command) -> impl Iterator<Item = &Command> {
+        command.get_subcommands().filter(|inner| !inner.is_hide_set())
+    }
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let root = command();
+        let mut names = Vec::from_iter(shown(&root).map(Command::get_name));
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        names.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(names, grouped);
+    }
+
+    #[test]
+    fn each_command_has_an_example() {
+        fn check(command: &Command, path: &str) {
+            assert!(examples(path).next().is_some(), "{path} has no example");
+            shown(command).for_each(|inner| check(inner, &format!("{path} {}", inner.get_name())));
+        }
+        check(&command(), "duet");
+    }
+
+    #[test]
+    fn each_example_is_a_valid_command() {
+        for line in EXAMPLES.lines() {
+            let words = line
+                .split('\'')
+                .enumerate()
+                .flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() });
+            command().try_get_matches_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+}
