@@ -32,5 +32,6 @@ mod released;
 mod shipped;
 mod switch;
 mod teams;
+mod tutorials;
 mod types;
 mod upgrade;
