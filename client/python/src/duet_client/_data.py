@@ -279,7 +279,7 @@ def follow_conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[
 
 
 def put_back(target: Target, conflict: Conflict, *, if_version: str | None = None, if_absent: bool = False) -> Operation[str]:
-    """Writes the loser again. Returns its version. Unless the key has the winner or the given state, it raises `CompareFailed`."""
+    """Writes the loser again. Returns its version. If the key lacks the winner or the given state, raises `CompareFailed`."""
     query, headers = {"key": conflict.key, "conflict": conflict.id}, _if_match(if_version, if_absent)
     return from_body(
         conflict.key, (yield from target.write("POST", "conflicts/", query, headers=headers, repeat="never"))
