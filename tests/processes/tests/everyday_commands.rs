@@ -94,9 +94,13 @@ fn users_and_roles_are_listed_and_namespaces_even_without_a_quorum() -> Result<(
     expect(
         &cluster,
         &[
-            ("user list", "USER    OF       PROOF        ROLES\neditor  cluster  certificate  readers\n"),
+            // A grant for one namespace belongs to the table of that namespace.
+            (
+                "user list",
+                "USER    OF       PROOF        ROLES\neditor  cluster  certificate  readers\neditor  shop     certificate\n",
+            ),
             ("role list", "ROLE     OF       USERS\nreaders  cluster  editor\n"),
-            ("user list --in shop --json", "{\"users\":[]}\n"),
+            ("role list --in shop --json", "{\"roles\":[]}\n"),
         ],
     )?;
     (2..=3).try_for_each(|node| cluster.kill(node))?;
