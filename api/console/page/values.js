@@ -72,9 +72,7 @@ export async function read(namespace, name, last) {
   } catch (/** @type {any} */ error) {
     if (error.code !== "needs_upgrade") throw error;
   }
-  /** @param {Uint8Array} cell */
-  const short = (cell) => readable(cell, ELEMENT_BYTES, true).text + (cell.length > ELEMENT_BYTES ? "…" : "");
-  const elements = found.slice(0, ELEMENTS).map(({ name = "", value }) => [bytesOf(name), value].map(short));
+  const elements = found.slice(0, ELEMENTS).map(({ name = "", value }) => [name, value].map(excerpt));
   return { kind: found[0]?.type ?? "absent", elements, more: found.length > ELEMENTS, expiresMs: found[0]?.expiresMs };
 }
 

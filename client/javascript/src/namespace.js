@@ -16,6 +16,13 @@ const CONFLICT_POLL = 500;
 /** The ids that a follower remembers. Two members may have different lists of 1,000 for a moment. */
 const KNOWN_CONFLICTS = 2000;
 
+/**
+ * Returns the headers of a conditional write.
+ * @param {string} [ifVersion]
+ * @param {boolean} [ifAbsent]
+ */
+const preconditions = (ifVersion, ifAbsent) => ({ "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" });
+
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
@@ -88,7 +95,7 @@ export class Namespace {
    */
   async put(key, value, options = {}) {
     const { ttl, lease, ifVersion, ifAbsent } = checked(options, "ttl", "lease", "ifVersion", "ifAbsent");
-    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" };
+    const headers = preconditions(ifVersion, ifAbsent);
     return entryOf(key, await this.#send("PUT", "keys/", { key, ttl: span(ttl), lease: lease?.id }, { headers, body: bytes(value) })).version;
   }
 
@@ -99,7 +106,7 @@ export class Namespace {
    */
   async delete(key, options = {}) {
     const { ifVersion } = checked(options, "ifVersion");
-    await this.#send("DELETE", "keys/", { key }, { headers: { "if-match": ifVersion !== undefined && `"${ifVersion}"` } });
+    await this.#send("DELETE", "keys/", { key }, { headers: preconditions(ifVersion) });
   }
 
   /**
@@ -335,7 +342,7 @@ export class Namespace {
    */
   async putBack({ key, id }, options = {}) {
     const { ifVersion, ifAbsent } = checked(options, "ifVersion", "ifAbsent");
-    const headers = { "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" };
+    const headers = preconditions(ifVersion, ifAbsent);
     return entryOf(key, await this.#send("POST", "conflicts/", { key, conflict: id }, { headers, repeat: "never" })).version;
   }
 
