@@ -1,7 +1,7 @@
 //! The messages between replicas, encoded as postcard after a version byte.
 
 use bytes::Bytes;
-use duet_proto::{Body, Digest, Epoch, Flow, Hlc, NamespaceId, NodeId, Record, Stamp, Summary, origin};
+use duet_proto::{Body, Digest, Epoch, Flow, Hlc, NamespaceId, NodeId, Record, Stamp, Summary, frame, origin};
 use serde::{Deserialize, Serialize};
 
 use crate::Frontier;
@@ -258,17 +258,15 @@ pub enum MessageError {
 
 impl Envelope {
     /// Returns the bytes to send.
-    ///
-    /// # Errors
-    /// Never for messages of this crate, but postcard's signature allows an error.
-    pub fn encode(&self) -> Result<Bytes, MessageError> {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(self.message.size_hint());
         buffer.push(VERSION);
         let bytes = match self.origin {
-            None => postcard::to_extend(self, buffer),
-            Some(origin) => postcard::to_extend(&(self, origin), buffer),
+            None => frame::append(self, buffer),
+            Some(origin) => frame::append(&(self, origin), buffer),
         };
-        bytes.map(Bytes::from).map_err(|e| MessageError::Malformed(e.to_string()))
+        bytes.into()
     }
 
     /// Returns the namespace of an encoded message, if it can be read.
@@ -319,7 +317,7 @@ mod tests {
 
     #[test]
     fn bytes_on_the_wire() {
-        let bytes = envelope().encode().unwrap();
+        let bytes = envelope().encode();
         assert_eq!(bytes[..], [1, 3, 1, 5, 232, 7, 0, 7, 1, 2, 7, 1, 1, 9, 1, b'k', 0, 1, b'v']);
         assert_eq!(Envelope::decode(&bytes), Ok(envelope()));
         assert_eq!(Envelope::decode(&[9, 0]), Err(MessageError::Version(9)));
@@ -337,7 +335,7 @@ mod tests {
 
         #[test]
         fn damage_is_an_error_or_another_message(at in 0usize..19, byte in any::<u8>()) {
-            let mut bytes = envelope().encode().unwrap().to_vec();
+            let mut bytes = envelope().encode().to_vec();
             bytes[at] = byte;
             let _ = Envelope::decode(&bytes);
         }

@@ -74,7 +74,42 @@ pub struct ResponseFrame {
 #[must_use]
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     // Most messages fit without growing the buffer.
-    postcard::to_extend(message, Vec::with_capacity(512)).expect("plain data serializes into memory").into()
+    append(message, Vec::with_capacity(512)).into()
+}
+
+/// Encodes a value after the bytes of a buffer.
+///
+/// # Panics
+/// Never for plain data.
+pub fn append<T: Serialize>(value: &T, buffer: Vec<u8>) -> Vec<u8> {
+    postcard::serialize_with_flavor(value, Appended(buffer)).expect("plain data serializes into memory")
+}
+
+/// An output that copies slices whole. `postcard::to_extend` passes them through an iterator.
+struct Appended(Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appended {
+    type Output = Vec<u8>;
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match bytes {
+            // Most numbers have one byte, which needs no call of `memcpy`.
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
 }
 
 /// Decodes the body of a frame.

@@ -568,13 +568,9 @@ impl Driver {
         }
         for (to, envelope) in effects.messages {
             let by = if envelope.message.can_wait() { now + self.config.hold } else { now };
-            match envelope.encode() {
-                Ok(bytes) => {
-                    let flow = envelope.message.flow().unwrap_or_else(|| self.flow_of_writes(id, bytes.len(), now));
-                    self.metrics.dropped += self.peers.send(&to, flow, &bytes, by);
-                }
-                Err(error) => tracing::error!(space = %id, %error, "cannot encode a message"),
-            }
+            let bytes = envelope.encode();
+            let flow = envelope.message.flow().unwrap_or_else(|| self.flow_of_writes(id, bytes.len(), now));
+            self.metrics.dropped += self.peers.send(&to, flow, &bytes, by);
         }
         let Some(LocalReplica { state: ReplicaState::Running(running), name, .. }) = self.replicas.get_mut(&id)
         else {

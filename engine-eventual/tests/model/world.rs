@@ -445,7 +445,7 @@ impl World {
 
     fn carry_out(&mut self, id: NodeId, effects: Effects) -> Result<(), Violation> {
         for (to, envelope) in effects.messages {
-            let bytes = envelope.encode().map_err(|e| e.to_string())?;
+            let bytes = envelope.encode();
             to.into_iter().for_each(|to| self.transmit(id, to, &bytes));
         }
         for ticket in effects.fenced {

@@ -205,7 +205,7 @@ impl Command {
     /// Never: every command can be serialized, and the buffer grows.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::with_capacity(self.size_hint())).expect("plain data serializes into memory")
+        duet_proto::frame::append(self, Vec::with_capacity(self.size_hint()))
     }
 
     /// Reads the commands of an entry. `newest` is the highest level that this build supports.

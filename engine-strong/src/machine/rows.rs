@@ -219,7 +219,7 @@ pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
     // Most rows fit without growing the buffer.
     let mut payload = Vec::with_capacity(256);
     payload.push(VERSION);
-    postcard::to_extend(row, payload).expect("plain data serializes into memory")
+    duet_proto::frame::append(row, payload)
 }
 
 /// Reads the payload of a row.
