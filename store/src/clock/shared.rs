@@ -227,6 +227,13 @@ impl SharedTime {
         steady_ms.saturating_add_signed(self.ahead)
     }
 
+    /// Returns the same time as [`Self::now_ms`] if no correction is due, so that the wall clock need not be read.
+    pub(super) fn uncorrected_ms(&self, steady_ms: u64) -> Option<u64> {
+        let is_due =
+            steady_ms.saturating_sub(self.corrected_ms) >= SLEW || cfg!(feature = "planted") && self.follows_jumps;
+        (!is_due).then(|| steady_ms.saturating_add_signed(self.ahead))
+    }
+
     /// Returns what this node tells a peer.
     pub fn reading(&mut self, wall_ms: u64, steady_ms: u64) -> Reading {
         let time_ms = self.now_ms(wall_ms, steady_ms);
