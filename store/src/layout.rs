@@ -89,6 +89,15 @@ pub fn data_key(namespace: NamespaceId, key: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
+/// Lends the key of [`data_key`] to a function. A short key needs no allocation.
+pub(crate) fn with_data_key<T>(namespace: NamespaceId, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> T {
+    let mut buffer = [0; 128];
+    let Some(row) = buffer.get_mut(..8 + key.len()) else { return read(&data_key(namespace, key)) };
+    row[..8].copy_from_slice(&namespace.0.to_be_bytes());
+    row[8..].copy_from_slice(key);
+    read(row)
+}
+
 /// Splits a key of [`data_key`]. The user's key shares the memory of `bytes`.
 ///
 /// # Errors
@@ -318,6 +327,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_lent_key_equals_the_stored_one() {
+        for key in (0..200).map(|length| Vec::from_iter(0..length)) {
+            with_data_key(NamespaceId(258), &key, |row| assert_eq!(row, data_key(NamespaceId(258), &key)));
+        }
+    }
 
     proptest! {
         #[test]

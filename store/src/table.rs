@@ -47,7 +47,9 @@ pub enum ReadError {
 /// # Errors
 /// [`ReadError`].
 pub fn read_record(view: &dyn View, namespace: NamespaceId, key: &[u8]) -> Result<Option<Record>, ReadError> {
-    let Some(bytes) = view.get(Family::Data, &layout::data_key(namespace, key))? else { return Ok(None) };
+    let Some(bytes) = layout::with_data_key(namespace, key, |row| view.get(Family::Data, row))? else {
+        return Ok(None);
+    };
     Ok(Some(Record::decode(key, bytes)?))
 }
 
@@ -173,10 +175,18 @@ impl Table {
     pub fn keys_of(&self, view: &dyn View, prefix: &Bytes) -> Result<Option<Vec<Bytes>>, StoreError> {
         if let Some(keys) = self.key_lists.get(prefix) {
             #[cfg(feature = "planted")]
-            assert_eq!(self.find_keys(view, prefix)?.as_ref(), Some(&keys), "a cached list of keys is wrong");
-            return Ok(Some(keys));
+            assert!(
+                self.key_lists.are_stale || keys.is_none() || self.find_keys(view, prefix)? == keys,
+                "a cached list of keys is wrong"
+            );
+            return Ok(keys);
         }
-        Ok(self.find_keys(view, prefix)?.inspect(|keys| self.key_lists.insert(view, prefix, keys)))
+        self.find_keys(view, prefix).inspect(|keys| self.key_lists.insert(view, prefix, keys.as_deref()))
+    }
+
+    /// Plants a bug for the simulation: [`Table::keys_of`] misses later changes.
+    pub fn plant_stale_key_lists(&mut self) {
+        self.key_lists.are_stale = true;
     }
 
     fn find_keys(&self, view: &dyn View, prefix: &Bytes) -> Result<Option<Vec<Bytes>>, StoreError> {

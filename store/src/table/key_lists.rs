@@ -25,41 +25,55 @@ pub trait SideCache: Debug + Send + Sync {
 
 /// The lists of one table, by the prefix of their rows. The keys of a list have equal lengths, and are stored in a row.
 #[derive(Debug, Default)]
-pub(super) struct KeyLists(OnceLock<Option<Arc<dyn SideCache>>>);
+pub(super) struct KeyLists {
+    cache: OnceLock<Option<Arc<dyn SideCache>>>,
+    /// A planted bug: the lists do not follow the records.
+    pub(super) are_stale: bool,
+}
+
+/// The keys with a prefix, or `None` if they are too many. That is cached too, as an empty entry.
+pub(super) type List = Option<Vec<Bytes>>;
 
 impl KeyLists {
-    pub(super) fn get(&self, prefix: &[u8]) -> Option<Vec<Bytes>> {
+    pub(super) fn get(&self, prefix: &[u8]) -> Option<List> {
         let list = self.cache()?.get(prefix)?;
-        let (count, keys) = list.split_first()?;
+        let Some((count, keys)) = list.split_first() else { return Some(None) };
         let length = keys.len().checked_div(usize::from(*count)).unwrap_or(1);
-        Some(keys.chunks(length).map(|key| list.slice_ref(key)).collect())
+        Some(Some(keys.chunks(length).map(|key| list.slice_ref(key)).collect()))
     }
 
-    pub(super) fn insert(&self, view: &dyn View, prefix: &[u8], keys: &[Bytes]) {
-        self.0.get_or_init(|| view.side_cache());
+    pub(super) fn insert(&self, view: &dyn View, prefix: &[u8], keys: Option<&[Bytes]>) {
+        self.cache.get_or_init(|| view.side_cache());
         self.set(prefix, keys);
     }
 
     /// Notes whether a key has a record now.
     pub(super) fn update(&self, key: &Bytes, exists: bool) {
-        let Some(prefix) = self.cache().and_then(|_| prefix_of(key)) else { return };
-        let Some(mut keys) = self.get(prefix) else { return };
+        let Some(cache) = self.cache().filter(|_| !self.are_stale) else { return };
+        let Some(prefix) = prefix_of(key) else { return };
+        let mut keys = match self.get(prefix) {
+            Some(Some(keys)) => keys,
+            Some(None) if !exists => return cache.set(prefix, None),
+            _ => return,
+        };
         match keys.binary_search(key) {
             Err(place) if exists => keys.insert(place, key.clone()),
             Ok(place) if !exists => drop(keys.remove(place)),
             _ => return,
         }
-        self.set(prefix, &keys);
+        self.set(prefix, Some(&keys));
     }
 
-    fn set(&self, prefix: &[u8], keys: &[Bytes]) {
-        let list = (keys.len() <= KEYS.get()).then(|| [&[keys.len() as u8][..], &keys.concat()].concat());
-        self.cache().inspect(|cache| cache.set(prefix, list.as_deref()));
+    fn set(&self, prefix: &[u8], keys: Option<&[Bytes]>) {
+        let list = keys
+            .filter(|keys| keys.len() <= KEYS.get())
+            .map(|keys| [&[keys.len() as u8][..], &keys.concat()].concat());
+        self.cache().inspect(|cache| cache.set(prefix, Some(&list.unwrap_or_default())));
     }
 
     /// Returns the cache, from the first list on. So a table without lists pays nothing for them.
     fn cache(&self) -> Option<&dyn SideCache> {
-        self.0.get()?.as_deref()
+        self.cache.get()?.as_deref()
     }
 }
 

@@ -115,7 +115,7 @@ proptest! {
                     let all: Vec<_> = pair.map.keys().filter(|key| key.starts_with(&prefix)).cloned().collect();
                     let expected = (all.len() <= key_lists::KEYS.get()).then_some(all);
                     prop_assert_eq!(&pair.table.keys_of(&*pair.store, &prefix).unwrap(), &expected);
-                    prop_assert_eq!(pair.table.key_lists.get(&prefix), expected, "the next call needs no seek");
+                    prop_assert_eq!(pair.table.key_lists.get(&prefix), Some(expected), "the next call needs no seek");
                 }
             }
         }
