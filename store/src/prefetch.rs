@@ -25,7 +25,8 @@ pub async fn prefetch(
 ) {
     if store.is_cold() {
         let mut reads = begin(store, namespace, keys);
-        let _ = timeout_at(deadline, async { while reads.join_next().await.is_some() {} }).await;
+        // Boxed, because the future of each request has room for this one.
+        let _ = Box::pin(timeout_at(deadline, async { while reads.join_next().await.is_some() {} })).await;
     }
 }
 

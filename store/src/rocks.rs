@@ -31,6 +31,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use duet_proto::NamespaceId;
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBIterator,
@@ -163,11 +164,17 @@ impl RocksStore {
     /// writes nothing and returns `false`.
     fn write_batch(&self, batch: &Batch, may_wait: bool) -> Result<bool, StoreError> {
         let mut raw = WriteBatch::with_capacity_bytes(batch.bytes() + batch.edits().len() * EDIT_BYTES);
+        // The bindings find a family by its name, and most edits have the family of the one before.
+        let mut last = None;
+        let mut of = |family: &Family| match last {
+            Some((known, handle)) if known == *family => Ok(handle),
+            _ => handle(&self.db, *family).inspect(|handle| last = Some((*family, *handle))),
+        };
         for edit in batch.edits() {
             match edit {
-                Edit::Put(family, key, value) => raw.put_cf(handle(&self.db, *family)?, key, value),
-                Edit::Delete(family, key) => raw.delete_cf(handle(&self.db, *family)?, key),
-                Edit::DeleteRange(family, from, to) => raw.delete_range_cf(handle(&self.db, *family)?, from, to),
+                Edit::Put(family, key, value) => raw.put_cf(of(family)?, key, value),
+                Edit::Delete(family, key) => raw.delete_cf(of(family)?, key),
+                Edit::DeleteRange(family, from, to) => raw.delete_range_cf(of(family)?, from, to),
             }
         }
         let mut options = WriteOptions::default();
@@ -242,8 +249,10 @@ fn parse_counter(text: &str, name: &str) -> u64 {
 
 impl View for RocksStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let handle = handle(&self.db, family)?;
-        let read = || self.cold.read(|options| self.db.get_pinned_cf_opt(handle, key, &options));
+        let read = || {
+            let handle = handle(&self.db, family)?;
+            self.cold.read(|options| self.db.get_pinned_cf_opt(handle, key, &options))
+        };
         let latest = || self.db.latest_sequence_number();
         if family == Family::Data { self.row_cache.get(key, None, latest, read) } else { read() }
     }
@@ -256,6 +265,10 @@ impl View for RocksStore {
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
         let options = range_options(from, to);
         Ok(entries(self.db.iterator_cf_opt(handle(&self.db, family)?, options, IteratorMode::End)))
+    }
+
+    fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
+        self.row_cache.warm(namespace, keys);
     }
 
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {
@@ -429,9 +442,10 @@ struct RocksSnapshot {
 impl View for RocksSnapshot {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let db = self.snapshot.borrow_owner();
-        let handle = handle(db, family)?;
-        let read =
-            || self.cold.read(|options| self.snapshot.borrow_dependent().get_pinned_cf_opt(handle, key, options));
+        let read = || {
+            let handle = handle(db, family)?;
+            self.cold.read(|options| self.snapshot.borrow_dependent().get_pinned_cf_opt(handle, key, options))
+        };
         let latest = || db.latest_sequence_number();
         if family == Family::Data { self.row_cache.get(key, Some(self.at), latest, read) } else { read() }
     }
@@ -444,6 +458,10 @@ impl View for RocksSnapshot {
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
         let (handle, options) = (handle(self.snapshot.borrow_owner(), family)?, range_options(from, to));
         Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::End)))
+    }
+
+    fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
+        self.row_cache.warm(namespace, keys);
     }
 
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {

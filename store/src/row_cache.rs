@@ -1,6 +1,8 @@
 //! A cache of the most recently used rows in front of a store. It serves most reads, including
 //! those of records that a write replaces.
 
+mod shards;
+
 use std::{
     fmt,
     iter::repeat_n,
@@ -8,27 +10,19 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
+use duet_proto::NamespaceId;
 use parking_lot::Mutex;
 use parking_lot::RwLock;
-use quick_cache::{
-    DefaultHashBuilder, OptionsBuilder, Weighter,
-    sync::{Cache, DefaultLifecycle, GuardResult},
-};
+use quick_cache::DefaultHashBuilder;
 
-use crate::{Batch, Edit, Family, SideCache, StoreError, lock_across_writes};
+use self::shards::Shards;
+use crate::{Batch, Edit, Family, SideCache, StoreError, layout, lock_across_writes};
 
-/// The approximate memory of an entry in addition to its bytes.
-const ENTRY_OVERHEAD: usize = 128;
-/// The assumed size of a row, from which the initial size of the cache's tables is computed.
-const USUAL_ROW_BYTES: usize = 512;
-/// The smallest capacity of a shard, which has its own lock, unless there are only a few shards.
-/// When a shard's table doubles, it is rebuilt while all users of the shard wait. For a million
-/// rows this takes half a second.
-const SHARD_BYTES: usize = 64 << 20;
+/// The most rows that are warmed at once. More would displace each other from the processor's cache.
+const WARM_ROWS: usize = 1024;
 /// The number of deleted ranges that are kept separately.
 const RANGES: usize = 64;
 /// The number of stripes: one for each bit of a set of them.
@@ -46,7 +40,7 @@ const STRIPES: usize = u64::BITS as usize;
 /// - a read at a position up to `settled`, if the row is at least that old.
 ///
 /// All other reads go to the store. If a row is written while a reader is loading it, the reader
-/// finds its place in the cache taken and stores nothing.
+/// finds its slot changed and stores nothing.
 ///
 /// Rows are found by the hash of their key, and each key is stored with its value. Most of the cost
 /// of a lookup is access to memory that is not in the processor's cache. Two keys with the same
@@ -55,9 +49,7 @@ const STRIPES: usize = u64::BITS as usize;
 /// A deleted range may have millions of rows, so it is only noted and not searched for in the
 /// cache. Its rows are not served any more, and they are displaced when space is needed.
 pub(crate) struct RowCache {
-    rows: Cache<u64, Row, Weight>,
-    /// The weight of the largest row that is cached.
-    max_weight: u64,
+    rows: Shards,
     hasher: DefaultHashBuilder,
     stripes: [Stripe; STRIPES],
     deleted: RwLock<DeletedRanges>,
@@ -142,35 +134,12 @@ impl Row {
     }
 }
 
-#[derive(Clone)]
-struct Weight;
-
-impl Weighter<u64, Row> for Weight {
-    fn weight(&self, _: &u64, row: &Row) -> u64 {
-        weight(row.bytes.len())
-    }
-}
-
-fn weight(bytes: usize) -> u64 {
-    (bytes + ENTRY_OVERHEAD) as u64
-}
-
 impl RowCache {
     pub(crate) fn new(bytes: usize) -> RowCache {
-        let hasher = DefaultHashBuilder::default();
-        let mut options = OptionsBuilder::new();
-        options
-            .estimated_items_capacity(bytes / USUAL_ROW_BYTES)
-            .weight_capacity(bytes as u64)
-            .shards((bytes / SHARD_BYTES).max(8));
-        let options = options.build().expect("both capacities are given");
-        let rows = Cache::with_options(options, Weight, hasher.clone(), DefaultLifecycle::default());
-        let max_weight = rows.shard_capacity() / 2;
         let stripes = [const { Stripe { writing: Mutex::new(()), settled: AtomicU64::new(u64::MAX) } }; STRIPES];
         RowCache {
-            rows,
-            max_weight,
-            hasher,
+            rows: Shards::new(bytes),
+            hasher: DefaultHashBuilder::default(),
             stripes,
             deleted: RwLock::default(),
             deleted_at: AtomicU64::new(0),
@@ -185,12 +154,26 @@ impl RowCache {
 
     /// Returns whether a row with this key is probably cached.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
-        self.rows.contains_key(&self.hasher.hash_one(key))
+        self.rows.contains(self.hasher.hash_one(key))
+    }
+
+    /// See [`View::warm`](crate::View::warm).
+    pub(crate) fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
+        let slot = |key: &Bytes| layout::with_data_key(namespace, key, |row| self.hasher.hash_one(row));
+        // A single lookup overlaps with nothing.
+        if let Some((first, second)) = keys.next().zip(keys.next()) {
+            self.rows.warm(&Vec::from_iter([first, second].into_iter().chain(keys).take(WARM_ROWS).map(slot)));
+        }
+    }
+
+    /// Returns a row for the cache, unless it is too large.
+    fn row(&self, key: &[u8], value: &[u8], since: u64) -> Option<Row> {
+        self.rows.fits(key.len() + value.len()).then(|| Row::new(key, value, since))
     }
 
     /// Returns the size of the cache, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.rows.weight()
+        self.rows.bytes()
     }
 
     /// Returns a row as it was at the position `at`, or as it is now, from the cache or else from
@@ -206,15 +189,14 @@ impl RowCache {
         if at.unwrap_or_else(&latest) > settled() {
             return read();
         }
-        // If another reader is already loading the row, this one reads it from the store itself.
         let slot = self.hasher.hash_one(key);
-        match self.rows.get_value_or_guard(&slot, Some(Duration::ZERO)) {
-            GuardResult::Value(row) if self.is_deleted(key, row.since) => {
-                self.rows.remove(&slot);
+        match self.rows.get(slot) {
+            Ok(row) if self.is_deleted(key, row.since) => {
+                self.rows.set(slot, None);
                 read()
             }
-            GuardResult::Value(row) => row.value_at(key, at).map_or_else(read, |value| Ok(Some(value))),
-            GuardResult::Guard(slot) => {
+            Ok(row) => row.value_at(key, at).map_or_else(read, |value| Ok(Some(value))),
+            Err(vacancy) => {
                 let deleted_at = self.deleted_at.load(Ordering::Acquire);
                 let found = read()?;
                 let since = latest();
@@ -224,12 +206,12 @@ impl RowCache {
                 let is_current = at.is_none_or(|at| at == since)
                     && since <= settled()
                     && self.deleted_at.load(Ordering::Acquire) == deleted_at;
-                if let Some(value) = found.as_ref().filter(|_| is_current) {
-                    let _ = slot.insert(Row::new(key, value, since));
+                if let Some(row) = found.as_ref().filter(|_| is_current).and_then(|value| self.row(key, value, since))
+                {
+                    self.rows.fill(vacancy, row);
                 }
                 Ok(found)
             }
-            GuardResult::Timeout => read(),
         }
     }
 
@@ -262,19 +244,11 @@ impl RowCache {
     fn update(&self, batch: &Batch, latest: u64) {
         for edit in batch.edits() {
             match edit {
+                // If the new row is too large, the old one is removed.
                 Edit::Put(Family::Data, key, value) => {
-                    let slot = self.hasher.hash_one(key.as_ref());
-                    // If the new row is too large, the old one is removed. A reader that is loading
-                    // the old row keeps its place, but it will not store the row.
-                    if weight(key.len() + value.len()) > self.max_weight {
-                        self.rows.remove(&slot);
-                    } else {
-                        self.rows.insert(slot, Row::new(key, value, latest));
-                    }
+                    self.rows.set(self.hasher.hash_one(key.as_ref()), self.row(key, value, latest))
                 }
-                Edit::Delete(Family::Data, key) => {
-                    self.rows.remove(&self.hasher.hash_one(key.as_ref()));
-                }
+                Edit::Delete(Family::Data, key) => self.rows.set(self.hasher.hash_one(key.as_ref()), None),
                 Edit::DeleteRange(Family::Data, from, to) => {
                     self.deleted.write().note(from, to, latest);
                     self.deleted_at.store(latest, Ordering::Release);
@@ -299,14 +273,11 @@ impl Side {
 
 impl SideCache for Side {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.cache.rows.get(&self.slot(key)).filter(|row| row.since == self.number)?.value_at(key, None)
+        self.cache.rows.get(self.slot(key)).ok().filter(|row| row.since == self.number)?.value_at(key, None)
     }
 
     fn set(&self, key: &[u8], value: Option<&[u8]>) {
-        match value.filter(|value| weight(key.len() + value.len()) <= self.cache.max_weight) {
-            Some(value) => self.cache.rows.insert(self.slot(key), Row::new(key, value, self.number)),
-            None => drop(self.cache.rows.remove(&self.slot(key))),
-        }
+        self.cache.rows.set(self.slot(key), value.and_then(|value| self.cache.row(key, value, self.number)));
     }
 }
 
@@ -470,7 +441,7 @@ mod tests {
     fn keys_with_the_same_hash_are_distinguished() {
         let small = SmallStore::new();
         let slot = small.cache.hasher.hash_one(KEY);
-        let other = || small.cache.rows.insert(slot, Row::new(b"ke", b"y of another", 0));
+        let other = || small.cache.rows.set(slot, Some(Row::new(b"ke", b"y of another", 0)));
         other();
         assert_eq!(small.get(None), None);
         assert_eq!(small.get_at(0, Some("stored")), Some("stored".into()));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duet_proto::NamespaceId;
 
 use crate::{Batch, Family, SideCache, StoreError};
 
@@ -32,6 +33,10 @@ pub trait View {
     /// # Errors
     /// [`StoreError::Corrupt`] or [`StoreError::Io`].
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError>;
+
+    /// Brings the cached records of some keys into the processor's cache, because they are about to be read. Together they
+    /// arrive sooner than one by one. This is only a hint, and never reads the disk.
+    fn warm(&self, _namespace: NamespaceId, _keys: &mut dyn Iterator<Item = &Bytes>) {}
 
     /// Returns a new, empty cache that shares the memory of the store's cache, if the store has one.
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {

@@ -165,6 +165,11 @@ impl ApplyRun<'_> {
             let forgotten = self.sessions.expire(self.state.applied, self.bounds, &mut self.state.floor);
             self.forget(forgotten);
         }
+        let ops = entry
+            .commands
+            .iter()
+            .filter_map(|command| if let Command::Write(write) = command { Some(&write.op) } else { None });
+        self.view.warm(self.group.namespace, &mut ops.flat_map(Op::keys));
         for command in entry.commands {
             let (request, result) = match command {
                 Command::Write(write) => (write.request, self.write(write)?),

@@ -50,7 +50,9 @@ impl Group {
     /// Serves the reads that have waited for the applied entries, and cuts the log.
     pub(super) fn use_applied(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         if self.applier.machine().is_some() {
-            for read in self.reads.ready(self.applied()) {
+            let reads = self.reads.ready(self.applied());
+            cx.store.warm(self.id.namespace, &mut reads.iter().flat_map(|read| read.op.keys()));
+            for read in reads {
                 self.serve(cx, read)?;
             }
             self.compact_log(cx);
