@@ -68,6 +68,8 @@ pub enum Planted {
     EmptyMarkers,
     /// Acknowledges a write with the copies of its namespace, although it asks for more.
     AskedCopiesIgnored,
+    /// Leaves new rows out of the cached keys of a counter.
+    StaleKeyLists,
     /// Breaks a rule of typed values.
     Typed(duet_typed::Planted),
 }

@@ -105,6 +105,18 @@ pub enum Input {
     Tick,
 }
 
+impl Input {
+    /// Returns the keys of a client's write, or of pushed writes.
+    fn written_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (op, pushed) = match self {
+            Input::Write { op, .. } => (Some(op), &[][..]),
+            Input::Peer(_, Envelope { message: crate::message::Message::Push(push), .. }) => (None, &push.writes[..]),
+            _ => (None, &[][..]),
+        };
+        op.into_iter().flat_map(Op::keys).chain(pushed.iter().map(|write| &write.key))
+    }
+}
+
 /// The context of a step.
 pub struct Cx<'a> {
     /// The store. It shows only durable data of this replica, because no earlier step is still
@@ -304,6 +316,8 @@ impl Replica {
             Some(table) => table,
             none => none.insert(Table::open(cx.view, state.namespace, &state.meta.summary)?),
         };
+        duet_proto::planted_bug!(state.config, StaleKeyLists, table.plant_stale_key_lists());
+        cx.view.warm(state.namespace, &mut inputs.iter().flat_map(Input::written_keys));
         let ended_late = expire::are_left(table, &state.meta);
         let registers = Registers::new(cx.view, state.id(), table, &mut self.written);
         let mut step = Step {

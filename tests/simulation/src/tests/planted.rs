@@ -44,6 +44,7 @@ planted! {
     an_event_before_the_sync: watches, Eventual::WatchBeforeSync, ["a watcher of"];
     a_removal_of_unseen_additions: typed, Eventual::Typed(Typed::RemovesUnseen), ["is lost"];
     a_removed_sum_that_counts_again: typed, Eventual::Typed(Typed::ForgetsRemovedSum), ["has come back"];
+    a_counter_with_a_stale_list_of_rows: typed, Eventual::StaleKeyLists, ["is lost"];
 
     // The rules of `specs/switch-rules.md`. A value shows in which epoch it was written. A delete of the next epoch does
     // not, but then no order of the strong epoch explains the missing value.
