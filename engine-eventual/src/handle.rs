@@ -376,8 +376,7 @@ impl Handle {
             let complete_ms = window.complete_ms.load(Ordering::Acquire);
             let mut answer = self.read(&window, &request, deadline).await;
             if let Ok(answer) = &mut answer {
-                let age = Duration::from_millis(self.clock.now_ms().saturating_sub(complete_ms));
-                answer.meta.age = if complete_ms == 0 { Age::Unknown } else { Age::AtMost(age) };
+                answer.meta.age = self.age(complete_ms);
             }
             let counts = &self.board.counts;
             count(&counts.reads);
@@ -385,6 +384,28 @@ impl Handle {
                 count(&counts.token_not_covered);
             }
             answer
+        }
+    }
+
+    /// Answers a get at once. Returns `None` for other operations, and for a get that fails or may have to wait. These need
+    /// [`Handle::call`].
+    pub fn try_get(&self, id: EpochId, op: &Op, token: Option<&Token>) -> Option<Answer> {
+        if !matches!(op, Op::Get { .. }) || self.store.is_cold() {
+            return None;
+        }
+        let window = self.board.windows().get(&id)?.clone();
+        let complete_ms = window.complete_ms.load(Ordering::Acquire);
+        let mut answer = window.between_steps(|reader| reader.read(&*self.store, op, token, &mut None))?.ok()?;
+        answer.meta.age = self.age(complete_ms);
+        count(&self.board.counts.reads);
+        Some(answer)
+    }
+
+    /// Returns the age of a read from a replica that had all writes up to a time.
+    fn age(&self, complete_ms: u64) -> Age {
+        match complete_ms {
+            0 => Age::Unknown,
+            _ => Age::AtMost(Duration::from_millis(self.clock.now_ms().saturating_sub(complete_ms))),
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The store shows a write before it is synced. So while a step is being written, readers get a
 //! snapshot from before the step. Between two steps, each reader takes a snapshot of its own, under
-//! the lock that the driver also takes to begin the next step.
+//! the lock that the driver also takes to begin the next step. A read of a single row needs no snapshot. It checks afterwards
+//! that no step has begun.
 
 use std::sync::{
     Arc,
@@ -43,6 +44,13 @@ struct Shown {
     frozen: bool,
 }
 
+impl Shown {
+    /// Returns the durable state if the store has no later records.
+    fn idle_reader(&self) -> Option<&Arc<Reader>> {
+        self.state.as_ref().ok().filter(|_| self.before.is_none())
+    }
+}
+
 impl Window {
     /// Creates the window of a replica, or of one that cannot be opened.
     pub(crate) fn new(id: EpochId, name: NamespaceName, state: Result<&Replica, String>) -> Window {
@@ -72,6 +80,15 @@ impl Window {
         let reader = shown.state.clone()?;
         let view = shown.before.clone().unwrap_or_else(|| store.snapshot());
         Ok(ReadView { reader, view })
+    }
+
+    /// Runs a read of the store itself. Returns `None` if the read may have seen data of a step that the reader does not describe.
+    /// Unlike a snapshot, this takes no lock that all namespaces share.
+    pub(crate) fn between_steps<T>(&self, read: impl FnOnce(&Reader) -> T) -> Option<T> {
+        let reader = self.lock().idle_reader()?.clone();
+        let found = read(&reader);
+        // The end of a step replaces a reader that is in use.
+        Arc::ptr_eq(self.lock().idle_reader()?, &reader).then_some(found)
     }
 
     /// Returns the durable frontier, unless the replica has failed.
@@ -157,5 +174,40 @@ impl Window {
 
     fn lock(&self) -> MutexGuard<'_, Shown> {
         self.shown.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{Boot, Epoch, NamespaceId, NodeId};
+    use duet_store::memory::MemoryStore;
+
+    use super::*;
+    use crate::{Config, Members, Start};
+
+    /// Another thread may run the driver at any point of a read.
+    #[test]
+    fn a_read_without_a_snapshot_counts_only_if_no_step_overlaps_it() {
+        let (id, store) = (EpochId { namespace: NamespaceId(1), epoch: Epoch(1) }, MemoryStore::new());
+        let config = Config::new(NodeId(1), Boot(1));
+        let (replica, _) =
+            Replica::create(config, id.namespace, id.epoch, Start::Founder, Members::default(), None).unwrap();
+        let window = || Window::new(id, "a".parse().unwrap(), Ok(&replica));
+        let counts =
+            |window: Window, meanwhile: &dyn Fn(&Window)| window.between_steps(|_| meanwhile(&window)).is_some();
+        let (begin, end) =
+            (|window: &Window| window.close(store.snapshot()), |window: &Window| window.open(&replica));
+
+        assert!(counts(window(), &|_| ()));
+        assert!(!counts(window(), &begin));
+        assert!(!counts(window(), &|window| {
+            begin(window);
+            end(window);
+        }));
+        assert!(!counts(window(), &|window| window.freeze(&*store)));
+        assert!(!counts(window(), &|window| window.fail("removed".into())));
+        let writing = window();
+        begin(&writing);
+        assert!(!counts(writing, &end));
     }
 }

@@ -139,6 +139,14 @@ impl RouterState {
             );
             return Err(Error::InvalidRequest { why });
         }
+        let (id, has_freshness) =
+            (EpochId { namespace: record.id, epoch: record.epoch }, freshness::applies(record.mode, request));
+        if record.mode == Mode::Eventual
+            && !has_freshness
+            && let Some(answer) = self.eventual.try_get(id, &request.op, token.as_ref())
+        {
+            return Ok(answer);
+        }
         // A removal removes what this member has seen. That must include the additions that its session knows.
         if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
@@ -154,7 +162,7 @@ impl RouterState {
         // The engine gets a copy, because a switch may require another attempt.
         let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
         let copy = Box::new(DataRequest { namespace, op, tokens, ..*request });
-        let answer = match freshness::applies(record.mode, request) {
+        let answer = match has_freshness {
             true => Box::pin(freshness::read(self, &record, copy, deadline)).await,
             false => self.call_engine(&record, copy, constraint.window(), deadline).await,
         };
@@ -211,7 +219,7 @@ impl RouterState {
     fn has_next_epoch(&self, view: &Arc<View>, record: &NamespaceRecord) -> bool {
         planted_bug!(self, ReadsOfNextEpoch, return false);
         let next = EpochId { namespace: record.id, epoch: Epoch(record.epoch.0 + 1) };
-        record.mode == Mode::Strong && !Arc::ptr_eq(view, &self.view()) && self.eventual.replica(next).is_some()
+        record.mode == Mode::Strong && !self.local_view.is_current(view) && self.eventual.replica(next).is_some()
     }
 
     /// Returns the entry of a namespace. If the view is behind the request, updates it first. If

@@ -28,6 +28,11 @@ impl LocalView {
         self.view.load_full()
     }
 
+    /// Returns whether a view is still the current one.
+    pub(super) fn is_current(&self, view: &Arc<View>) -> bool {
+        Arc::ptr_eq(view, &self.view.load())
+    }
+
     /// Returns a future that completes with the next change of the view.
     pub(super) fn changed(&self) -> Notified<'_> {
         self.changed.notified()

@@ -232,6 +232,10 @@ impl Cluster {
     }
 
     async fn get(&self, at: u32, key: &str) -> Result<Option<Bytes>, Error> {
+        // The router tries this first, too.
+        if let Some(answer) = self.handle(at).try_get(ID, &Op::Get { key: key.to_owned().into() }, None) {
+            return Ok(value(&answer));
+        }
         let answer = self.call(at, Op::Get { key: key.to_owned().into() }, None).await?;
         Ok(value(&answer))
     }
