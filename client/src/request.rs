@@ -252,8 +252,12 @@ impl<'a> RequestRun<'a> {
             }
             let wake = self.next_attempt.map_or(self.give_up, |next| next.min(self.give_up));
             match timeout_at(wake, poll_fn(|cx| self.poll(cx))).await {
+                // The usual end needs no further future.
+                Ok(Event::Replied(from, Ok(response), epoch)) if self.is_final(&response, epoch) => {
+                    return Ok(NodeAnswer { response, from });
+                }
                 Ok(event) => {
-                    if let Some(result) = self.on_event(event).await {
+                    if let Some(result) = Box::pin(self.on_event(event)).await {
                         return result;
                     }
                 }
@@ -540,6 +544,12 @@ impl<'a> RequestRun<'a> {
             }
             Event::Replied(from, Ok(response), _) => Some(Ok(NodeAnswer { response, from })),
         }
+    }
+
+    /// Returns whether an answer to a copy of this epoch has data that ends the request.
+    fn is_final(&self, response: &Response, epoch: Epoch) -> bool {
+        matches!(response, Response::Data(answer) if !self.is_stale(&answer.meta, epoch))
+            && !self.is_fallback(response)
     }
 
     fn is_fallback(&self, response: &Response) -> bool {

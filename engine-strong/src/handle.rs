@@ -242,9 +242,9 @@ impl Changes {
 
 #[derive(Debug)]
 pub(crate) enum Command {
-    Call { id: EpochId, request: DataRequest, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
+    Call { id: EpochId, request: Box<DataRequest>, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
     Propose { id: EpochId, command: Proposal, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
-    Create { spec: GroupSpec, reply: oneshot::Sender<Result<(), GroupError>> },
+    Create { spec: Box<GroupSpec>, reply: oneshot::Sender<Result<(), GroupError>> },
     Remove { id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>> },
     SetMembers { id: EpochId, target: Membership, reply: oneshot::Sender<Result<MembersChange, GroupError>> },
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
@@ -315,7 +315,7 @@ impl Handle {
         // Load the rows here, because all groups wait while the driver reads from the disk.
         prefetch(&self.store, namespace, request.op.keys(), deadline).await;
         let (reply, answer) = oneshot::channel();
-        if self.drivers.of(namespace).send(Command::Call { id, request: *request, deadline, reply }).is_err() {
+        if self.drivers.of(namespace).send(Command::Call { id, request, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });
         }
         // The driver answers every command. If it has ended without an answer, a write may still
@@ -331,7 +331,7 @@ impl Handle {
     /// # Errors
     /// If its rows cannot be written, or this node has a replica of another epoch.
     pub async fn create(&self, spec: GroupSpec) -> Result<(), GroupError> {
-        self.ask(spec.namespace, |reply| Command::Create { spec, reply }).await
+        self.ask(spec.namespace, |reply| Command::Create { spec: spec.into(), reply }).await
     }
 
     /// Removes a replica durably, with its log and its data. Does nothing if there is none.

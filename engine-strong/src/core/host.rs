@@ -640,7 +640,7 @@ impl Host {
     /// Executes a command, except for requests and the end of the node.
     pub(crate) fn command(&mut self, command: Command, now: Instant) {
         match command {
-            Command::Create { spec, reply } => self.create(spec, reply, now),
+            Command::Create { spec, reply } => self.create(*spec, reply, now),
             Command::Remove { id, keep_data, reply } => self.remove(id, keep_data, reply),
             Command::SetMembers { id, target, reply } => {
                 let result = self.administer(id, now, |group, cx| group.set_members(&target, cx));

@@ -257,6 +257,8 @@ pub(crate) struct Reads {
     confirmed: BTreeMap<u64, Vec<Read>>,
     /// Recently lost rounds, less the answered ones.
     losses: u32,
+    /// The number of reads in the last round. The next one begins with room for as many.
+    last_round: usize,
 }
 
 impl Reads {
@@ -266,6 +268,9 @@ impl Reads {
     const MAX_LOSSES: u32 = 5;
 
     pub(crate) fn push(&mut self, read: Read) {
+        if self.waiting.is_empty() {
+            self.waiting.reserve(self.last_round);
+        }
         self.waiting.push(read);
     }
 
@@ -281,6 +286,7 @@ impl Reads {
     /// Begins round `number` with all reads that wait.
     pub(crate) fn begin(&mut self, number: u64, now: Instant) {
         let reads = std::mem::take(&mut self.waiting);
+        self.last_round = reads.len();
         self.rounds.insert(number, Round { begun: now, reads });
     }
 

@@ -175,7 +175,6 @@ struct Shutdown {
 }
 
 /// An input of the driver.
-#[expect(clippy::large_enum_variant, reason = "only one event exists at a time, and most are requests")]
 enum Event {
     Done(Done),
     Frame(NodeId, Bytes),
@@ -301,7 +300,7 @@ impl Driver {
             }
             Command::Call { id, request, deadline, reply } if self.shutdown.is_none() => {
                 match if request.op.is_write() { self.check_write(id, &request.op) } else { Ok(Hlc::ZERO) } {
-                    Ok(stamp) => self.host.call(id, request, stamp, deadline, reply, now),
+                    Ok(stamp) => self.host.call(id, *request, stamp, deadline, reply, now),
                     Err(error) => {
                         let _ = reply.send(Err(error));
                     }

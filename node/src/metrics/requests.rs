@@ -5,7 +5,7 @@
 //! error names only if it fails.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     fmt,
     sync::{
         Arc,
@@ -15,6 +15,7 @@ use std::{
 };
 
 use duet_proto::{Answered, Constraint, Error, NamespaceName, Op, Operation, Query};
+use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::{
     collector::Collector,

@@ -11,6 +11,8 @@
 mod forwarder;
 mod host;
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
@@ -132,10 +134,11 @@ impl<'a> Service<'a> {
         };
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
         let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
-        let running = self.run(operation, route, deadline);
+        // A future in a variable would be copied when it is awaited.
+        let run = || self.run(operation, route, deadline);
         let result = match data.op.watch() {
-            Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, running)).await?,
-            None => running.await,
+            Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
+            None => run().await,
         };
         permit.end(result.as_ref().err());
         result
@@ -243,14 +246,15 @@ impl<'a> Service<'a> {
     }
 
     async fn run_here(self, operation: &Operation, deadline: Deadline) -> Result<Response, Error> {
-        let running = async {
+        // Pinned here, so that the timeout does not copy it.
+        let running = pin!(async {
             match operation {
                 Operation::Data(data, constraint) => {
                     self.node.router().call_with(data, *constraint, deadline.at).await.map(Response::Data)
                 }
                 _ => Box::pin(self.answer(operation, deadline)).await,
             }
-        };
+        });
         timeout_at(deadline.end(operation), running).await.unwrap_or_else(|_| Err(late(operation, deadline)))
     }
 
@@ -271,7 +275,7 @@ impl<'a> Service<'a> {
             return None;
         }
         let counted = self.admit(operation, deadline).ok()?;
-        let answer = timeout(DIRECT_READ, router.call_with(data, Constraint::None, deadline.at)).await;
+        let answer = timeout(DIRECT_READ, pin!(router.call_with(data, Constraint::None, deadline.at))).await;
         if let Ok(result) = answer {
             counted.end(result.as_ref().err());
             if result.as_ref().err().is_none_or(|error| error.class() == Class::Caller) {

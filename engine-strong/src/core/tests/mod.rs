@@ -99,7 +99,7 @@ impl Script {
             base: None,
             counts: false,
         };
-        self.command(id, |reply| Command::Create { spec, reply });
+        self.command(id, |reply| Command::Create { spec: spec.into(), reply });
     }
 
     fn step(&mut self, id: u32, out: &mut String) -> bool {
