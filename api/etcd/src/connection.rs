@@ -37,7 +37,8 @@ use tower::ServiceExt;
 use crate::{
     metrics::{Call, Counts, Method},
     room::{ConnectionRoom, Room},
-    service::unknown,
+    service::{Api, unknown},
+    unary::Unary,
 };
 use duet_front::Caller;
 
@@ -59,6 +60,7 @@ pub(crate) struct Connection(Arc<State>);
 #[derive(Debug)]
 struct State {
     router: Router,
+    api: Api,
     caller: Caller,
     counts: Arc<Counts>,
     large: Arc<Semaphore>,
@@ -69,11 +71,12 @@ struct State {
 }
 
 impl Connection {
-    pub(crate) fn new(router: Router, caller: Caller, counts: Arc<Counts>) -> Connection {
+    pub(crate) fn new(router: Router, api: Api, caller: Caller) -> Connection {
         Connection(Arc::new(State {
             router,
+            counts: api.counts(&caller),
+            api,
             caller,
-            counts,
             large: Arc::new(Semaphore::new(LARGE_REQUESTS)),
             reads: Semaphore::new(READS),
             unknown_streams: Arc::new(Semaphore::new(UNKNOWN_STREAMS)),
@@ -97,24 +100,13 @@ impl Connection {
             state.unread.room().await;
         }
         let mut call = method.map(|method| state.counts.begin(method));
-        request.extensions_mut().insert(state.caller.clone());
-        compress_as_asked(request.headers_mut());
-        // Streams may be long, but consist of short messages.
-        let permit = method.is_some_and(|method| method.is_unary()).then(UploadPermit::default);
-        let room = permit.is_none().then(|| Room::new(&state.streams));
-        if let Some(room) = &room {
-            request.extensions_mut().insert(room.clone());
-        }
-        let uri = request.uri().clone();
-        let upload = |body| Upload {
-            body,
-            size: 0,
-            counts: method.map(|_| state.counts.clone()),
-            large: state.large.clone(),
-            waiting: None,
-            permit: permit.clone(),
+        let (is_unary, uri) = (method.is_some_and(Method::is_unary), request.uri().clone());
+        let first = if is_unary && for_keys { next_part(request.body_mut()).await } else { None };
+        let room = (!is_unary).then(|| Room::new(&state.streams));
+        let mut response = match state.short_message(&request, &first) {
+            Some(message) => Box::pin(state.run_short(message, request)).await.unwrap_or_else(Status::into_http),
+            None => Box::pin(state.route(request, first, method, room.clone())).await,
         };
-        let Ok(mut response) = state.router.clone().oneshot(request.map(|body| Body::new(upload(body)))).await;
         let is_unknown = room.is_some() && !state.caller.is_known() && response.body().size_hint().exact().is_none();
         let place = is_unknown.then(|| state.unknown_streams.clone().try_acquire_owned().ok());
         if let Some(None) = place {
@@ -132,12 +124,61 @@ impl Connection {
         let unread = state.unread.clone();
         let mut answer =
             response.map(|body| Answer { body, first: None, call, unread, room, _place: place.flatten() });
-        if permit.is_some() || answer.body().size_hint().exact().is_some() {
+        if is_unary || answer.body().size_hint().exact().is_some() {
             answer.body_mut().prepare().await;
         }
         drop(read);
         Ok(answer)
     }
+}
+
+impl State {
+    /// Returns the message of a request that can take the short way.
+    fn short_message(&self, request: &Request<Incoming>, first: &Received) -> Option<Unary> {
+        let body = first.as_ref()?.as_ref().ok()?.data_ref().filter(|body| body.len() <= LARGE)?;
+        Unary::decode(request.uri().path(), request.headers(), body).inspect(|_| self.counts.received(body.len()))
+    }
+
+    async fn run_short(&self, message: Unary, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
+        // As on the libraries' way, a call runs only after its request has ended.
+        while let Some(part) = next_part(request.body_mut()).await {
+            part.map_err(|error| Status::from_error(error.into()))?;
+        }
+        let headers = request.into_parts().0.headers;
+        message.answer(&self.api, &self.caller, headers).await
+    }
+
+    /// Passes a request to its service. `first` was read from its body already.
+    async fn route(
+        &self,
+        mut request: Request<Incoming>,
+        first: Received,
+        method: Option<&Method>,
+        room: Option<Room>,
+    ) -> Response<Body> {
+        request.extensions_mut().insert(self.caller.clone());
+        compress_as_asked(request.headers_mut());
+        // Streams may be long, but consist of short messages.
+        let permit = room.is_none().then(UploadPermit::default);
+        if let Some(room) = room {
+            request.extensions_mut().insert(room);
+        }
+        let upload = |body| Upload {
+            body,
+            first,
+            size: 0,
+            counts: method.map(|_| self.counts.clone()),
+            large: self.large.clone(),
+            waiting: None,
+            permit: permit.clone(),
+        };
+        let Ok(response) = self.router.clone().oneshot(request.map(|body| Body::new(upload(body)))).await;
+        response
+    }
+}
+
+async fn next_part(body: &mut Incoming) -> Received {
+    poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await
 }
 
 fn too_many_streams(path: &str) -> Response<Body> {
@@ -172,9 +213,15 @@ fn explain(status: &Status, path: &str) -> Option<Status> {
 type UploadPermit = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
 type Waiting = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
+/// A part of a request's body.
+type Received = Option<Result<Frame<Bytes>, hyper::Error>>;
+
 /// The body of a request. If it is large, the rest waits for a turn.
 struct Upload {
     body: Incoming,
+    /// A part that was read ahead.
+    first: Received,
+
     size: usize,
     /// `None` for requests that are not gRPC.
     counts: Option<Arc<Counts>>,
@@ -202,12 +249,12 @@ impl hyper::body::Body for Upload {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Received> {
         ready!(self.poll_turn(context));
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let frame = match self.first.take() {
+            None => ready!(Pin::new(&mut self.body).poll_frame(context)),
+            first => first,
+        };
         if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             self.size += data.len();
             if let Some(counts) = &self.counts {
@@ -218,11 +265,11 @@ impl hyper::body::Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.first.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        if self.first.is_some() { SizeHint::default() } else { self.body.size_hint() }
     }
 }
 

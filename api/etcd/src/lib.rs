@@ -55,6 +55,7 @@ mod service;
 mod snapshot;
 mod spread;
 mod txn;
+mod unary;
 mod wait_queue;
 mod watch;
 pub mod wire;

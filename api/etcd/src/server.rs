@@ -119,8 +119,7 @@ impl Protocol for EtcdProtocol {
         mut stop: watch::Receiver<bool>,
     ) {
         let Ok(Some(received)) = timeout(HEADER, first_bytes(&mut stream)).await else { return };
-        let counts = self.api.counts(&caller);
-        let connection = Connection::new(self.router.clone(), caller, counts);
+        let connection = Connection::new(self.router.clone(), self.api.clone(), caller);
         let service = service_fn(|request| connection.clone().answer(request));
         let starter = Starter::default();
         let mut builder = Builder::new(starter.clone());
@@ -128,6 +127,8 @@ impl Protocol for EtcdProtocol {
         builder
             .http2()
             .timer(TokioTimer::new())
+            // etcd's answers have none either.
+            .auto_date_header(false)
             .max_concurrent_streams(STREAMS)
             .initial_stream_window_size(WINDOWS[0])
             .initial_connection_window_size(WINDOWS[1])

@@ -122,8 +122,17 @@ impl Api {
     }
 
     async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<EtcdNamespace, Status> {
+        self.space_of_call(metadata, caller(extensions)?).await
+    }
+
+    /// Returns the namespace of a gRPC call.
+    pub(crate) async fn space_of_call(
+        &self,
+        metadata: &MetadataMap,
+        caller: &Caller,
+    ) -> Result<EtcdNamespace, Status> {
         let token = ["token", "authorization"].iter().find_map(|name| metadata.get(*name)?.to_str().ok());
-        let space = self.space(token, caller(extensions)?).await?;
+        let space = self.space(token, caller).await?;
         if requires_leader(metadata) && !space.in_contact() {
             return Err(error::no_leader());
         }
