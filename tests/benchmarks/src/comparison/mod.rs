@@ -32,7 +32,7 @@ use tokio::time::sleep;
 pub(crate) use api::{Connection, Objects, Watched};
 pub(crate) use clusters::Nodes;
 pub(crate) use etcd::Etcd;
-pub(crate) use figures::{Bound, Figure, Of, thousands};
+pub(crate) use figures::{Bound, Figure, Of, median, thousands};
 pub(crate) use http::Http;
 pub(crate) use idle::idle;
 pub(crate) use kubernetes::ApiServer;
@@ -145,13 +145,27 @@ impl System {
         System { processes, ..self }
     }
 
+    /// Returns the processor time of the system so far, in seconds.
+    fn processor_time(&self) -> Result<f64> {
+        self.processes.iter().map(|process| shares::processor_time(format!("/proc/{process}").as_ref())).sum()
+    }
+
+    /// Waits until the compactions of earlier loads have ended, or ten seconds have passed.
+    async fn rest(&self) -> Result<()> {
+        for _ in 0..20 {
+            let before = self.processor_time()?;
+            sleep(SETTLE).await;
+            if self.processor_time()? - before < SETTLE.as_secs_f64() / 20.0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     async fn measure(&self, load: &Load) -> Result<Sample> {
         let used_after = async |time| {
             sleep(time).await;
-            self.processes
-                .iter()
-                .map(|process| shares::processor_time(format!("/proc/{process}").as_ref()))
-                .sum::<Result<f64>>()
+            self.processor_time()
         };
         let (report, before, after) = tokio::try_join!(
             (self.run)(load.clone()),
@@ -216,6 +230,7 @@ impl Samples {
     /// Does the same, but loads all systems of a case at the same time.
     pub(crate) async fn take_together(&mut self, rounds: u32, cases: &[Case]) -> Result<()> {
         for case in cases {
+            try_join_all(case.sides.iter().map(|(system, _)| system.rest())).await?;
             for round in 1..=rounds {
                 let samples = try_join_all(case.sides.iter().map(|(system, load)| system.measure(load))).await?;
                 case.sides

@@ -12,6 +12,7 @@ use tokio::{
 };
 
 use super::{NAMESPACE, WATCH, all, key, open, processor_time, value};
+use crate::comparison::median;
 
 /// The numbers of watchers. Each watches a prefix of its own.
 const WATCHERS: [usize; 3] = [1, 100, 10_000];
@@ -120,7 +121,7 @@ pub(super) async fn history() -> Result<String> {
     }
     drop::<Cluster>(cluster);
     ratios.sort_by(f64::total_cmp);
-    Ok(format!("{:.2} × (of {ROUNDS}: {ratios:.2?})", ratios[ROUNDS / 2]))
+    Ok(format!("{:.2} × (of {ROUNDS}: {ratios:.2?})", median(&ratios).unwrap_or_default()))
 }
 
 async fn with_history(client: &Client) -> Result<Namespace> {
