@@ -9,7 +9,9 @@ use anyhow::Result;
 use duet_bench::Workload::{Get, Put};
 use duet_client::NewNamespace;
 
-use crate::comparison::{Bound, Case, Connection, Counters, Figure, Nodes, Of, Options, Samples, System};
+use crate::comparison::{
+    Bound, Case, Connection, Counters, Figure, LargeSet, Nodes, Of, Options, Samples, SmallSets, System,
+};
 
 const THIS: &str = "this";
 const OTHER: &str = "other";
@@ -24,7 +26,9 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
         let etcd = Connection::open_all(&nodes.urls(), 8).await?;
         let strong = nodes.namespace("strong", NewNamespace::strong()).await?;
         let eventual = nodes.namespace("eventual", NewNamespace::eventual()).await?;
-        let counters = nodes.namespace("typed", NewNamespace::eventual()).await?.into_iter().map(Counters).collect();
+        let typed = nodes.namespace("typed", NewNamespace::eventual()).await?;
+        let counters = typed.iter().cloned().map(Counters).collect();
+        let small_sets = typed.iter().cloned().map(SmallSets).collect();
         let loads = [
             ("strong put, 256 clients", System::new(side, strong.clone()), Put, 256),
             ("linearizable get, 256 clients", System::new(side, strong.clone()), Get, 256),
@@ -34,6 +38,8 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
             ("eventual put, 256 clients", System::new(side, eventual.clone()), Put, 256),
             ("eventual get, 256 clients", System::new(side, eventual), Get, 256),
             ("addition to counters, 256 clients", System::new(side, counters), Put, 256),
+            ("addition to small sets, 256 clients", System::new(side, small_sets), Put, 256),
+            ("addition to a large set, 256 clients", System::new(side, LargeSet::through(typed)), Put, 256),
         ];
         for (name, system, workload, clients) in loads.into_iter().filter(|(name, ..)| options.wants(name)) {
             let (system, load) = (system.of_processes(nodes.processes()?), options.load(workload, clients));

@@ -39,7 +39,7 @@ pub(crate) use kubernetes::ApiServer;
 pub(crate) use redis::Redis;
 pub(crate) use shares::shares;
 pub(crate) use sites::{Distance, Sites};
-pub(crate) use typed::{Counters, LargeSet};
+pub(crate) use typed::{Counters, LargeSet, SmallSets};
 
 use duet_bench::{Load, Report, Target};
 

@@ -1,4 +1,4 @@
-//! Counters and a set as targets: each put of a load becomes an addition.
+//! Counters and sets as targets: each put of a load becomes an addition.
 
 use std::sync::{
     Arc,
@@ -18,6 +18,20 @@ pub(crate) struct Counters<T>(pub T);
 impl<T: Target> Target for Counters<T> {
     async fn put(&self, key: Bytes, _: Bytes) -> Result<(), Failure> {
         self.0.count([b"counter/", &key[..]].concat().into()).await
+    }
+
+    async fn get(&self, _: Bytes) -> Result<bool, Failure> {
+        Err(Failure::unsupported())
+    }
+}
+
+/// A set for each key of a load. Each put adds the same member again, so the sets do not grow.
+#[derive(Clone)]
+pub(crate) struct SmallSets<T>(pub T);
+
+impl<T: Target> Target for SmallSets<T> {
+    async fn put(&self, key: Bytes, _: Bytes) -> Result<(), Failure> {
+        self.0.add_members([b"set/", &key[..]].concat().into(), vec!["member".into()]).await
     }
 
     async fn get(&self, _: Bytes) -> Result<bool, Failure> {
