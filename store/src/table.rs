@@ -21,7 +21,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Hlc, KeyRange, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
+use duet_proto::{Hlc, KeyRange, Kind, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 use parking_lot::Mutex;
 
 use self::{gaps::Gaps, key_lists::KeyLists, size::Size};
@@ -159,8 +159,14 @@ impl Table {
             return Ok(true);
         }
         let is_gap = crate::records(view, self.namespace, range, self.changes(range))?.next().is_none();
-        range.end.iter().filter(|_| is_gap).for_each(|end| self.gaps.lock().add(&range.start, end));
+        if is_gap {
+            self.note_gap(range);
+        }
         Ok(is_gap)
+    }
+
+    fn note_gap(&self, range: &KeyRange) {
+        range.end.iter().for_each(|end| self.gaps.lock().add(&range.start, end));
     }
 
     fn is_known_gap(&self, range: &KeyRange) -> bool {
@@ -191,25 +197,27 @@ impl Table {
 
     fn find_keys(&self, view: &dyn View, prefix: &Bytes) -> Result<Option<Vec<Bytes>>, StoreError> {
         if row::is_life(prefix) {
-            // For a new value, this one seek also answers the questions for its element and for other types.
-            if self.is_gap(view, &row::rows_of(&KeyRange::key(row::owner(prefix).into_owned())))? {
-                return Ok(Some(Vec::new()));
-            }
             return match self.get(view, prefix) {
                 Ok(None) => Ok(Some(Vec::new())),
                 Ok(Some(_)) | Err(ReadError::Record(_)) => Ok(Some(vec![prefix.clone()])),
                 Err(ReadError::Store(error)) => Err(error),
             };
         }
-        let (range, most) = (KeyRange::prefix(prefix.clone()), key_lists::KEYS.get());
-        if self.is_known_gap(&range) {
-            return Ok(Some(Vec::new()));
+        let (mut range, most) = (KeyRange::prefix(prefix.clone()), key_lists::KEYS.get());
+        // A new counter also asks whether its key has another type. Those rows follow, so one seek answers both.
+        if let Some(counter) = row::element_of(prefix).filter(|element| element.kind == Kind::Counter) {
+            range.end = row::rows_of_kinds(&counter.key, Kind::Counter, Kind::Set).end;
         }
-        let found = crate::records(view, self.namespace, &range, self.changes(&range))?.take(most + 1);
-        let keys = found.map(|found| Ok(found?.0)).collect::<Result<Vec<_>, StoreError>>()?;
+        let mut found = crate::records(view, self.namespace, &range, self.changes(&range))?.peekable();
+        if found.peek().is_none() {
+            self.note_gap(&range);
+        }
+        let found = found.take_while(|found| found.as_ref().map_or(true, |(key, _)| key.starts_with(prefix)));
+        let keys = found.take(most + 1).map(|found| Ok(found?.0)).collect::<Result<Vec<_>, StoreError>>()?;
         let fits = keys.len() <= most && keys.iter().all(|key| key_lists::prefix_of(key) == Some(prefix));
         Ok(fits.then_some(keys))
     }
+
     /// Returns whether a key has an unwritten change.
     #[must_use]
     pub fn has_changed(&self, key: &[u8]) -> bool {

@@ -1,12 +1,12 @@
 //! The table beside a map of records.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use duet_proto::{Attributes, Body, Element, Expiry, Hlc, Kind, NodeId, portion::Shrunk};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Store, memory::MemoryStore};
+use crate::{Scan, Store, memory::MemoryStore};
 
 const NS: NamespaceId = NamespaceId(7);
 
@@ -44,6 +44,12 @@ struct Pair {
 }
 
 impl Pair {
+    fn new() -> Pair {
+        let store = MemoryStore::new();
+        let table = Table::open(&*store, NS, &Summary::EMPTY).unwrap();
+        Pair { store, table, summary: Summary::EMPTY, map: BTreeMap::new() }
+    }
+
     fn run(&mut self, step: Step, stamp: Stamp) {
         match step {
             Step::Replace(key, body) => self.replace(vec![key].into(), body.map(|body| Record { stamp, body })),
@@ -91,17 +97,51 @@ impl Pair {
     }
 }
 
+/// A store without a cache that counts its seeks.
+struct Seeks(Arc<MemoryStore>, Cell<u32>);
+
+impl View for Seeks {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(family, key)
+    }
+
+    fn scan(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
+        self.1.set(self.1.get() + 1);
+        self.0.scan(family, from, to)
+    }
+
+    fn scan_reverse(&self, _: Family, _: &[u8], _: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
+        unreachable!("lists are read forwards")
+    }
+}
+
+#[test]
+fn an_uncached_counter_needs_one_seek_and_a_ttl_none() {
+    let counter = Element { key: "a".into(), kind: Kind::Counter, name: Bytes::new() };
+    for exists in [false, true] {
+        let mut pair = Pair::new();
+        let sum = row::part_key(&counter, row::Part { writer: row::Writer::default(), slot: row::Slot::Sum });
+        pair.replace(sum, exists.then(|| Record::tombstone(Stamp::default())));
+        pair.run(Step::Write, Stamp::default());
+        let (table, seeks) = (pair.table, Seeks(pair.store, Cell::new(0)));
+        table.keys_of(&seeks, &row::life_key(&counter.key)).unwrap();
+        assert_eq!(seeks.1.get(), 0);
+        table.keys_of(&seeks, &row::element_prefix(&counter)).unwrap();
+        assert!(exists || table.is_gap(&seeks, &row::rows_of_kinds(&counter.key, Kind::Map, Kind::Set)).unwrap());
+        assert_eq!(seeks.1.get(), 1);
+    }
+}
+
 proptest! {
     #[test]
     fn cached_lists_of_keys_follow_the_records(
         seed in any::<u64>(),
         steps in prop::collection::vec((0u8..4, 0u32..4, 0u8..7), 0..120),
     ) {
-        let (_shrunk, store) = (Shrunk::by(seed), MemoryStore::new());
-        let table = Table::open(&*store, NS, &Summary::EMPTY).unwrap();
-        let mut pair = Pair { store, table, summary: Summary::EMPTY, map: BTreeMap::new() };
+        let (_shrunk, mut pair) = (Shrunk::by(seed), Pair::new());
         for (name, node, deed) in steps {
-            let element = Element { key: vec![name].into(), kind: Kind::Counter, name: Bytes::new() };
+            let kind = Kind::ALL[usize::from(name % 2)];
+            let element = Element { key: vec![name / 2].into(), kind, name: Bytes::new() };
             let writer = row::Writer { node: NodeId(node), ..row::Writer::default() };
             let (prefix, key) = match node {
                 0 => (row::life_key(&element.key), row::life_key(&element.key)),
@@ -116,6 +156,8 @@ proptest! {
                     let expected = (all.len() <= key_lists::KEYS.get()).then_some(all);
                     prop_assert_eq!(&pair.table.keys_of(&*pair.store, &prefix).unwrap(), &expected);
                     prop_assert_eq!(pair.table.key_lists.get(&prefix), Some(expected), "the next call needs no seek");
+                    let maps = row::rows_of_kinds(&element.key, Kind::Map, Kind::Set);
+                    prop_assert!(!pair.table.is_known_gap(&maps) || !pair.map.keys().any(|key| maps.contains(key)));
                 }
             }
         }
@@ -123,9 +165,7 @@ proptest! {
 
     #[test]
     fn lists_and_size_follow_the_records(steps in prop::collection::vec((step(), any::<u64>()), 0..80)) {
-        let store = MemoryStore::new();
-        let table = Table::open(&*store, NS, &Summary::EMPTY).unwrap();
-        let mut pair = Pair { store, table, summary: Summary::EMPTY, map: BTreeMap::new() };
+        let mut pair = Pair::new();
         for (step, time) in steps {
             pair.run(step, Stamp { hlc: Hlc(time), ..Stamp::default() });
             let tombstones = pair.table.tombstones(&*pair.store, Stamp::default(), 2).unwrap();

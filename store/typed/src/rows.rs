@@ -59,6 +59,7 @@ pub trait Rows {
     fn keys_of(&self, _prefix: &Bytes) -> Result<Option<Vec<Bytes>>, Fault> {
         Ok(None)
     }
+
     /// Returns the keys in a range that the current transaction has written.
     fn written(&self, _range: &KeyRange) -> Vec<Bytes> {
         Vec::new()
@@ -131,6 +132,7 @@ impl Rows for Stored<'_> {
         let table = self.table.filter(|_| first_own.is_none_or(|(key, _)| !key.starts_with(prefix)));
         Ok(table.map_or(Ok(None), |table| table.keys_of(self.view, prefix))?)
     }
+
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {
         self.own(range).filter(|(_, record)| record.is_some()).map(|(key, _)| key.clone()).collect()
     }
