@@ -30,6 +30,7 @@ mod port;
 mod programs;
 mod stop;
 mod switch;
+mod tools;
 mod wait;
 
 use std::time::Duration;
@@ -45,9 +46,10 @@ pub use leader::{converged, leader};
 pub use ledger::{Ledger, Tally, Writers, retry_until_answered};
 pub use link::Link;
 pub use port::Port;
-pub use programs::{binary, go_program, installed, libraries, node_script, root, test_binary, tools};
+pub use programs::{binary, root, test_binary};
 pub use stop::unless_stopped;
 pub use switch::{SwitchInProgress, agreed};
+pub use tools::{go_program, installed, libraries, node_script, tools};
 pub use wait::{until, until_some};
 
 /// The time after which a test gives up waiting for an event.

@@ -1,9 +1,8 @@
-//! The programs that tests start: Duet's own, installed ones, and those in other languages.
+//! Duet's own programs, which tests start.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -39,82 +38,4 @@ pub fn test_binary(name: &str) -> Result<PathBuf> {
 fn built(path: PathBuf) -> Result<PathBuf> {
     ensure!(path.exists(), "{} does not exist: run make test-programs", path.display());
     Ok(path)
-}
-
-/// Finds a program among the [`tools`] or in the folders of `PATH`.
-///
-/// # Errors
-/// If it is not installed.
-pub fn installed(name: &str) -> Result<PathBuf> {
-    let folders = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
-    let found = folders.into_iter().chain([tools()?.join(name).join("bin")]).map(|folder| folder.join(name));
-    found
-        .into_iter()
-        .find(|path| path.is_file())
-        .with_context(|| format!("{name} is not installed: run sh tools/deps all"))
-}
-
-/// Returns the folder in which the tools and libraries of tests are cached.
-///
-/// # Errors
-/// If there is no home directory.
-pub fn tools() -> Result<PathBuf> {
-    let cache = env::var_os("XDG_CACHE_HOME").filter(|folder| !folder.is_empty()).map(PathBuf::from);
-    let cache = cache.or_else(|| Some(env::home_dir()?.join(".cache"))).context("no home directory")?;
-    Ok(cache.join("duet/tools"))
-}
-
-/// Compiles a program that `tools/go-programs` lists, unless it is up to date. Returns its path.
-///
-/// # Errors
-/// If Go is not installed, or the program does not compile.
-pub fn go_program(name: &str) -> Result<PathBuf> {
-    succeed(Command::new("sh").arg(root().join("tools/go-programs")).arg(name))?;
-    Ok(tools()?.join("bin").join(name))
-}
-
-/// Installs the libraries that the file `list` in `source` names, unless they are in the cache. Returns their folder.
-/// `install` gets `source` and this folder.
-///
-/// # Errors
-/// If they cannot be installed.
-pub fn libraries(source: &Path, list: &str, install: fn(&Path, &Path) -> Command) -> Result<PathBuf> {
-    let target = tools()?.join("libraries").join(source.file_name().context("a folder without a name")?);
-    fs::create_dir_all(&target)?;
-    // Another test may be installing them.
-    let lock = fs::File::create(target.with_extension("lock"))?;
-    lock.lock()?;
-    let (wanted, installed) = (fs::read(source.join(list))?, target.join(".installed"));
-    if !fs::read(&installed).is_ok_and(|found| found == wanted) {
-        succeed(&mut install(source, &target))?;
-        fs::write(installed, wanted)?;
-    }
-    Ok(target)
-}
-
-/// Returns the command for a script of Node.js, with the libraries of the `package-lock.json` beside it.
-///
-/// # Errors
-/// As [`libraries`].
-pub fn node_script(script: &Path) -> Result<Command> {
-    let source = script.parent().context("a script without a folder")?;
-    let folder = libraries(source, "package-lock.json", |source, target| {
-        let mut command = Command::new("sh");
-        command.args(["-c", "cp package.json package-lock.json \"$0\" && cd \"$0\" && npm ci --ignore-scripts"]);
-        command.arg(target).current_dir(source);
-        command
-    })?;
-    let mut command = Command::new("node");
-    command.env("NODE_PATH", folder.join("node_modules")).arg(script);
-    Ok(command)
-}
-
-fn succeed(command: &mut Command) -> Result<()> {
-    let output = command.output().with_context(|| format!("starting {command:?}"))?;
-    ensure!(
-        output.status.success(),
-        "{command:?}: {}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
-    Ok(())
 }
