@@ -1,7 +1,7 @@
 //! The programs of others that tests start, and the libraries of tests in other languages.
 
 use std::{
-    env, fs,
+    env, fs, iter,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -15,12 +15,12 @@ use crate::root;
 /// # Errors
 /// If it is not installed.
 pub fn installed(name: &str) -> Result<PathBuf> {
-    let folders = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
-    let found = folders.into_iter().chain([tools()?.join(name).join("bin")]).map(|folder| folder.join(name));
-    found
-        .into_iter()
-        .find(|path| path.is_file())
-        .with_context(|| format!("{name} is not installed: run sh tools/deps all"))
+    let folders: Vec<_> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    iter::once(tools()?.join("bin"))
+        .chain(folders)
+        .map(|folder| folder.join(name))
+        .find(|program| program.is_file())
+        .with_context(|| format!("{name} is missing: run sh tools/deps all"))
 }
 
 /// Returns the folder in which the tools and libraries of tests are cached.
@@ -39,7 +39,7 @@ pub fn tools() -> Result<PathBuf> {
 /// If Go is not installed, or the program does not compile.
 pub fn go_program(name: &str) -> Result<PathBuf> {
     succeed(Command::new("sh").arg(root().join("tools/go-programs")).arg(name))?;
-    Ok(tools()?.join("bin").join(name))
+    Ok(tools()?.join("go/bin").join(name))
 }
 
 /// Installs the libraries that the file `list` in `source` names, unless they are in the cache. Returns their folder.
@@ -69,8 +69,9 @@ pub fn node_script(script: &Path) -> Result<Command> {
     let source = script.parent().context("a script without a folder")?;
     let folder = libraries(source, "package-lock.json", |source, target| {
         let mut command = Command::new("sh");
-        command.args(["-c", "cp package.json package-lock.json \"$0\" && cd \"$0\" && npm ci --ignore-scripts"]);
-        command.arg(target).current_dir(source);
+        let script = "cp package.json package-lock.json \"$0\" && cd \"$0\" && \"$1\" npm ci --ignore-scripts";
+        command.args(["-c", script]);
+        command.arg(target).arg(root().join("tools/cached")).current_dir(source);
         command
     })?;
     let mut command = Command::new("node");

@@ -10,26 +10,31 @@ use anyhow::{Context, Result, bail, ensure};
 use duet_processes::{Cluster, Layout, Port, binary, contest, installed, node_script, root};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn each_task_works_with_the_mouse() -> Result<()> {
     browse(Cluster::start(Layout::local(3))?, "tasks.js", "mouse")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn each_task_works_with_the_keyboard_alone() -> Result<()> {
     browse(Cluster::start(Layout::local(3))?, "tasks.js", "keyboard")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn typed_values_folders_and_files_work_in_a_strong_namespace() -> Result<()> {
     browse(Cluster::start(Layout::local(3))?, "data.js", "strong")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn typed_values_folders_and_files_work_in_an_eventual_namespace() -> Result<()> {
     browse(Cluster::start(Layout::local(3))?, "data.js", "eventual")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn an_administrator_manages_the_cluster_with_the_keyboard() -> Result<()> {
     let mut layout = Layout::local(3);
     for (host, zone) in layout.hosts.iter_mut().zip(["paris", "paris", "lyon"]) {
@@ -39,11 +44,13 @@ fn an_administrator_manages_the_cluster_with_the_keyboard() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_console_of_a_node_has_the_rights_of_its_user() -> Result<()> {
     browse_node("users.js")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_team_sees_and_changes_only_its_own_part() -> Result<()> {
     browse_node("team.js")
 }

@@ -33,6 +33,7 @@ const NODES: usize = 3;
 type Results = BTreeMap<String, String>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs other programs"]
 async fn duet_passes_what_etcd_passes() -> Result<()> {
     let programs = PROGRAMS.into_iter().map(go_program).collect::<Result<Vec<_>>>()?;
     let folder = tools()?.join("kubernetes");

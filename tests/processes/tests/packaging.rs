@@ -1,11 +1,15 @@
 //! The packages: the script that finds build dependencies, the unit, its user and its folder.
 
 use std::{
-    fs,
+    fs::{self, File},
+    io::Write,
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},
     path::PathBuf,
     process::{Command, Output},
 };
+
+use duet_processes::installed;
+use nix::pty::openpty;
 
 fn packaging(file: &str) -> PathBuf {
     repository("packaging").join(file)
@@ -29,10 +33,17 @@ impl Machine {
         machine
     }
 
+    /// Lets a child process write a script. If this process wrote it, a child of another test could inherit the open
+    /// file, and starting the script would fail with `ETXTBSY`.
     fn script(&self, name: &str, body: &str) {
-        let path = self.0.path().join(name);
-        fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        let mut write = Command::new("/bin/sh");
+        write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#]);
+        assert!(write.arg(self.0.path().join(name)).arg(body).status().unwrap().success());
+    }
+
+    /// Adds a `sudo` that needs no password, and records its use.
+    fn sudo(&self) {
+        self.script("sudo", &format!("echo sudo >> {}\n\"$@\"", self.0.path().join("asked").display()));
     }
 
     /// An `apt-get` that records its arguments, then runs `body`.
@@ -40,14 +51,26 @@ impl Machine {
         self.script("apt-get", &format!("echo $1 >> {}\n{body}", self.0.path().join("asked").display()));
     }
 
+    fn command(&self, script: &str) -> Command {
+        let mut command = Command::new("/bin/sh");
+        command.arg(repository(script)).env_clear();
+        command.env("PATH", self.0.path()).env("HOME", self.0.path()).env("DUET_LLVM", self.0.path().join("llvm"));
+        command
+    }
+
     fn deps(&self) -> Output {
-        Command::new("/bin/sh")
-            .arg(repository("tools/deps"))
-            .env_clear()
-            .env("PATH", self.0.path())
-            .env("DUET_LLVM", self.0.path().join("llvm"))
-            .output()
-            .unwrap()
+        self.command("tools/deps").output().unwrap()
+    }
+
+    /// Runs `tools/deps` on a terminal, and types an answer. Returns whether the script succeeds.
+    fn deps_on_a_terminal(&self, answer: &str) -> bool {
+        let terminal = openpty(None, None).unwrap();
+        let mut keyboard = File::from(terminal.master);
+        writeln!(keyboard, "{answer}").unwrap();
+
+        let mut deps = self.command("tools/deps");
+        deps.stdin(terminal.slave.try_clone().unwrap()).stderr(terminal.slave);
+        deps.status().unwrap().success()
     }
 
     fn asked(&self) -> String {
@@ -75,11 +98,60 @@ fn without_root_what_is_missing_is_named() {
     fs::create_dir(machine.0.path().join("llvm")).unwrap();
     fs::write(machine.0.path().join("llvm/libclang-cpp.so.14"), "").unwrap();
     machine.apt("exit 9");
+    machine.sudo();
     let output = machine.deps();
     assert_eq!(output.status.code(), Some(1));
     let expected = "run as root: apt-get install -y g++ libclang-dev protobuf-compiler";
     assert!(stderr(&output).contains(expected), "{}", stderr(&output));
     assert_eq!(machine.asked(), "");
+}
+
+#[test]
+fn sudo_needs_consent() {
+    let machine = Machine::with(&["cc", "c++", "make"], 1000);
+    machine.apt("exit 0");
+    machine.sudo();
+
+    assert!(!machine.deps_on_a_terminal(""));
+    assert!(!machine.deps_on_a_terminal("n"));
+    assert_eq!(machine.asked(), "");
+
+    assert!(machine.deps_on_a_terminal("y"));
+    assert_eq!(machine.asked(), "sudo\ninstall\n");
+}
+
+#[test]
+fn even_root_installs_no_program_for_tests() {
+    let machine = Machine::with(&["cc", "c++", "make", "protoc"], 0);
+    machine.apt("exit 0");
+    for group in ["check", "all", "drill"] {
+        let output = machine.command("tools/deps").env("LIBCLANG_PATH", "/").arg(group).output().unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        assert!(stderr(&output).contains("install these programs"), "{}", stderr(&output));
+    }
+    assert_eq!(machine.asked(), "");
+}
+
+#[test]
+fn a_test_tool_is_only_downloaded_and_only_once() {
+    let machine = Machine::with(&["flock", "find", "xargs", "promtool"], 0);
+    let path = format!("{}:{}", machine.0.path().display(), std::env::var("PATH").unwrap());
+    let unpack = || machine.command("tools/test-tools").env("PATH", &path).arg("prometheus").output().unwrap();
+
+    // The first download fails.
+    machine.apt("echo no network; exit 1");
+    assert!(stderr(&unpack()).contains("no network"));
+
+    // The next run tries again. This `apt-get` refuses to install.
+    machine.apt("case $* in *update | *--download-only*) ;; *) exit 1 ;; esac");
+    let output = unpack();
+    assert!(output.status.success(), "{}", stderr(&output));
+    assert!(Command::new(machine.0.path().join(".cache/duet/tools/bin/promtool")).status().unwrap().success());
+
+    // A further run has nothing to do.
+    machine.apt("exit 1");
+    let output = unpack();
+    assert!(output.status.success() && output.stderr.is_empty(), "{}", stderr(&output));
 }
 
 #[test]
@@ -104,8 +176,9 @@ fn without_apt_the_names_are_given() {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_unit_is_hardened() {
-    let mut analyze = Command::new("systemd-analyze");
+    let mut analyze = Command::new(installed("systemd-analyze").unwrap());
     let output = analyze.args(["security", "--offline=true"]).arg(packaging("duetd.service")).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let (_, score) = text.split_once("Overall exposure level for duetd.service: ").expect(&text);
@@ -147,6 +220,7 @@ fn root() -> tempfile::TempDir {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn systemd_understands_the_unit() {
     let root = root();
     let units = root.path().join("usr/lib/systemd/system");
@@ -158,17 +232,18 @@ fn systemd_understands_the_unit() {
     for unit in own {
         fs::copy(packaging(unit), units.join(unit)).unwrap();
     }
-    let mut analyze = Command::new("systemd-analyze");
+    let mut analyze = Command::new(installed("systemd-analyze").unwrap());
     analyze.args(["verify", "--man=no", "--recursive-errors=no", "--root"]).arg(root.path()).args(own);
     let output = analyze.output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{}", stderr(&output));
 }
 
 #[test]
+#[ignore = "make test-all: needs root"]
 fn the_user_reads_the_key_and_nobody_else_does() {
     let root = root();
     for (name, file) in [("systemd-sysusers", "duet.sysusers"), ("systemd-tmpfiles", "duet.tmpfiles")] {
-        let mut command = Command::new(name);
+        let mut command = Command::new(installed(name).unwrap());
         command.arg("--root").arg(root.path());
         if name == "systemd-tmpfiles" {
             command.arg("--create");
@@ -186,9 +261,13 @@ fn the_user_reads_the_key_and_nobody_else_does() {
 #[test]
 fn the_scripts_are_sound() {
     for script in [
+        "tools/advisories",
+        "tools/cached",
         "tools/deps",
         "tools/go-programs",
+        "tools/languages",
         "tools/profile/train",
+        "tools/test-tools",
         "tests/containers/install-test",
         "packaging/debian/postinst",
         "packaging/debian/postrm",

@@ -1,14 +1,15 @@
 //! The archive, the image and the manifests, made by the scripts of `packaging` from the programs under test.
 
-use std::{fs, process::Command};
+use std::{env, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Link, binary, installed, root};
+use duet_processes::{Link, binary, root, tools};
 
-/// Debian's packages of libraries belong to this Python.
-const PYTHON: &str = "/usr/bin/python3 -B";
+/// Python with the libraries of `tools/test-tools.txt`.
+const PYTHON: &str = "debian-python3 -B";
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_archive_installs_and_uninstalls_itself() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let sh = |script: &str| sh(&format!("cd '{}' && {script}", folder.path().display()));
@@ -29,6 +30,7 @@ fn the_archive_installs_and_uninstalls_itself() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs root"]
 fn the_pods_of_the_manifests_survive_new_addresses() -> Result<()> {
     let link = Link::make(7)?;
     let hosts = link.layout().hosts.into_iter();
@@ -37,14 +39,14 @@ fn the_pods_of_the_manifests_survive_new_addresses() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs root"]
 fn the_pods_keep_their_majority_with_the_controllers_of_kubernetes() -> Result<()> {
-    let [server, kubectl] = [installed("kube-apiserver")?, installed("kubectl")?].map(|path| path.with_file_name(""));
-    let path = format!("PATH=\"$PROGRAMS:{}:{}:$PATH\"", server.display(), kubectl.display());
     let isolated = "unshare --net --pid --fork --kill-child";
-    sh(&format!("{path} {isolated} {PYTHON} tests/containers/controllers.py")).map(drop)
+    sh(&format!("PATH=\"$PROGRAMS:$PATH\" {isolated} {PYTHON} tests/containers/controllers.py")).map(drop)
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_plain_manifests_are_those_of_the_chart() -> Result<()> {
     sh("\"$HELM\" lint --strict --kube-version 1.31.0 packaging/kubernetes/chart")?;
     let plain = fs::read_to_string(root().join("packaging/kubernetes/duet.yaml"))?;
@@ -53,8 +55,9 @@ fn the_plain_manifests_are_those_of_the_chart() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_manifests_fit_the_schemas_of_kubernetes() -> Result<()> {
-    let go = "go -C tests/etcd/kubernetes";
+    let go = "tools/cached go -C tests/etcd/kubernetes";
     sh(&format!("{go} mod download k8s.io/kubernetes"))?;
     let sources = sh(&format!("{go} list -m -f '{{{{.Dir}}}}' k8s.io/kubernetes"))?;
     let schemas = format!("{PYTHON} tests/containers/schemas.py '{}/api/openapi-spec/swagger.json'", sources.trim());
@@ -75,7 +78,8 @@ fn sh(script: &str) -> Result<String> {
     command.args(["-c", script]).current_dir(root()).env("ROOT", root()).env("PROGRAMS", programs);
     // The scripts must not ask the Kubernetes of the developer.
     command.env("KUBECONFIG", "/dev/null");
-    let output = command.env("HELM", installed("helm").unwrap_or_else(|_| "helm".into())).output()?;
+    command.env("PATH", format!("{}:{}", tools()?.join("bin").display(), env::var("PATH")?));
+    let output = command.env("HELM", "helm").output()?;
     let [text, messages] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     ensure!(output.status.success(), "{text}{messages}");
     Ok(text)

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{Running, text};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn requests_of_curl() -> Result<()> {
     EtcdApi::with(|api| {
         let gateway = Gateway(format!("http://{}", api.endpoints()[0]));

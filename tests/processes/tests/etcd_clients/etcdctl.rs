@@ -13,11 +13,13 @@ use serde_json::Value;
 use super::{Running, installed, text};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn commands_of_debians_etcdctl() -> Result<()> {
     commands(&installed("etcdctl")?)
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn commands_of_the_current_etcdctl() -> Result<()> {
     commands(&go_program("etcdctl")?)
 }

@@ -62,6 +62,7 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn programs_with_the_go_client() -> Result<()> {
     let program = go_program("clients")?;
     EtcdApi::with(|api| {
@@ -75,6 +76,7 @@ fn programs_with_the_go_client() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn programs_with_the_go_client_outlive_members() -> Result<()> {
     let program = go_program("clients")?;
     EtcdApi::with(|api| {
@@ -95,6 +97,7 @@ fn programs_with_the_go_client_outlive_members() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn random_requests_have_the_answers_of_etcd() -> Result<()> {
     let program = go_program("clients")?;
     let etcd = EtcdApi::etcd()?;
@@ -110,16 +113,9 @@ fn random_requests_have_the_answers_of_etcd() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn programs_with_a_python_client() -> Result<()> {
-    let has = |python: &&str| {
-        let found = Command::new(python).args(["-c", "import etcd3"]).stderr(Stdio::null()).status();
-        found.is_ok_and(|status| status.success())
-    };
-    // Debian's libraries belong to Debian's interpreter, which need not be the first one.
-    let python = ["python3", "/usr/bin/python3"]
-        .into_iter()
-        .find(has)
-        .context("no Python has the module etcd3 (Debian's package python3-etcd3)")?;
+    let python = installed("debian-python3")?;
     let program = root().join("tests/etcd/python/client.py");
     EtcdApi::with(|api| {
         let run = Command::new(python).arg("-B").arg(program).arg(api.endpoints().join(",")).output()?;

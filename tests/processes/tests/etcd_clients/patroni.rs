@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
     os::unix::{fs::chown, process::CommandExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
         Mutex,
@@ -15,34 +15,26 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use duet_processes::{EtcdApi, Port, until, until_some};
+use duet_processes::{EtcdApi, Port, tools, until, until_some};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use tempfile::TempDir;
 
-use super::{installed, text};
+use super::text;
+
+/// The id of the user `nobody`, and of its group.
+const NOBODY: u32 = 65534;
 
 /// A PostgreSQL cluster loses its primary, and then a member of the store that knows which one it is.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn patroni_replaces_a_lost_primary() -> Result<()> {
-    installed("patroni")?;
-    let programs = postgresql().context("there is no server of PostgreSQL (Debian's package postgresql)")?;
-    let id = |arguments: &[&str]| -> Result<Option<u32>> {
-        let output = Command::new("id").arg("-u").args(arguments).output()?;
-        Ok(text(&output.stdout).trim().parse().ok())
-    };
-    let user = match id(&[])? {
-        Some(0) => Some(
-            id(&["postgres"])?
-                .or(id(&["nobody"])?)
-                .context("PostgreSQL refuses root, and there is neither a user postgres nor nobody")?,
-        ),
-        _ => None,
-    };
+    let is_root = text(&Command::new("id").arg("-u").output()?.stdout).trim() == "0";
+    let user = is_root.then_some(NOBODY);
     EtcdApi::with(|api| {
-        let mut cluster = PostgresCluster::start(programs, user, &api.endpoints())?;
+        let mut cluster = PostgresCluster::start(user, &api.endpoints())?;
         let result = lose_members(&mut cluster, api);
         result.map_err(|error| error.context(cluster.logs()))
     })
@@ -87,13 +79,13 @@ fn lose_members(cluster: &mut PostgresCluster, api: &mut EtcdApi) -> Result<()> 
     until("the replication to the node that is back", || Ok(missing(&back)? == 0))
 }
 
-/// The folder of the newest PostgreSQL's programs. Debian has it not in `PATH`.
-fn postgresql() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
-    let newest = versions.map(|version| version.path()).max_by_key(number).map(|version| version.join("bin"));
-    let found = newest.or_else(|| Some(installed("postgres").ok()?.parent()?.to_owned()))?;
-    ["postgres", "psql"].iter().all(|program| found.join(program).is_file()).then_some(found)
+/// Copies Patroni and PostgreSQL, because another user may be unable to reach the cache. Returns the programs' folder.
+fn copy_programs(target: &Path) -> Result<PathBuf> {
+    let source = tools()?.join("unpacked/patroni");
+    ensure!(source.join("complete").exists(), "patroni is missing: run sh tools/deps all");
+    ensure!(Command::new("cp").arg("-R").arg(source).arg(target).status()?.success(), "cp has failed");
+    ensure!(Command::new("chmod").args(["-R", "a+rX"]).arg(target).status()?.success(), "chmod has failed");
+    Ok(target.join("start"))
 }
 
 /// PostgreSQL servers, each with a Patroni that looks after it. They end when this is dropped.
@@ -112,8 +104,9 @@ struct Node {
 }
 
 impl PostgresCluster {
-    fn start(programs: PathBuf, user: Option<u32>, endpoints: &[String]) -> Result<PostgresCluster> {
+    fn start(user: Option<u32>, endpoints: &[String]) -> Result<PostgresCluster> {
         let folder = TempDir::with_prefix("duet-patroni-")?;
+        let programs = copy_programs(&folder.path().join("programs"))?;
         chown(folder.path(), user, None)?;
         let mut cluster = PostgresCluster { folder, programs, user, nodes: Vec::new() };
         for node in 0..3 {
@@ -164,12 +157,12 @@ postgresql:
 
     fn spawn(&mut self, node: usize) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(node))?;
-        let mut command = Command::new("patroni");
+        let mut command = Command::new(self.programs.join("patroni"));
         command.arg(self.folder.path().join(format!("n{node}.yml")));
         command.current_dir(&self.folder).env("HOME", self.folder.path());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         if let Some(user) = self.user {
-            command.uid(user);
+            command.uid(user).gid(user);
         }
         self.nodes[node].patroni = Some(command.spawn().context("starting patroni")?);
         Ok(())

@@ -43,6 +43,7 @@ const CLIENTS: [Client; 5] = [
 ];
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn clients_continue_after_switches_of_the_mode() -> Result<()> {
     EtcdApi::with(|api| {
         let mut programs = Vec::new();
@@ -204,7 +205,7 @@ fn go(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
 
 fn java(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
     let folder = libraries(&source("java"), "pom.xml", |source, target| {
-        let mut command = Command::new("mvn");
+        let mut command = cached("mvn");
         command.args(["--quiet", "--batch-mode", "dependency:build-classpath", "--file"]).arg(source.join("pom.xml"));
         command.arg(format!("-Dmdep.outputFile={}", target.join("classpath").display()));
         command
@@ -223,8 +224,8 @@ fn node(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
 
 fn python(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
     let folder = libraries(&source("python"), "requirements.txt", |source, target| {
-        let mut command = Command::new("python3");
-        command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", "--target"]);
+        let mut command = cached("python3");
+        command.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]);
         command.arg(target).arg("--requirement").arg(source.join("requirements.txt"));
         command
     })?;
@@ -235,6 +236,13 @@ fn python(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
 
 fn crate_etcd_client(endpoints: &[String], lines: &Sender<String>) -> Result<Process> {
     Ok(Process::Tasks(Some(rust::start(endpoints, lines)?)))
+}
+
+/// Returns the command for a package manager that writes only into the project's cache.
+fn cached(program: &str) -> Command {
+    let mut command = Command::new(duet_processes::root().join("tools/cached"));
+    command.arg(program);
+    command
 }
 
 /// The folder with the programs in a language.

@@ -1,6 +1,7 @@
 //! Restores snapshots with the tools of etcd and reads them from the restored server.
 //!
-//! `tools/go-programs` compiles the current tools into `~/.cache/duet/tools/bin`. The old ones are Debian's.
+//! `tools/go-programs` compiles the current tools into `~/.cache/duet/tools/go/bin`. `tools/deps all` unpacks the old
+//! ones, and `make test-all` puts them into `PATH`.
 
 use std::{
     env, fs,
@@ -26,6 +27,7 @@ const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpF
 
 /// Restores with etcd 3.5 or later.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn etcdutl_restores_snapshots() {
     restore_and_read(&current("etcdutl"), &current("etcd"));
     restore_and_log_in(&current("etcdutl"), &current("etcd"));
@@ -33,6 +35,7 @@ fn etcdutl_restores_snapshots() {
 
 /// Restores with etcd 3.4, whose `etcdctl` does the work of `etcdutl`.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn etcdctl_restores_snapshots() {
     restore_and_read(Path::new("etcdctl"), Path::new("etcd"));
     restore_and_log_in(Path::new("etcdctl"), Path::new("etcd"));
@@ -40,6 +43,7 @@ fn etcdctl_restores_snapshots() {
 
 /// Starts new clusters whose first member already has the database. Unlike a restore, this needs only the server.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn etcd_starts_with_the_database() {
     let etcd = current("etcd");
     for sample in Sample::all() {
@@ -52,6 +56,7 @@ fn etcd_starts_with_the_database() {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn bbolt_finds_no_damage() {
     let bbolt = current("bbolt");
     for sample in Sample::all() {
@@ -251,8 +256,9 @@ fn key_value(json: &Value) -> KeyValue {
 
 /// Returns the current version of a tool.
 fn current(name: &str) -> PathBuf {
-    let cache = env::var_os("XDG_CACHE_HOME").map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
-    let tool = cache.join("duet/tools/bin").join(name);
+    let cache = env::var_os("XDG_CACHE_HOME").filter(|folder| !folder.is_empty());
+    let cache = cache.map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
+    let tool = cache.join("duet/tools/go/bin").join(name);
     assert!(tool.exists(), "{} does not exist: run sh tools/go-programs", tool.display());
     tool
 }
