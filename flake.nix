@@ -24,6 +24,9 @@
             # There is no repository in the sandbox.
             DUET_COMMIT = builtins.substring 0 12 (self.rev or "");
             cargoBuildFlags = [ "-p" "duet-node" "-p" "duet-cli" "-p" "duet-package" ];
+            buildFeatures = [ "duet-node/jemalloc" "duet-cli/jemalloc" ];
+            # The default is buildFeatures, but the tests select other crates.
+            checkFeatures = [ ];
             # What needs no other process, network namespace or root; `make test` runs the rest.
             cargoTestFlags = map (crate: "--package=duet-${crate}") [ "proto" "store" "engine-strong" "engine-eventual" "router" ];
             postInstall = ''
@@ -108,9 +111,10 @@
           promtool test rules duet.rules.test.yml
           touch $out
         '';
-        # 20: an exposure of 2.0.
+        # 20: an exposure of 2.0. Without --user, systemd-analyze needs /run/systemd, which it cannot create in the sandbox.
         unit = pkgs.runCommand "duet-unit" { nativeBuildInputs = [ pkgs.systemd ]; } ''
-          systemd-analyze security --offline=true --threshold=20 --no-pager ${duet pkgs}/lib/systemd/system/duetd.service
+          export XDG_RUNTIME_DIR=$TMPDIR
+          systemd-analyze security --user --offline=true --threshold=20 --no-pager ${duet pkgs}/lib/systemd/system/duetd.service
           touch $out
         '';
         module = pkgs.testers.runNixOSTest {
