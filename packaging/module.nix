@@ -23,7 +23,12 @@
 let
   cfg = config.services.duet;
   format = pkgs.formats.toml { };
-  port = lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen));
+  port = address: lib.toInt (lib.last (lib.splitString ":" address));
+  isLoopback = address: lib.hasPrefix "127." address || lib.hasPrefix "[::1]" address;
+  tcpAddresses = lib.filter (address: address != null && !isLoopback address) [
+    (cfg.settings.api.listen or null)
+    (cfg.settings.web.listen or null)
+  ];
   nodeId = description: lib.mkOption {
     type = lib.types.ints.between 1 4294967295;
     inherit description;
@@ -48,7 +53,11 @@ in
     openFirewall = lib.mkOption {
       type = lib.types.bool;
       default = false;
-      description = "Whether to open the UDP port of `settings.listen`.";
+      description = ''
+        Whether to open the UDP port of `settings.listen`, and the TCP ports of `settings.api.listen` and
+        `settings.web.listen` unless they are on loopback. The ports for etcd clients and for metrics stay closed,
+        because they may serve clients without authentication.
+      '';
     };
 
     settings = lib.mkOption {
@@ -123,6 +132,7 @@ in
       "net.core.wmem_max" = lib.mkDefault 8388608;
     };
 
-    networking.firewall.allowedUDPPorts = lib.mkIf cfg.openFirewall [ port ];
+    networking.firewall.allowedUDPPorts = lib.mkIf cfg.openFirewall [ (port cfg.settings.listen) ];
+    networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall (map port tcpAddresses);
   };
 }
