@@ -20,7 +20,9 @@ SCRIPTS = ROOT / "packaging/kubernetes"
 UPGRADE = f'"$HELM" upgrade duet "{SCRIPTS}/chart"'
 RENEW = f'"{SCRIPTS}/certificates"'
 RESTART = f'"{SCRIPTS}/restart"'
-RELEASED = "d9fd985"
+RELEASED = "43d9c61"
+# The last release whose chart has rolling updates.
+ROLLING = "d9fd985"
 pod.PATIENCE = 240
 
 
@@ -53,7 +55,8 @@ def start_kubernetes():
         kubectl config set-credentials admin --token {token}
         kubectl config set-context test --cluster test --user admin
         kubectl config use-context test
-        etcd >etcd.log 2>&1 &""")
+        etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
+            --listen-peer-urls http://127.0.0.1:2380 >etcd.log 2>&1 &""")
     until("the start of etcd", lambda: attempt("etcdctl endpoint health").returncode == 0)
     sh("""kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 \
         --endpoint-reconciler-type none --cert-dir tls --token-auth-file tokens --service-account-issuer test \
@@ -80,16 +83,28 @@ def is_observed(what):
     return found["status"].get("observedGeneration") == found["metadata"]["generation"]
 
 
+def install(commit, options):
+    sh(f'git -C "{ROOT}" archive --prefix {commit}/ {commit} packaging/kubernetes/chart | tar x')
+    sh(f'"$HELM" install duet {commit}/packaging/kubernetes/chart {options}')
+
+
+def end_rolling_updates_as_the_manual_says():
+    namespace = "--namespace rolling"
+    install(ROLLING, f"{namespace} --create-namespace")
+    manual = (ROOT / "docs/containers.md").read_text().splitlines()
+    patch = next(line.removeprefix("$ ") for line in manual if "kubectl patch" in line)
+    sh(f"{patch} {namespace}")
+    sh(f"{UPGRADE} {namespace}")
+    assert get(f"statefulset duet {namespace}")["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+
 def upgrade_with_a_pod_down():
-    sh(f'git -C "{ROOT}" archive {RELEASED} packaging/kubernetes/chart | tar x')
-    sh('"$HELM" install duet packaging/kubernetes/chart --set image.tag=old')
+    install(RELEASED, "--set image.tag=old")
     until("the start of the pods", lambda: tags() == ["old"] * 3)
     for index in (1, 2, 3):
         report(index, ready=index != 2)
     until("the budget's count", lambda: get("pdb duet")["status"]["currentHealthy"] == 2)
     sh(f'kubectl apply --dry-run=server --filename "{SCRIPTS}/duet.yaml"')
-    manual = (ROOT / "docs/containers.md").read_text().splitlines()
-    sh(next(line.removeprefix("$ ") for line in manual if "kubectl patch" in line))
     assert "restart duet" in sh(f"{UPGRADE} --set image.tag=new")
     until("the controller's step", lambda: is_observed("statefulset duet"))
     assert tags() == ["old"] * 3
@@ -156,6 +171,7 @@ with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         keep_the_nodes()
         renew_certificates()
         take_zones_from_machines()
+        end_rolling_updates_as_the_manual_says()
     except BaseException:
         for log in Path(folder).glob("*.log"):
             print(f"--- {log.name}", *log.read_text().splitlines()[-5:], sep="\n")
