@@ -1,11 +1,12 @@
 """A client for the HTTP API of Duet. The manual is docs/languages.md. All times are in seconds.
 
-`Client` blocks, and can be shared by threads. `duet_client.aio.Client` has the same methods for asyncio.
+`Client` blocks, and can be shared by threads and forked processes.
+`duet_client.aio.Client` has the same methods for asyncio.
 """
 
 from . import aio, step, when
 from ._blocking import Client, Lease, Lock, Namespace, Watch
-from ._errors import CompareFailed, DuetError, OutcomeUnknown
+from ._errors import CompareFailed, DuetError, ForkError, OutcomeUnknown
 from ._tuning import Freshness
 from ._values import BatchResult, Conflict, ConflictWrite, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
 
@@ -19,6 +20,7 @@ __all__ = [
     "DuetError",
     "Entry",
     "Event",
+    "ForkError",
     "Freshness",
     "Holder",
     "Lease",

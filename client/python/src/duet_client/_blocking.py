@@ -13,8 +13,10 @@ import httpx
 
 from . import _admin, _data
 from ._errors import DuetError
-from ._exchange import IN_FLIGHT, LIMITS, Nodes, Operation, T, is_stream
+from ._exchange import IN_FLIGHT, Nodes, Operation, T, is_stream
+from ._forks import Owner, PerProcess, note_socket
 from ._leases import LeaseState
+from ._pools import Pools
 from ._session import Session
 from ._tuning import Freshness, Tuning
 from ._values import Data, Event
@@ -24,9 +26,11 @@ P = ParamSpec("P")
 
 
 def _run(http: httpx.Client, operation: Operation[T]) -> T:
+    owner = Owner()
     with closing(operation):
         answer: object = None
         while True:
+            owner.check("this request", "the parent completes it")
             try:
                 wanted = operation.send(answer)
             except StopIteration as end:
@@ -35,6 +39,7 @@ def _run(http: httpx.Client, operation: Operation[T]) -> T:
             if isinstance(wanted, httpx.Request):
                 try:
                     answer = response = http.send(wanted, stream=True)
+                    note_socket(response)
                     if not is_stream(response):
                         response.read()
                 except httpx.RequestError as error:
@@ -75,7 +80,7 @@ def _in_pages(
 
 
 class Client:
-    """A client of a cluster. Use one for the whole program.
+    """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections.
 
     `addresses` are the URLs of some nodes. A string can have several, with commas between them. With a password, the client
     logs in, and does so again when its token ends. `timeout` is the time for a request with all retries; each attempt gets a
@@ -93,8 +98,8 @@ class Client:
         **options: Any,
     ) -> None:
         self._nodes = Nodes(addresses, user, password, token, timeout)
-        self._http = httpx.Client(**{"limits": LIMITS, **options})
-        self._turns = threading.Semaphore(IN_FLIGHT)
+        self._pools = Pools(httpx.Client, options)
+        self._turns = PerProcess(lambda: threading.Semaphore(IN_FLIGHT))
 
     def namespace(self, name: str) -> "Namespace":
         """Returns a namespace, without a request."""
@@ -110,7 +115,8 @@ class Client:
     request = _on_cluster(_admin.request)
 
     def close(self) -> None:
-        self._http.close()
+        if pool := self._pools.close():
+            pool.close()
 
     def __enter__(self) -> Self:
         return self
@@ -118,8 +124,12 @@ class Client:
     def __exit__(self, *error: object) -> None:
         self.close()
 
+    @property
+    def _http(self) -> httpx.Client:
+        return self._pools.get()
+
     def _in_turn(self, operation: Operation[T]) -> T:
-        with self._turns:
+        with self._turns.get():
             return _run(self._http, operation)
 
 
@@ -229,8 +239,9 @@ class Watch(WatchState):
         return event
 
     def close(self) -> None:
-        self._ready.clear()
-        self._chunks.close()
+        if self._owner.is_this_process:
+            self._ready.clear()
+            self._chunks.close()
 
     def __enter__(self) -> Self:
         return self
@@ -255,13 +266,16 @@ class Lease(LeaseState):
 
     def revoke(self) -> None:
         """Ends the lease, and deletes its keys."""
+        self._check_owner()
         _run(self._http, self._revoke())
 
     def __enter__(self) -> Self:
+        self._check_owner()
         return self
 
     def __exit__(self, *error: object) -> None:
-        self.revoke()
+        if self._owner.is_this_process:
+            self.revoke()
 
 
 @dataclass(frozen=True)
@@ -276,7 +290,9 @@ class Lock:
         self.lease.revoke()
 
     def __enter__(self) -> Self:
+        self.lease._check_owner()
         return self
 
     def __exit__(self, *error: object) -> None:
-        self.release()
+        if self.lease._owner.is_this_process:
+            self.release()

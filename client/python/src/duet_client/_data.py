@@ -125,6 +125,8 @@ def put(
     if_absent: bool = False,
 ) -> Operation[str]:
     """Writes a value, and returns its version. If a condition fails, it raises `CompareFailed`."""
+    if isinstance(lease, LeaseState):
+        lease._check_owner()
     headers = _if_match(if_version, if_absent)
     query = {"key": key, "ttl": span(ttl), "lease": lease and lease.id}
     return from_body(key, (yield from target.write("PUT", "keys/", query, value, headers))).version

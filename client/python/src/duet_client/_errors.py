@@ -31,6 +31,10 @@ class OutcomeUnknown(DuetError):
     """The write may have run. After every other error, it has not."""
 
 
+class ForkError(DuetError):
+    """A forked child has used a watch, lease, lock or transport of its parent. The code is `forked`."""
+
+
 def problem(status: int, body: bytes) -> DuetError:
     """Reads the body of an error. One without a code comes from a proxy, or from a limit of the server."""
     try:

@@ -5,6 +5,7 @@ import time
 
 from ._errors import DuetError
 from ._exchange import Nodes, Operation, Request, ignoring
+from ._forks import Owner
 from ._values import Data, span, to_bytes
 
 _POLL = 10.0
@@ -19,11 +20,15 @@ class LeaseState:
         self._nodes, self._path, self._ttl = nodes, path, ttl
         self._ends = -math.inf
         self._is_revoked = False
+        self._owner = Owner()
 
     @property
     def lost(self) -> bool:
-        """Whether the lease has ended, or may end at any moment."""
-        return self._is_revoked or time.monotonic() >= self._ends
+        """Whether the lease has ended, or may end at any moment. A forked child never holds its parent's lease."""
+        return self._is_revoked or time.monotonic() >= self._ends or not self._owner.is_this_process
+
+    def _check_owner(self) -> None:
+        self._owner.check("this lease or lock", "take a new one in this process")
 
     def _grant(self) -> Operation[None]:
         # The cluster counts the time from a later moment, so this client notices the end first.

@@ -1,10 +1,22 @@
 """The state of a client in one namespace. Threads can share it."""
 
-import os
 import secrets
 import threading
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from ._forks import PerProcess
+
+
+class _Numbers:
+    """A series of write numbers under one idempotency key."""
+
+    def __init__(self) -> None:
+        self.key = secrets.token_hex(16)
+        self.last = 0
+        self.open: set[int] = set()
+        self.lock = threading.Lock()
 
 
 class Writes:
@@ -13,27 +25,27 @@ class Writes:
     def __init__(self) -> None:
         self.position: str | None = "0.0.0"
         """The position for the next write, or `None` if the namespace is eventual."""
-        self._key = secrets.token_hex(16)
-        self._last = 0
-        self._open: set[int] = set()
-        self._lock = threading.Lock()
+        self._numbers = PerProcess(_Numbers)
 
     @contextmanager
     def number(self) -> Iterator[int]:
-        with self._lock:
-            number = self._last = self._last + 1
-            self._open.add(number)
+        numbers = self._numbers.get()
+        with numbers.lock:
+            number = numbers.last = numbers.last + 1
+            numbers.open.add(number)
         try:
             yield number
         finally:
-            with self._lock:
-                self._open.remove(number)
+            # A forked child gets here when it drops a request of its parent.
+            if numbers is self._numbers.existing():
+                with numbers.lock:
+                    numbers.open.remove(number)
 
     def headers(self, number: int, position: str) -> dict[str, str]:
         """Returns the headers with which a write runs at most once."""
-        with self._lock:
-            # After a fork, two processes continue with the same numbers.
-            return {"idempotency-key": f"{self._key}-{_process}", "duet-attempt": f"{number} {min(self._open)} {position}"}
+        numbers = self._numbers.get()
+        with numbers.lock:
+            return {"idempotency-key": numbers.key, "duet-attempt": f"{number} {min(numbers.open)} {position}"}
 
 
 class Session:
@@ -44,33 +56,24 @@ class Session:
         # Requests that run side by side each bring a token. The next answer joins them.
         self._answers: set[str] = set()
         # The last token of each watch, the newest at the end.
-        self._watches: dict[object, str] = {}
-        self._lock = threading.Lock()
+        self._watches: OrderedDict[object, str] = OrderedDict()
+        # A child continues with the tokens, so they must be complete after each statement that changes them.
+        self._lock = PerProcess(threading.Lock)
         self.answered(set(), text)
 
     def tokens(self) -> set[str]:
         """Returns the tokens for the next request. Those of very many watches take several requests."""
-        with self._lock:
+        with self._lock.get():
             return self._answers.union(list(self._watches.values())[-128:])
 
     def answered(self, covered: set[str], text: str) -> None:
         """Replaces tokens by a text that covers them."""
         if text:
-            with self._lock:
+            with self._lock.get():
                 self._answers = self._answers - covered | {token.strip() for token in text.split(",")}
-                self._watches = {watch: token for watch, token in self._watches.items() if token not in covered}
+                self._watches = OrderedDict((watch, token) for watch, token in self._watches.items() if token not in covered)
 
     def watched(self, watch: object, token: str) -> None:
-        with self._lock:
-            self._watches.pop(watch, None)
+        with self._lock.get():
             self._watches[watch] = token
-
-
-def _forked() -> None:
-    global _process
-    _process = secrets.token_hex(8)
-
-
-_process = ""
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
+            self._watches.move_to_end(watch)

@@ -9,6 +9,7 @@ import httpx
 from ._data import Range, Target, parameters
 from ._errors import DuetError, problem
 from ._exchange import Operation, Request
+from ._forks import Owner, protect
 from ._values import Data, Event, from_row
 
 _SILENCE = 30.0
@@ -35,6 +36,8 @@ class WatchState:
         self._group: list[Event] = []
         self._fields: dict[bytes, Any] = {}
         self._line = bytearray()
+        self._owner = Owner()
+        protect(self)
 
     def _connect(self) -> Operation[httpx.Response | None]:
         """Returns the stream, or `None` if another attempt is worthwhile."""
@@ -87,6 +90,7 @@ class WatchState:
             self._group = []
 
     def _take(self) -> Event | None:
+        self._owner.check("this watch", "begin a new one in this process, with `after=watch.cursor`")
         while self._ready:
             item = self._ready.popleft()
             if isinstance(item, DuetError):

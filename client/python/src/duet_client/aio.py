@@ -13,8 +13,10 @@ import httpx
 
 from . import _admin, _data
 from ._errors import DuetError
-from ._exchange import IN_FLIGHT, LIMITS, Nodes, Operation, T, is_stream
+from ._exchange import IN_FLIGHT, Nodes, Operation, T, is_stream
+from ._forks import Owner, PerProcess, note_socket
 from ._leases import LeaseState
+from ._pools import Pools
 from ._session import Session
 from ._tuning import Freshness, Tuning
 from ._values import Data, Event
@@ -24,9 +26,11 @@ P = ParamSpec("P")
 
 
 async def _run(http: httpx.AsyncClient, operation: Operation[T]) -> T:
+    owner = Owner()
     with closing(operation):
         answer: object = None
         while True:
+            owner.check("this request", "the parent completes it")
             try:
                 wanted = operation.send(answer)
             except StopIteration as end:
@@ -35,6 +39,7 @@ async def _run(http: httpx.AsyncClient, operation: Operation[T]) -> T:
             if isinstance(wanted, httpx.Request):
                 try:
                     answer = response = await http.send(wanted, stream=True)
+                    note_socket(response)
                     if not is_stream(response):
                         await response.aread()
                 except httpx.RequestError as error:
@@ -80,7 +85,7 @@ def _in_pages(
 
 
 class Client:
-    """A client of a cluster. Use one for the whole program.
+    """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections.
 
     `addresses` are the URLs of some nodes. A string can have several, with commas between them. With a password, the client
     logs in, and does so again when its token ends. `timeout` is the time for a request with all retries; each attempt gets a
@@ -98,8 +103,8 @@ class Client:
         **options: Any,
     ) -> None:
         self._nodes = Nodes(addresses, user, password, token, timeout)
-        self._http = httpx.AsyncClient(**{"limits": LIMITS, **options})
-        self._turns = asyncio.Semaphore(IN_FLIGHT)
+        self._pools = Pools(httpx.AsyncClient, options)
+        self._turns = PerProcess(lambda: asyncio.Semaphore(IN_FLIGHT))
 
     def namespace(self, name: str) -> "Namespace":
         """Returns a namespace, without a request."""
@@ -115,7 +120,8 @@ class Client:
     request = _on_cluster(_admin.request)
 
     async def close(self) -> None:
-        await self._http.aclose()
+        if pool := self._pools.close():
+            await pool.aclose()
 
     async def __aenter__(self) -> Self:
         return self
@@ -123,8 +129,12 @@ class Client:
     async def __aexit__(self, *error: object) -> None:
         await self.close()
 
+    @property
+    def _http(self) -> httpx.AsyncClient:
+        return self._pools.get()
+
     async def _in_turn(self, operation: Operation[T]) -> T:
-        async with self._turns:
+        async with self._turns.get():
             return await _run(self._http, operation)
 
 
@@ -240,8 +250,9 @@ class Watch(WatchState):
         return event
 
     async def close(self) -> None:
-        self._ready.clear()
-        await self._chunks.aclose()
+        if self._owner.is_this_process:
+            self._ready.clear()
+            await self._chunks.aclose()
 
     async def __aenter__(self) -> Self:
         return self
@@ -266,14 +277,17 @@ class Lease(LeaseState):
 
     async def revoke(self) -> None:
         """Ends the lease, and deletes its keys."""
+        self._check_owner()
         self._keeper.cancel()
         await _run(self._http, self._revoke())
 
     async def __aenter__(self) -> Self:
+        self._check_owner()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await self.revoke()
+        if self._owner.is_this_process:
+            await self.revoke()
 
 
 @dataclass(frozen=True)
@@ -288,7 +302,9 @@ class Lock:
         await self.lease.revoke()
 
     async def __aenter__(self) -> Self:
+        self.lease._check_owner()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await self.release()
+        if self.lease._owner.is_this_process:
+            await self.release()

@@ -1,4 +1,4 @@
-//! Runs `tests/clients/scenarios.txt` with each client library.
+//! Runs `tests/clients/scenarios.txt` with each client library, and forks the Python client.
 
 use std::{fs, process::Command};
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use duet_processes::{Layout, root, until};
 use tokio::runtime::Runtime;
 
-use super::{Program, Served, library::Library, python};
+use super::{Program, Served, TLS, library::Library, output, python};
 
 #[test]
 fn rust() -> Result<()> {
@@ -14,18 +14,34 @@ fn rust() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn python_blocking() -> Result<()> {
     run(Some(python()?.arg(root().join("tests/clients/scenarios.py")).arg("blocking")))
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn python_asyncio() -> Result<()> {
     run(Some(python()?.arg(root().join("tests/clients/scenarios.py")).arg("asyncio")))
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn javascript() -> Result<()> {
     run(Some(Command::new("node").arg(root().join("tests/clients/scenarios.js"))))
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn python_forks() -> Result<()> {
+    for settings in ["", TLS] {
+        let served = Served::start(Layout::local(1), settings)?;
+        let mut command = python()?;
+        command.arg(root().join("tests/clients/forks.py"));
+        command.env("DUET_URLS", served.urls.join(",")).env("API_CERT", served.cluster.path("api.pem"));
+        output(&mut command)?;
+    }
+    Ok(())
 }
 
 fn run(package: Option<&mut Command>) -> Result<()> {

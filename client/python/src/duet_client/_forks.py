@@ -1,0 +1,112 @@
+"""Keeps a forked child apart from its parent.
+
+A child inherits the parent's sockets, and mutexes that other threads held at that moment. If both processes used one socket,
+each could read the answer for the other. So every piece of such state has one of two forms:
+
+- `PerProcess` state is created again in the child: connections, mutexes, and the numbers of writes.
+- State with an `Owner` refuses the child: watches, leases, and requests that are under way.
+
+Both compare process ids at each use, because a server that is written in C can fork without running Python's hooks.
+"""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
+
+import httpx
+
+from ._errors import ForkError
+
+T = TypeVar("T")
+
+_generation = 0
+"""The number of forks that have led to this process. A process can get the id of an ancestor that has ended."""
+_streams: WeakKeyDictionary[Any, os.stat_result] = WeakKeyDictionary()
+"""The network streams of this process, each with the identity of its socket."""
+_protected: WeakSet[object] = WeakSet()
+_inherited: list[object] = []
+
+with suppress(ImportError, AttributeError):
+    import ctypes
+
+    # The extra reference keeps the list alive while the interpreter exits; see `protect`.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(_inherited))
+
+
+class Owner:
+    """The process that has created an object."""
+
+    def __init__(self) -> None:
+        self._process = _this_process()
+
+    @property
+    def is_this_process(self) -> bool:
+        return self._process == _this_process()
+
+    def check(self, subject: str, remedy: str) -> None:
+        """Raises `ForkError` in every other process."""
+        if not self.is_this_process:
+            message = f"{subject} belongs to process {self._process[0]}, and cannot be used after a fork; {remedy}"
+            raise ForkError("forked", "caller", message)
+
+
+class PerProcess(Generic[T]):
+    """A value that each process creates at its first use. The values of ancestors stay untouched."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values: dict[tuple[int, int], T] = {}
+
+    def get(self) -> T:
+        value = self.existing()
+        # If two threads create a value at once, both use the first. A mutex here could be inherited while it is held.
+        return self._values.setdefault(_this_process(), self._create()) if value is None else value
+
+    def existing(self) -> T | None:
+        return self._values.get(_this_process())
+
+
+def protect(holder: object) -> None:
+    """Keeps a child from finalizing an object that holds connections.
+
+    For example, the finalizer of a response takes the mutex of the parent's pool, and could wait for ever.
+    """
+    _protected.add(holder)
+
+
+def note_socket(response: httpx.Response) -> None:
+    """Remembers the socket of a response, so that a child gives up its copy.
+
+    Otherwise, a node would continue a watch that the parent has closed, for as long as the child lives.
+    """
+    stream = response.extensions.get("network_stream")
+    # A transport of the user can have streams of any type.
+    with suppress(Exception):
+        if stream is not None and stream not in _streams:
+            _streams[stream] = os.fstat(stream.get_extra_info("socket").fileno())
+
+
+def _this_process() -> tuple[int, int]:
+    return os.getpid(), _generation
+
+
+def _enter_child() -> None:
+    global _generation
+    _generation += 1
+    _inherited.extend(_protected)
+    _protected.clear()
+
+    for stream, identity in list(_streams.items()):
+        # The stream may be closed already.
+        with suppress(Exception), open(os.devnull, "rb", buffering=0) as placeholder:
+            descriptor = stream.get_extra_info("socket").fileno()
+            if os.path.samestat(os.fstat(descriptor), identity):
+                # This sends nothing. The number stays taken, so the inherited object can never reach another file.
+                os.dup2(placeholder.fileno(), descriptor, inheritable=False)
+    _streams.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_enter_child)
