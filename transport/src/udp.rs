@@ -141,8 +141,9 @@ impl AsyncUdpSocket for UdpSocket {
             let asked = self.batch.load(Relaxed).min(bufs.len());
             match self.state.recv(ready.get_inner().into(), &mut bufs[..asked], meta) {
                 Ok(count) => {
-                    // After a batch that is not full, the kernel reports the next datagram.
-                    if count < asked {
+                    // After a batch that is not full, Linux reports the next datagram. On other systems, quinn
+                    // may read one datagram at a time, so a short batch does not prove an empty queue.
+                    if cfg!(target_os = "linux") && count < asked {
                         ready.clear_ready();
                     }
                     self.batch.store(if count < FEW { FEW } else { BATCH_SIZE }, Relaxed);
