@@ -1,6 +1,7 @@
 //! `duet lock`: runs a command while this machine holds a lock.
 
 mod job;
+mod processes;
 
 use std::{future::pending, os::unix::process::ExitStatusExt, time::Duration};
 
@@ -9,7 +10,7 @@ use futures::FutureExt;
 use tokio::time::sleep;
 
 pub(super) use self::job::guard;
-use self::job::{Job, ask_all, end_all, exit};
+use self::job::{Job, exit};
 use crate::{
     args,
     connection::open,
@@ -78,7 +79,7 @@ async fn run_command(verb: &args::Lock, lock: Lock, stop: &mut Stop, printer: Pr
             status = job.wait() => break status?,
             () = stop.asked() => {
                 asked = true;
-                ask_all()?;
+                job.ask()?;
             }
             () = ends_within(&lock, grace), if !too_late => {
                 too_late = true;
@@ -90,7 +91,7 @@ async fn run_command(verb: &args::Lock, lock: Lock, stop: &mut Stop, printer: Pr
     // The guard has ended the processes of a command that was killed. If it was killed itself, they
     // are still there. What other commands leave behind is meant to stay.
     if asked || status.signal().is_some() {
-        end_all(grace, None).await?;
+        job.end(grace).await?;
     }
     if too_late {
         if !lock.is_lost() {
@@ -123,8 +124,8 @@ async fn wait_at_most(time: Option<Duration>) {
 
 /// Returns the name of the machine and the id of this process.
 fn this_process() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}/{}", host.trim(), std::process::id())
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    format!("{}/{}", host.to_string_lossy(), std::process::id())
 }
 
 fn lost() -> Failure {

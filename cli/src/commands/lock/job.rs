@@ -17,31 +17,29 @@
 //!
 //! **All stay in the process group of `duet lock`.** So the command can read from the terminal, and
 //! Ctrl-C and Ctrl-Z reach it.
+//!
+//! **That is the design for Linux.** Other systems, such as macOS, have neither subreapers nor a signal for
+//! the death of a parent. There, both processes keep track of their [`Descendants`], and the guard polls for
+//! its parent. Without a terminal, the guard also leads a process group, by which orphans are recognized.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    ffi::OsString,
-    fs, io,
-    os::unix::process::ExitStatusExt,
-    process::ExitStatus,
-    time::Duration,
+    ffi::OsString, fs::File, io, os::unix::process::ExitStatusExt, path::PathBuf, process::ExitStatus, time::Duration,
 };
 
-use nix::{
-    errno::Errno,
-    sys::{
-        prctl,
-        signal::{self, Signal},
-        wait::{Id, WaitPidFlag, waitid, waitpid},
-    },
-    unistd::{Pid, getppid},
+#[cfg(target_os = "linux")]
+use nix::sys::{
+    prctl,
+    signal::Signal,
+    wait::{Id, WaitPidFlag, waitid, waitpid},
 };
+use nix::unistd::{Pid, getppid};
 use tokio::{
     process::{Child, Command},
     signal::unix::{SignalKind, signal as caught},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
+use super::processes::{Descendants, IS_LINUX};
 use crate::{
     failure::{Exit, Failure},
     output::Printer,
@@ -49,12 +47,13 @@ use crate::{
 
 /// The variables with the words of the command: this name and a number.
 const WORD: &str = "DUET_LOCK_COMMAND_";
-/// The time between two looks at processes that are ending.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The time between two checks that `duet lock` lives, if the kernel does not report its death.
+const PARENT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A command that runs below this process.
 pub(super) struct Job {
     guard: Child,
+    descendants: Descendants,
 }
 
 impl Job {
@@ -65,11 +64,21 @@ impl Job {
         grace: Duration,
         printer: Printer,
     ) -> Result<Job, Failure> {
+        let mut descendants = Descendants::of_this_process();
         // Without the list of processes, none of them could be ended later.
-        below(Pid::this())
-            .map_err(|error| Failure::failed(format!("cannot list the processes in /proc: {error}")))?;
+        descendants.check()?;
+        #[cfg(target_os = "linux")]
         prctl::set_child_subreaper(true).map_err(io::Error::from)?;
-        let mut guard = Command::new("/proc/self/exe");
+
+        // The path in `/proc` also works after an upgrade has replaced the file.
+        let program = if IS_LINUX { PathBuf::from("/proc/self/exe") } else { std::env::current_exe()? };
+        let mut guard = Command::new(&program);
+        if !IS_LINUX {
+            guard.arg0("lock-guard");
+            if File::open("/dev/tty").is_err() {
+                guard.process_group(0);
+            }
+        }
         if printer.json() {
             guard.args(["--output", "json"]);
         }
@@ -78,17 +87,33 @@ impl Job {
             guard.env(format!("{WORD}{number}"), word);
         }
         let guard = guard.env(variable.0, variable.1).spawn();
-        Ok(Job { guard: guard.map_err(|error| Failure::failed(format!("cannot start /proc/self/exe: {error}")))? })
+        let guard = guard.map_err(|error| Failure::failed(format!("cannot start {}: {error}", program.display())))?;
+
+        if let Some(leader) = id(&guard) {
+            descendants.include_group(leader);
+        }
+        Ok(Job { guard, descendants })
     }
 
-    /// Ends the command with all its processes; see [`end_all`].
-    pub(super) async fn end(&self, grace: Duration) -> Result<(), Failure> {
-        end_all(grace, id(&self.guard)).await
+    /// Asks the command and all its processes to end.
+    pub(super) fn ask(&mut self) -> Result<(), Failure> {
+        self.descendants.ask_all()
+    }
+
+    /// Ends the command with all its processes; see [`Descendants::end_all`].
+    pub(super) async fn end(&mut self, grace: Duration) -> Result<(), Failure> {
+        self.descendants.end_all(grace, id(&self.guard)).await
     }
 
     /// Waits until the command itself ends.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
-        self.guard.wait().await
+        loop {
+            tokio::select! {
+                biased;
+                status = self.guard.wait() => return status,
+                () = self.descendants.track() => {}
+            }
+        }
     }
 }
 
@@ -100,9 +125,12 @@ pub(crate) async fn guard(lock: i32, grace: Duration) -> Result<Exit, Failure> {
     let mut interrupt = caught(SignalKind::interrupt())?;
     let mut quit = caught(SignalKind::quit())?;
     let mut terminate = caught(SignalKind::terminate())?;
-    prctl::set_name(c"lock-guard").map_err(io::Error::from)?;
-    prctl::set_child_subreaper(true).map_err(io::Error::from)?;
-    prctl::set_pdeathsig(Signal::SIGTERM).map_err(io::Error::from)?;
+    #[cfg(target_os = "linux")]
+    {
+        prctl::set_name(c"lock-guard").map_err(io::Error::from)?;
+        prctl::set_child_subreaper(true).map_err(io::Error::from)?;
+        prctl::set_pdeathsig(Signal::SIGTERM).map_err(io::Error::from)?;
+    }
     let is_alone = || getppid().as_raw() != lock;
     // `duet lock` may have died before the call above.
     if is_alone() {
@@ -120,10 +148,15 @@ pub(crate) async fn guard(lock: i32, grace: Duration) -> Result<Exit, Failure> {
     for (name, _) in &words {
         command.env_remove(name);
     }
+    // If `ps` fails when the processes must end, at least the command itself is killed.
+    command.kill_on_drop(!IS_LINUX);
     let mut child = command
         .spawn()
         .map_err(|error| Failure::failed(format!("cannot start {}: {error}", program.to_string_lossy())))?;
     let first = id(&child);
+    let mut descendants = Descendants::of_this_process();
+    descendants.include_group(Pid::this());
+
     let status = loop {
         tokio::select! {
             biased;
@@ -134,14 +167,16 @@ pub(crate) async fn guard(lock: i32, grace: Duration) -> Result<Exit, Failure> {
             _ = interrupt.recv() => {}
             _ = quit.recv() => {}
             _ = terminate.recv() => {}
+            () = descendants.track() => {}
+            () = sleep(PARENT_PAUSE), if !IS_LINUX => {}
         }
         if is_alone() {
-            end_all(grace, first).await?;
+            descendants.end_all(grace, first).await?;
         }
     };
     // The work of a shell that was killed may still run.
     if status.signal().is_some() || is_alone() {
-        end_all(grace, None).await?;
+        descendants.end_all(grace, None).await?;
     }
     Ok(exit(status))
 }
@@ -157,89 +192,8 @@ pub(super) fn exit(status: ExitStatus) -> Exit {
     Exit::Of(u8::try_from(code).unwrap_or(u8::MAX))
 }
 
-/// Asks all processes below this one to end.
-pub(super) fn ask_all() -> Result<(), Failure> {
-    for process in below(Pid::this())?.living {
-        // It may have ended already.
-        let _ = signal::kill(process, Signal::SIGTERM);
-    }
-    Ok(())
-}
-
-/// Ends all processes below this one: with SIGTERM, and after `grace` with SIGKILL. Waits until they
-/// are gone. `child` has an owner who notices its end.
-pub(super) async fn end_all(grace: Duration, child: Option<Pid>) -> Result<(), Failure> {
-    let kill_at = Instant::now() + grace;
-    let mut asked = BTreeSet::new();
-    loop {
-        let Below { living, ended } = below(Pid::this())?;
-        for process in ended.into_iter().filter(|process| Some(*process) != child) {
-            // This process has adopted it.
-            let _ = waitpid(process, Some(WaitPidFlag::WNOHANG));
-        }
-        if living.is_empty() {
-            return Ok(());
-        }
-        let late = Instant::now() >= kill_at;
-        for process in living {
-            let signal = if late { Signal::SIGKILL } else { Signal::SIGTERM };
-            if !late && !asked.insert(process) {
-                continue;
-            }
-            if signal::kill(process, signal) == Err(Errno::EPERM) && late {
-                let why = format!("process {process} of the command runs on: it belongs to another user");
-                return Err(Failure::failed(why));
-            }
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// The processes below another one.
-struct Below {
-    living: Vec<Pid>,
-    /// Its children that have ended, but whose end was not noticed yet.
-    ended: Vec<Pid>,
-}
-
-/// Returns the processes that `root` has started, and those that they have started.
-fn below(root: Pid) -> io::Result<Below> {
-    let mut children = BTreeMap::<Pid, Vec<(Pid, bool)>>::new();
-    for entry in fs::read_dir("/proc")? {
-        let Some(process) = entry?.file_name().to_str().and_then(|name| name.parse().ok()).map(Pid::from_raw) else {
-            continue;
-        };
-        // It may have ended since it was listed.
-        let Ok(text) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
-        if let Some((parent, lives)) = parse_stat(&text) {
-            children.entry(parent).or_default().push((process, lives));
-        }
-    }
-    let (mut found, mut next) = (Below { living: Vec::new(), ended: Vec::new() }, vec![root]);
-    while let Some(parent) = next.pop() {
-        for (process, lives) in children.remove(&parent).unwrap_or_default() {
-            next.push(process);
-            if lives {
-                found.living.push(process);
-            } else if parent == root {
-                found.ended.push(process);
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// Returns the parent of a process, and whether it lives, from its file `stat` in `/proc`. The name
-/// in that file can contain anything.
-fn parse_stat(text: &str) -> Option<(Pid, bool)> {
-    let (_, rest) = text.rsplit_once(')')?;
-    let mut fields = rest.split_ascii_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    Some((Pid::from_raw(parent), !matches!(state, "Z" | "X")))
-}
-
 /// Takes note of the ends of processes that this one has adopted. `first` has an owner who does that.
+#[cfg(target_os = "linux")]
 fn reap_orphans(first: Option<Pid>) {
     let any = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     while let Some(ended) = waitid(Id::All, any).ok().and_then(|status| status.pid())
@@ -249,32 +203,6 @@ fn reap_orphans(first: Option<Pid>) {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_name_of_a_process_does_not_confuse() {
-        let of = |text| parse_stat(text).map(|(parent, lives)| (parent.as_raw(), lives));
-        assert_eq!(of("7 (sh) S 3 7 7 0"), Some((3, true)));
-        assert_eq!(of("7 (a) Z 9 (b) R) Z 3 7 7 0"), Some((3, false)));
-        assert_eq!(of("7 (sh"), None);
-    }
-
-    #[test]
-    fn processes_are_found_below_their_ancestors() {
-        let mut shell = std::process::Command::new("sh")
-            .args(["-c", "sleep 60 & echo; wait"])
-            .stdout(std::process::Stdio::piped())
-            .spawn()
-            .unwrap();
-        io::Read::read_exact(shell.stdout.as_mut().unwrap(), &mut [0]).unwrap();
-        let shell_id = Pid::from_raw(i32::try_from(shell.id()).unwrap());
-        let below_shell = below(shell_id).unwrap().living;
-        assert_eq!(below_shell.len(), 1);
-        let below_this = below(Pid::this()).unwrap().living;
-        assert!(below_this.contains(&shell_id) && below_this.contains(&below_shell[0]));
-        signal::kill(below_shell[0], Signal::SIGKILL).unwrap();
-        shell.wait().unwrap();
-    }
-}
+/// Does nothing, since this system gives orphans to process 1.
+#[cfg(not(target_os = "linux"))]
+fn reap_orphans(_first: Option<Pid>) {}
