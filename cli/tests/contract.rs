@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    io::Read,
     os::unix::fs::PermissionsExt,
     path::Path,
     time::{Duration, Instant},
@@ -355,28 +356,18 @@ fn a_node_that_does_not_start_is_told_with_its_log() {
 fn a_leash_ends_with_its_holder() {
     let duet = assert_cmd::cargo::cargo_bin!("duet");
     let mut holder = std::process::Command::new("sh")
-        .args(["-c", "\"$0\" leashed $$ -- sleep 300 & echo $!; wait"])
+        .args(["-c", "\"$0\" leashed $$ -- sh -c 'echo; exec sleep 120' & wait"])
         .arg(duet)
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    let mut pid = String::new();
-    std::io::BufRead::read_line(&mut std::io::BufReader::new(holder.stdout.take().unwrap()), &mut pid).unwrap();
-    // The name of the process, and whether it has ended. A zombie has.
-    let name = || fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap_or_default();
-    let gone = || {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
-        stat.is_empty() || stat.contains(") Z ")
-    };
-    let wait = |holds: &dyn Fn() -> bool| {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !holds() {
-            assert!(Instant::now() < deadline, "process {pid} is {:?}", name());
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    };
-    wait(&|| name().trim() == "sleep");
+    let mut output = holder.stdout.take().unwrap();
+    output.read_exact(&mut [0]).unwrap();
+
+    // The pipe closes when the leashed process ends.
+    let killed = Instant::now();
     holder.kill().unwrap();
     holder.wait().unwrap();
-    wait(&gone);
+    output.read_to_end(&mut Vec::new()).unwrap();
+    assert!(killed.elapsed() < Duration::from_secs(60), "the process has outlived its holder");
 }

@@ -1,7 +1,7 @@
 //! Files that people bring to `duet import`, in the forms of the tools that write them: each gives
 //! the right records, or a refusal that stores nothing and names the way.
 
-use std::{fs, io::Write, path::Path, process::Stdio};
+use std::{fs, io::Write, path::Path};
 
 use assert_cmd::Command;
 use flate2::{Compression, write::GzEncoder};
@@ -341,10 +341,8 @@ fn files_that_are_no_text_are_named() {
 
 /// The commands that refusals name are run as they stand.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_named_commands_lead_to_the_records() {
-    if std::process::Command::new("jq").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return;
-    }
     let lead = |name: &str, text: &[u8], expected: &[(&str, &str)]| {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
