@@ -199,7 +199,7 @@ fn documents_without_a_key_are_refused_with_the_command_that_names_it() {
     let item = "{\"Item\":{\"total\":{\"N\":\"4\"},\"pk\":{\"S\":\"cart\"}}}\n";
     let filter = "jq -c '.Item | {key: .pk.S, value: (del(.pk) | tojson)}'";
     refuses("items.json", item, &[], &["DynamoDB", filter]);
-    refuses("items.json.gz", gzip(item.as_bytes()), &[], &["zcat ", filter, "| duet import shop -"]);
+    refuses("items.json.gz", gzip(item.as_bytes()), &[], &["gzip -dc ", filter, "| duet import shop -"]);
     refuses("app.yaml", "shop:\n  port: 80\n", &[], &["YAML", "yq -c 'paths("]);
 }
 

@@ -39,6 +39,7 @@ mod net;
 mod peers;
 mod pki;
 mod refusal;
+pub mod relay;
 mod resolver;
 mod revoked;
 mod serial;

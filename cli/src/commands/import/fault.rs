@@ -74,7 +74,7 @@ impl Fault {
         if let Some(tool) = self.tool {
             let read = match (file == Path::new("-"), gzip) {
                 (true, _) => format!("… | {tool}"),
-                (false, true) => format!("zcat {} | {tool}", quoted(file)),
+                (false, true) => format!("gzip -dc {} | {tool}", quoted(file)),
                 (false, false) => format!("{tool} {}", quoted(file)),
             };
             let format = if self.json { None } else { form::option(file) };

@@ -10,12 +10,11 @@
 //! Nodes run in process groups of their own. Ctrl-C therefore reaches this process alone, which
 //! then stops them in order. If this process is killed, its nodes must stop, too. They are started
 //! through `duet leashed`, which asks the kernel for a signal at the death of its parent and then
-//! becomes `duetd`.
+//! becomes `duetd`. Only Linux has that signal; on other systems, a shell polls for the parent.
 //!
 //! In a playground with *relays*, the links between the nodes pass through this process and can be
 //! cut ([`Links`]).
 
-pub(crate) mod links;
 mod run;
 
 use std::{
@@ -30,6 +29,7 @@ use std::{
 
 use duet_client::{Client, ClientError, Error, NewNamespace, Retention, Tls};
 use duet_proto::{ClusterName, NodeId, Role};
+pub(crate) use duet_transport::relay::Links;
 use nix::{
     fcntl::{Flock, FlockArg},
     sys::signal::{self, Signal},
@@ -43,7 +43,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use self::{links::Links, run::run};
+pub(crate) use self::run::run;
 use super::pki;
 use crate::{
     args,
@@ -467,11 +467,15 @@ struct Founder {
     address: SocketAddr,
 }
 
-/// Asks the kernel for a signal at the death of `parent`, then becomes `command`. Returns only an
-/// error.
+/// Arranges for SIGTERM at the death of `parent`, then becomes `command`. Returns only an error.
 pub(crate) fn leashed(parent: i32, command: &[OsString]) -> Failure {
+    #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_pdeathsig(Signal::SIGTERM) {
         return Failure::failed(format!("the system call prctl failed: {error}"));
+    }
+    #[cfg(not(target_os = "linux"))]
+    if let Err(error) = poll_for_parent(parent.cast_unsigned(), std::process::id()) {
+        return Failure::failed(format!("cannot start /bin/sh: {error}"));
     }
     // The parent may have died before the request.
     if nix::unistd::getppid().as_raw() != parent {
@@ -480,6 +484,14 @@ pub(crate) fn leashed(parent: i32, command: &[OsString]) -> Failure {
     let Some((program, arguments)) = command.split_first() else { return Failure::usage("no command was given") };
     let error = std::process::Command::new(program).args(arguments).exec();
     Failure::failed(format!("cannot start {}: {error}", Path::new(program).display()))
+}
+
+/// Starts a shell that sends SIGTERM to `node` after `parent` has ended. The shell also ends with the node.
+#[cfg(any(test, not(target_os = "linux")))]
+fn poll_for_parent(parent: u32, node: u32) -> std::io::Result<std::process::Child> {
+    let script = format!("while kill -0 {parent}; do kill -0 {node} || exit; sleep 1; done; kill {node}");
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.arg("-c").arg(script).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 
 /// The path of this executable; `None` for a test.
@@ -681,6 +693,20 @@ mod tests {
         let config = "[etcd.listeners]\n\"127.0.0.1:1\" = \"carts\"";
         assert_eq!(etcd_listeners(config, 2), "127.0.0.1:1=carts,127.0.0.1:2=default");
         assert_eq!(etcd_listeners(config, 1), "127.0.0.1:1=carts");
+    }
+
+    #[test]
+    fn a_shell_stops_the_node_after_its_parent() {
+        let mut parent = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut node = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut shell = poll_for_parent(parent.id(), node.id()).unwrap();
+        std::thread::sleep(Duration::from_millis(200));
+        assert_eq!(node.try_wait().unwrap(), None);
+
+        parent.kill().unwrap();
+        parent.wait().unwrap();
+        assert_eq!(describe(node.wait().unwrap()), "it was ended by the signal SIGTERM");
+        shell.wait().unwrap();
     }
 
     #[test]

@@ -20,7 +20,6 @@ use std::{
 };
 
 use duet_proto::NodeId;
-use duet_transport::{AsyncUdpSocket, BoxFuture, Network, Udp};
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -28,6 +27,8 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
+
+use crate::{AsyncUdpSocket, BoxFuture, Network, Udp};
 
 /// A sender is forgotten after this silence. QUIC gives up a connection much sooner.
 const SILENT: Duration = Duration::from_secs(60);
@@ -40,7 +41,7 @@ const DATAGRAM: usize = 65_536;
 
 /// The relays of a cluster's nodes. Dropping it closes them.
 #[derive(Debug)]
-pub(crate) struct Links {
+pub struct Links {
     sides: Arc<Sides>,
     _relays: JoinSet<()>,
 }
@@ -70,7 +71,7 @@ impl Links {
     ///
     /// # Errors
     /// If a port is taken.
-    pub(crate) fn open(relays: impl IntoIterator<Item = (NodeId, u16, u16)>) -> io::Result<Links> {
+    pub fn open(relays: impl IntoIterator<Item = (NodeId, u16, u16)>) -> io::Result<Links> {
         let sides = Arc::new(Sides::default());
         let mut tasks = JoinSet::new();
         for (node, port, inside) in relays {
@@ -83,25 +84,25 @@ impl Links {
     }
 
     /// Drops all datagrams between these nodes and the others. Replaces an earlier partition.
-    pub(crate) fn cut(&self, nodes: impl IntoIterator<Item = NodeId>) {
+    pub fn cut(&self, nodes: impl IntoIterator<Item = NodeId>) {
         *self.sides.cut.lock() = nodes.into_iter().collect();
     }
 
     /// Ends the partition.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.cut([]);
     }
 
     /// The network of a client that a partition separates together with `node`.
     #[must_use]
-    pub(crate) fn beside(&self, node: NodeId) -> Beside {
+    pub fn beside(&self, node: NodeId) -> Beside {
         Beside { sides: self.sides.clone(), node }
     }
 }
 
 /// A client's network; see [`Links::beside`].
 #[derive(Clone, Debug)]
-pub(crate) struct Beside {
+pub struct Beside {
     sides: Arc<Sides>,
     node: NodeId,
 }
