@@ -223,13 +223,26 @@ impl Drop for Reference {
 /// # Errors
 /// If the server does not answer.
 pub fn post(port: &Port, path: &str, body: &str) -> Result<(u16, String)> {
+    exchange(port, &format!("POST {path}"), &[], body)
+}
+
+/// Sends a `GET` with some headers to a port of loopback, and returns the status and the body.
+///
+/// # Errors
+/// If there is no answer.
+pub fn get(port: &Port, path: &str, headers: &[(&str, &str)]) -> Result<(u16, String)> {
+    exchange(port, &format!("GET {path}"), headers, "")
+}
+
+fn exchange(port: &Port, request: &str, headers: &[(&str, &str)], body: &str) -> Result<(u16, String)> {
+    let headers = String::from_iter(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.number()));
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let length = body.len();
     write!(
         stream,
-        "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+        "{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     )?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -39,7 +39,7 @@ pub use cluster::{Cluster, Host, Layout};
 pub use conflict::contest;
 pub use direct::{Answered, Direct};
 pub use disk::Disk;
-pub use etcd::{EtcdApi, etcd_program, post};
+pub use etcd::{EtcdApi, etcd_program, get, post};
 pub use eventual::{LocalWriters, settled, shown, status_of};
 pub use kubernetes::{KUBE_TOKEN, kube_apiserver};
 pub use leader::{converged, leader};

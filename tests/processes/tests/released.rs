@@ -3,15 +3,17 @@
 use std::{
     collections::BTreeMap,
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, PATIENCE, Port, post};
+use duet_processes::{Cluster, Layout, PATIENCE, Port, get, post, until};
 use duet_proto::{ClusterName, Role};
 use serde_json::Value;
+
+use crate::commands::{refuse, succeed};
 
 /// The records of an export. Each has its key, and an object with its other fields.
 type Records = BTreeMap<String, Value>;
@@ -20,7 +22,9 @@ fn records(lines: &str) -> Result<Records> {
     let record = |line: &str| {
         let record: Value = serde_json::from_str(line)?;
         let key = record.get("key").or_else(|| record.get("key_base64")).context("a record without a key")?;
-        Ok((key.to_string(), record))
+        // A set or a map has one record for each element.
+        let element = record.get("member").or_else(|| record.get("field")).map(Value::to_string).unwrap_or_default();
+        Ok((format!("{key}{element}"), record))
     };
     lines.lines().map(record).collect()
 }
@@ -33,9 +37,21 @@ fn export(cluster: &Cluster, namespace: &str) -> Result<Records> {
 
 /// Waits until a namespace has these records. Members may still be catching up.
 fn expect(cluster: &Cluster, namespace: &str, expected: &Records) -> Result<()> {
+    expect_within(cluster, namespace, expected, Duration::ZERO)
+}
+
+/// The same, but each expiry may differ by some time.
+fn expect_within(cluster: &Cluster, namespace: &str, expected: &Records, tolerance: Duration) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let found = export(cluster, namespace)?;
+        let mut found = export(cluster, namespace)?;
+        for (record, wanted) in found.values_mut().zip(expected.values()) {
+            if let Some((found_ms, wanted_ms)) = record["expires_ms"].as_u64().zip(wanted["expires_ms"].as_u64())
+                && Duration::from_millis(found_ms.abs_diff(wanted_ms)) <= tolerance
+            {
+                record["expires_ms"] = wanted_ms.into();
+            }
+        }
         if found == *expected {
             return Ok(());
         }
@@ -133,21 +149,65 @@ fn teams(cluster: &mut Cluster, port: &Port, release: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until each node has measured the size of a namespace, which the releases did not store.
+fn members(cluster: &Cluster, namespace: &str) -> Result<Vec<u32>> {
+    let mut shown: Value = serde_json::from_str(&ask(cluster, &["ns", "show", namespace])?)?;
+    Ok(serde_json::from_value(shown["members"].take())?)
+}
+
+/// Waits until each member has measured the size of a namespace, which the releases did not store.
 fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
     let (metric, deadline) =
         (format!("duet_namespace_bytes{{namespace=\"{namespace}\"}} "), Instant::now() + PATIENCE);
     let size = |id| -> Option<u64> {
         cluster.http(id, "/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&metric))?.parse().ok()
     };
+    let members = members(cluster, namespace)?;
     loop {
-        let sizes: Vec<_> = cluster.ids().into_iter().map(size).collect();
+        let sizes: Vec<_> = members.iter().copied().map(size).collect();
         if sizes.iter().all(|size| *size > Some(0) && *size == sizes[0]) {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "the sizes of {namespace} are {sizes:?}");
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Checks the placement, the pin, the disk quota, the conflicts and the HTTP session of a release that has them.
+fn settings_and_sessions(cluster: &Cluster, api: &Port, release: &Path) -> Result<()> {
+    let Ok(session) = fs::read_to_string(release.join("http-session")) else { return Ok(()) };
+    let answer = get(api, "/v1/ns/carts/keys/by-http", &[("Duet-Session", session.trim())])?;
+    ensure!(answer == (200, "mine".into()), "the session reads {answer:?}");
+
+    ensure!(members(cluster, "pinned")? == [1, 2]);
+    refuse(cluster, "ns switch pinned --to eventual --yes", 1, "is pinned")?;
+    let quota = succeed(cluster, "ns quota pinned")?;
+    ensure!(quota.contains("50 MiB"), "{quota}");
+
+    until("the conflict is listed", || Ok(succeed(cluster, "conflicts clash")?.contains("loser")))?;
+    until("the later put wins", || Ok(succeed(cluster, "get clash k")? == "winner\n"))
+}
+
+/// Unpacks an archive beside a cluster, and returns the folder.
+fn unpack(cluster: &Cluster, archive: &Path) -> Result<PathBuf> {
+    let folder = cluster.path("released");
+    fs::create_dir(&folder)?;
+    let status = Command::new("tar").arg("xzf").arg(archive).current_dir(&folder).status()?;
+    ensure!(status.success(), "tar: {status}");
+    Ok(folder)
+}
+
+/// Returns the records that each namespace of a release must have.
+fn exports(release: &Path) -> Result<BTreeMap<String, Records>> {
+    let mut expected = BTreeMap::new();
+    for file in fs::read_dir(release)? {
+        let file = file?.path();
+        if file.extension().is_some_and(|extension| extension == "jsonl") && !file.ends_with("audit.jsonl") {
+            let name = file.file_stem().and_then(|name| name.to_str()).context("a name")?.to_owned();
+            expected.insert(name, records(&fs::read_to_string(&file)?)?);
+        }
+    }
+    ensure!(expected.len() >= 6, "{} holds {} exports", release.display(), expected.len());
+    Ok(expected)
 }
 
 fn open(release: &Path) -> Result<()> {
@@ -158,12 +218,10 @@ fn open(release: &Path) -> Result<()> {
         client.number(),
         team.number()
     );
+    let api = Port::claim()?;
+    layout.hosts[1].settings = format!("api.listen = \"127.0.0.1:{}\"\napi.anonymous = \"admin\"", api.number());
     let mut cluster = Cluster::prepare_as(&ClusterName::new("playground")?, layout)?;
-    let unpacked = cluster.path("released");
-    fs::create_dir(&unpacked)?;
-    let status =
-        Command::new("tar").arg("xzf").arg(release.join("cluster.tar.gz")).current_dir(&unpacked).status()?;
-    ensure!(status.success(), "tar: {status}");
+    let unpacked = unpack(&cluster, &release.join("cluster.tar.gz"))?;
     for id in cluster.ids() {
         fs::rename(unpacked.join(format!("pg/node{id}/data")), cluster.node_folder(id).join("data"))?;
         cluster.spawn(id)?;
@@ -171,15 +229,7 @@ fn open(release: &Path) -> Result<()> {
     for id in cluster.ids() {
         cluster.wait_ready(id)?;
     }
-    let mut expected = BTreeMap::new();
-    for file in fs::read_dir(release)? {
-        let file = file?.path();
-        if file.extension().is_some_and(|extension| extension == "jsonl") && !file.ends_with("audit.jsonl") {
-            let name = file.file_stem().and_then(|name| name.to_str()).context("a name")?.to_owned();
-            expected.insert(name, records(&fs::read_to_string(&file)?)?);
-        }
-    }
-    ensure!(expected.len() >= 6, "{} holds {} exports", release.display(), expected.len());
+    let mut expected = exports(release)?;
     let (late, key) = (expected.get_mut("late").context("late.jsonl")?, "\"only-on-3\"");
     let deadline = Instant::now() + PATIENCE;
     while !late.contains_key(key) {
@@ -194,6 +244,7 @@ fn open(release: &Path) -> Result<()> {
     continues(&cluster, release)?;
     etcd(&client, release)?;
     teams(&mut cluster, &team, release)?;
+    settings_and_sessions(&cluster, &api, release)?;
     // Start all nodes once more, with the data that this build has written.
     for id in cluster.ids() {
         cluster.stop(id)?;
@@ -205,6 +256,7 @@ fn open(release: &Path) -> Result<()> {
     continues(&cluster, release)?;
     etcd(&client, release)?;
     teams(&mut cluster, &team, release)?;
+    settings_and_sessions(&cluster, &api, release)?;
     for namespace in expected.keys().filter(|name| name.starts_with("typed-")) {
         let sum = cluster.duet(None, &["add", namespace, "visits", "1"])?.output()?;
         ensure!(sum.stdout == b"19\n", "an addition in {namespace}: {sum:?}");
@@ -213,11 +265,43 @@ fn open(release: &Path) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn the_data_of_every_release_can_be_opened() -> Result<()> {
+/// Runs a check for each release that has a file.
+fn for_releases_with(file: &str, check: impl Fn(&Path) -> Result<()>) -> Result<()> {
     let folder = duet_processes::root().join("tests/released");
     let mut releases: Vec<_> = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
-    releases.retain(|path| path.is_dir());
-    ensure!(!releases.is_empty(), "tests/released contains no release");
-    releases.iter().try_for_each(|release| open(release).with_context(|| release.display().to_string()))
+    releases.retain(|release| release.join(file).exists());
+    ensure!(!releases.is_empty(), "no release in tests/released has {file}");
+    releases.iter().try_for_each(|release| check(release).with_context(|| release.display().to_string()))
+}
+
+fn expect_restored(cluster: &Cluster, release: &Path, tolerance: Duration) -> Result<()> {
+    let mut expected = exports(release)?;
+    expected.remove("late");
+    expected.iter().try_for_each(|(namespace, records)| expect_within(cluster, namespace, records, tolerance))
+}
+
+#[test]
+fn the_data_of_every_release_can_be_opened() -> Result<()> {
+    for_releases_with("cluster.tar.gz", open)
+}
+
+#[test]
+fn the_snapshot_of_every_release_can_be_restored() -> Result<()> {
+    for_releases_with("snapshot.duet", |release| {
+        let cluster = Cluster::start(Layout::local(3))?;
+        let file = release.join("snapshot.duet");
+        ask(&cluster, &["snapshot", "restore", "--ignore-time", file.to_str().context("a path")?])?;
+        expect_restored(&cluster, release, Duration::ZERO)
+    })
+}
+
+#[test]
+fn the_backup_of_every_release_can_be_restored() -> Result<()> {
+    for_releases_with("backup.tar.gz", |release| {
+        let cluster = Cluster::start(Layout::local(3))?;
+        let folder = unpack(&cluster, &release.join("backup.tar.gz"))?.join("backup");
+        ask(&cluster, &["restore", folder.to_str().context("a path")?])?;
+        // A restore sends the time that is left, which counts from the arrival of the write.
+        expect_restored(&cluster, release, PATIENCE)
+    })
 }

@@ -67,6 +67,7 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
     }
     builds.old(&cluster, &["--timeout", "30s", "upgrade", "--raise"])?;
     builds.old(&cluster, &["--timeout", "30s", "ns", "create", "config", "--history", "10m"])?;
+    let released_level = client.upgrade().await?.level;
     client.timestamps(1).await?;
     let sessions = ["strong", "eventual"];
     for name in sessions {
@@ -99,7 +100,7 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
         for (name, _, ledger, _) in &loads {
             ledger.progress(50).await.with_context(|| format!("{name}, after node {id}"))?;
         }
-        // Until the last node has this build, the cluster has no aborts, and etcd's transactions do without them.
+        // A transaction of etcd that fails changes nothing, whichever builds take part.
         for (holds, error) in [(true, None), (false, Some(FUTURE))] {
             let found = transaction_with_a_future_read(&etcd, holds, false)?;
             ensure!(found == (error.map(str::to_owned), holds), "after node {id}, a transaction has {found:?}");
@@ -130,6 +131,12 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
     builds.old(&cluster, &["put", "old", "k", "v"])?;
     ensure!(builds.old(&cluster, &["get", "old", "k"])? == "v\n", "the released duet reads what it wrote");
     builds.old(&cluster, &["status"])?;
+
+    if released_level == Level::NEWEST {
+        // The level has not risen, so the way back is still open.
+        replace(&mut cluster, 3, old)?;
+        return builds.old(&cluster, &["--timeout", "30s", "ns", "verify", "old"]).map(drop);
+    }
 
     // The release can no longer open the disk. It must refuse it, and change nothing.
     cluster.stop(3)?;
