@@ -204,6 +204,8 @@ class Blocking(unittest.TestCase):
             {"mounts": {"all://": httpx.HTTPTransport(verify=TRUST)}},
         ):
             with connect(**options) as client:
+                # Without connections, the transport is still safe to inherit.
+                join(start(client.namespaces))
                 client.namespaces()
                 join(start(child, client))
                 client.namespaces()

@@ -15,12 +15,13 @@ class Pools(Generic[Http]):
     """One pool of connections for each process that uses a client."""
 
     def __init__(self, kind: Callable[..., Http], options: dict[str, Any]) -> None:
-        owner = Owner()
+        self._first_user: Owner | None = None
         transports = [options.get("transport"), *(options.get("mounts") or {}).values()]
 
         def create() -> Http:
-            if any(transport is not None for transport in transports):
-                owner.check("a client with `transport` or `mounts`", "create the transport and the client in this process")
+            # The transport of a user cannot be copied. It has no connections until its first request.
+            if self._first_user and any(transport is not None for transport in transports):
+                self._first_user.check("a client with `transport` or `mounts`", "create both in this process")
             pool = kind(**{"limits": LIMITS, **options})
             protect(pool)
             return pool
@@ -35,6 +36,7 @@ class Pools(Generic[Http]):
         if self._is_closed:
             # The error of httpx, also for a child that has no pool yet.
             raise RuntimeError("Cannot send a request, as the client has been closed.")
+        self._first_user = self._first_user or Owner()
         return self._pools.get()
 
     def close(self) -> Http | None:
