@@ -63,7 +63,7 @@ impl NamespaceId {
 }
 
 /// The id of an epoch of a namespace. A node has at most one replica with it: a Raft group's or an eventual one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EpochId {
     /// The namespace.
     pub namespace: NamespaceId,

@@ -7,15 +7,18 @@ use duet_engine_eventual::{Frontier, image as eventual};
 use duet_engine_strong::machine::{MachineError, image as strong};
 use duet_gate::Policy;
 use duet_proto::{
-    ClusterName, Digest, Epoch, EpochId, Hlc, KeyRange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Stamp,
-    audit,
+    Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Mode, NamespaceId,
+    NamespaceName, NodeId, Record, Stamp, audit,
     snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings},
 };
 use duet_snapshot::{Frame, Writer, block};
 use duet_store::{Overlay, Snapshot, StoreError, read_identity, read_record, records};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{NamespaceRecord, NamespaceState, View};
+use crate::{
+    catalog::{NamespaceRecord, NamespaceState, View},
+    fallback::{self, Fallback},
+};
 
 pub(crate) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, epoch: Epoch::FIRST };
 
@@ -31,6 +34,18 @@ pub(crate) struct Export {
     timeline: SavedTimeline,
     leases: BTreeMap<LeaseId, u64>,
     unwritten: Overlay,
+    content: Content,
+}
+
+/// The rows in the blocks of an export.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    /// All rows of the replica.
+    Exact,
+    /// The records that are not damaged. Leases become deadlines, as at the end of a strong epoch, so the records fit both modes.
+    ForFallback,
+    /// So many blocks of a fallback copy.
+    OfFallback(u64),
 }
 
 /// The first row of a block.
@@ -39,6 +54,8 @@ pub(crate) enum Cursor {
     Record(Bytes),
     Lease(LeaseId),
     Change(u64, Bytes),
+    /// The number of a block in a fallback copy.
+    Block(u64),
 }
 
 impl Cursor {
@@ -57,23 +74,83 @@ impl Export {
             timeline,
             leases,
             unwritten,
+            content: Content::Exact,
         }
     }
 
     pub(crate) fn eventual(store: &Arc<dyn Snapshot>, id: EpochId) -> Result<Option<Export>, StoreError> {
-        Ok(eventual::Image::read(&**store, id)?.map(|eventual::Image { frontier, last, summary }| {
-            let (timeline, leases, unwritten) = Default::default();
-            Export {
-                store: store.clone(),
-                id,
-                last,
-                frontier: Some(frontier),
-                digest: summary.map(|summary| summary.digest),
-                timeline,
-                leases,
-                unwritten,
-            }
+        Ok(eventual::Image::read(&**store, id)?.map(|eventual::Image { frontier, last, summary }| Export {
+            frontier: Some(frontier),
+            digest: summary.map(|summary| summary.digest),
+            ..Export::of_records(store, id, last)
         }))
+    }
+
+    /// Returns the stored records of a namespace, without the state of a replica.
+    pub(crate) fn of_records(store: &Arc<dyn Snapshot>, id: EpochId, last: Stamp) -> Export {
+        Export {
+            store: store.clone(),
+            id,
+            last,
+            frontier: None,
+            digest: None,
+            timeline: SavedTimeline::default(),
+            leases: BTreeMap::new(),
+            unwritten: Overlay::new(),
+            content: Content::Exact,
+        }
+    }
+
+    /// Returns a complete replica of either mode, with the end of its log and with the node's late writes.
+    pub(crate) fn stored(
+        store: &Arc<dyn Snapshot>,
+        id: EpochId,
+        name: &NamespaceName,
+        node: NodeId,
+    ) -> Result<Option<Export>, MachineError> {
+        let replica = match strong::Image::replayed(&**store, id, name, node)? {
+            Some(image) => Some(Export::strong(store, id, image)),
+            None => Export::eventual(store, id)?,
+        };
+        let Some(mut export) = replica else { return Ok(None) };
+        for (key, late) in eventual::late_writes(&**store, id.namespace)? {
+            let present = export
+                .unwritten
+                .get(&key)
+                .cloned()
+                .unwrap_or_else(|| read_record(&**store, id.namespace, &key).ok().flatten());
+            if present.is_none_or(|present| present.rank(&key) < late.rank(&key)) {
+                export.unwritten.insert(key, Some(late));
+            }
+        }
+        Ok(Some(export))
+    }
+
+    /// Returns the fallback copy of a namespace, if the store has one.
+    pub(crate) fn of_fallback(
+        store: &Arc<dyn Snapshot>,
+        name: &NamespaceName,
+        record: &NamespaceRecord,
+    ) -> Result<Option<Export>, StoreError> {
+        Ok(Fallback::find(&**store, name, record)?.map(|copy| Export {
+            frontier: copy.frontier,
+            timeline: SavedTimeline { revision: copy.revision, begin: copy.revision, ..SavedTimeline::default() },
+            content: Content::OfFallback(copy.blocks.unwrap_or(0)),
+            ..Export::of_records(store, copy.id, copy.last)
+        }))
+    }
+
+    /// Returns the description of a new fallback copy, and the export that has its blocks.
+    pub(crate) fn for_fallback(self, name: &NamespaceName) -> (Fallback, Export) {
+        let copy = Fallback {
+            name: name.clone(),
+            id: self.id,
+            last: self.last,
+            frontier: self.frontier.clone(),
+            revision: self.timeline.revision,
+            blocks: None,
+        };
+        (copy, Export { content: Content::ForFallback, ..self })
     }
 
     /// Returns the state and the settings. The replica on `source` has all writes of the members in `covers`.
@@ -123,6 +200,11 @@ impl Export {
 
     /// Returns a block, and the cursor of the next one.
     pub(crate) fn block(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
+        if let Content::OfFallback(blocks) = self.content {
+            let number = if let Cursor::Block(number) = from { *number } else { 0 };
+            let block = fallback::read_block(&*self.store, self.id.namespace, number)?;
+            return Ok((block, (number + 1 < blocks).then_some(Cursor::Block(number + 1))));
+        }
         let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
         let (mut block, mut rows) = (block::Builder::default(), self.rows(from)?);
         while !block.is_full()
@@ -139,18 +221,24 @@ impl Export {
     }
 
     fn rows(&self, from: &Cursor) -> Result<impl Iterator<Item = Result<Row, StoreError>>, StoreError> {
+        let is_exact = self.content == Content::Exact;
         let history = self.timeline.history_from.map(|first| (first, Bytes::new()));
         let (key, lease, change) = match from.clone() {
+            Cursor::Record(key) if !is_exact => (Some(key), None, None),
             Cursor::Record(key) => (Some(key), Some(LeaseId(0)), history),
             Cursor::Lease(id) => (None, Some(id), history),
             Cursor::Change(revision, key) => (None, None, Some((revision, key))),
+            Cursor::Block(_) => (None, None, None),
         };
         let stored = key.map(|start| {
             let unwritten = self.unwritten.clone().split_off(&start);
             records(&*self.store, self.id.namespace, &KeyRange { start, end: None }, unwritten)
         });
-        let stored = stored.transpose()?.into_iter().flatten().map(|found| match found? {
-            (key, Ok(record)) => Ok(Row::Record(key, record)),
+        let stored = stored.transpose()?.into_iter().flatten();
+        let stored = stored.filter(move |found| is_exact || !matches!(found, Ok((_, Err(_)))));
+        let stored = stored.map(move |found| match found? {
+            (key, Ok(record)) if is_exact => Ok(Row::Record(key, record)),
+            (key, Ok(record)) => Ok(Row::Record(key, self.with_deadline(record))),
             (key, Err(error)) => {
                 Err(StoreError::corrupt(format!("the record of key {} is damaged: {error}", key.escape_ascii())))
             }
@@ -163,6 +251,15 @@ impl Export {
             .map(|(revision, key)| strong::changes_from(&*self.store, self.id.namespace, revision, &key))
             .transpose()?;
         Ok(stored.chain(leases).chain(changes.into_iter().flatten()).fuse())
+    }
+
+    /// Replaces the lease of a record by the time at which it ends without a renewal.
+    fn with_deadline(&self, record: Record) -> Record {
+        let attributes = record.body.attributes();
+        let Some(Expiry::Lease(lease)) = attributes.expiry else { return record };
+        let ttl_ms = self.leases.get(&lease).copied().unwrap_or(0);
+        let expiry = Some(Expiry::At(self.last.hlc.millis() + ttl_ms));
+        Record { stamp: record.stamp, body: record.body.with(Attributes { expiry, ..attributes }) }
     }
 }
 
@@ -237,31 +334,19 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Re
     Ok(writer.finish().map(drop)?)
 }
 
-/// Returns the replica of the latest epoch that a disk has.
+/// Returns the replica of the latest epoch that a disk has, or the fallback copy if that is newer.
 fn last_replica(
     store: &Arc<dyn Snapshot>,
     name: &NamespaceName,
     record: &NamespaceRecord,
     node: NodeId,
 ) -> Result<Option<Export>, DiskError> {
-    for epoch in (1..=record.epoch.0).rev().map(Epoch) {
-        let id = EpochId { namespace: record.id, epoch };
-        let replica = match strong::Image::replayed(&**store, id, name, node)? {
-            Some(image) => Some(Export::strong(store, id, image)),
-            None => Export::eventual(store, id)?,
-        };
-        let Some(mut export) = replica else { continue };
-        for (key, late) in eventual::late_writes(&**store, record.id)? {
-            let present = export
-                .unwritten
-                .get(&key)
-                .cloned()
-                .unwrap_or_else(|| read_record(&**store, record.id, &key).ok().flatten());
-            if present.is_none_or(|present| present.rank(&key) < late.rank(&key)) {
-                export.unwritten.insert(key, Some(late));
-            }
+    let fallback = Export::of_fallback(store, name, record)?;
+    let oldest = fallback.as_ref().filter(|copy| copy.id.namespace == record.id).map_or(1, |copy| copy.id.epoch.0);
+    for epoch in (oldest..=record.epoch.0).rev().map(Epoch) {
+        if let Some(export) = Export::stored(store, EpochId { namespace: record.id, epoch }, name, node)? {
+            return Ok(Some(export));
         }
-        return Ok(Some(export));
     }
-    Ok(None)
+    Ok(fallback)
 }

@@ -43,6 +43,7 @@
 pub mod catalog;
 mod export;
 mod failpoint;
+mod fallback;
 mod placement;
 mod planted;
 mod service;

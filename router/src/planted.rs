@@ -68,6 +68,8 @@ pub enum Planted {
     LostNodesAccepted,
     /// Lets a recovered namespace continue at the revision of its survivor.
     RecoveriesKeepRevisions,
+    /// Deletes an outdated replica without a fallback copy.
+    DeletesBeforeCopy,
     /// Answers a bounded read from a copy that was confirmed at any time.
     BoundIgnored,
     /// Calls the local copy current when a read finds no quorum.

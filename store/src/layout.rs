@@ -36,6 +36,8 @@ pub const CLOCK: &[u8] = b"clock";
 pub const GENERATION: &[u8] = b"generation";
 /// In `node`, before the id of a namespace: the progress of its restore.
 pub const STAGED: &[u8] = b"staged/";
+/// In `node`, before the id of a namespace: the description of its fallback copy.
+pub const FALLBACK: &[u8] = b"fallback/";
 
 /// A key that is greater than every key of every family.
 static TOP: [u8; limits::KEY_MAX + 64] = [0xff; limits::KEY_MAX + 64];
@@ -246,6 +248,16 @@ pub fn litter_prefix(namespace: NamespaceId) -> Bytes {
 /// If there are too few bytes.
 pub fn split_litter_key(bytes: &Bytes) -> Result<(Hlc, Bytes), StoreError> {
     split_expiry_key(bytes).map(|(time, key)| (Hlc(time), key))
+}
+
+const FALLBACK_BLOCK: u8 = 0x40;
+/// Marks the id of a namespace, so that its fallback copy outlives its other rows, and counts against no quota.
+const FALLBACK_BIT: u64 = 1 << 62;
+
+/// In `namespace`: returns the key of a block of a fallback copy.
+#[must_use]
+pub fn fallback_block_key(namespace: NamespaceId, number: u64) -> Bytes {
+    namespace_key(NamespaceId(namespace.0 | FALLBACK_BIT), FALLBACK_BLOCK, &number.to_be_bytes())
 }
 
 /// In `origin`: returns the key of a write of a node.

@@ -17,11 +17,15 @@ use duet_proto::{
     Boot, Consistency, Constraint, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit,
     Token, frame, planted_bug, snapshot::Capture,
 };
+use duet_store::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::RouterState;
-use crate::export::{Cursor, Export};
+use super::{RouterState, fallbacks};
+use crate::{
+    catalog::{NamespaceRecord, View},
+    export::{Cursor, Export},
+};
 
 /// A capture that is not read for this long ends, because it keeps replaced records on the disk.
 const IDLE_LIMIT: Duration = Duration::from_secs(300);
@@ -81,6 +85,9 @@ pub(super) async fn open(
     frontiers: &[(NodeId, Token)],
     deadline: Instant,
 ) -> Result<Capture, Error> {
+    if local && let Some(capture) = open_fallback(inner, name).map_err(|error| error.at(inner.config.me))? {
+        return Ok(capture);
+    }
     // Before a scan, a strong replica writes all applied entries to the store.
     let scan = Op::Scan {
         range: KeyRange::key(Bytes::from_static(&[0])),
@@ -131,18 +138,35 @@ pub(super) async fn open(
                 .as_ref()
                 .map_or(!local, |own| frontiers.iter().any(|(of, theirs)| of == node && own.covers(theirs)))
     };
-    Ok(Capture {
-        saved: export.describe(
-            &view,
-            (name, record),
-            me,
-            record.members.iter().copied().filter(is_covered).collect(),
-            inner.clock.now_ms(),
-        ),
+    let covers = record.members.iter().copied().filter(is_covered).collect();
+    Ok(capture(inner, &view, (name, record), export, covers))
+}
+
+/// Captures the fallback copy, if this node has no newer data.
+fn open_fallback(inner: &RouterState, name: &NamespaceName) -> Result<Option<Capture>, StoreError> {
+    let view = inner.view();
+    let Some(record) = view.namespace(name).map(|entry| &*entry.record) else { return Ok(None) };
+    if fallbacks::is_complete(inner, record)? {
+        return Ok(None);
+    }
+    let export = Export::of_fallback(&inner.strong.store().snapshot(), name, record)?;
+    Ok(export.map(|export| capture(inner, &view, (name, record), export, Vec::new())))
+}
+
+/// Keeps an export for its reader. It has all writes of the members in `covers`.
+fn capture(
+    inner: &RouterState,
+    view: &View,
+    (name, record): (&NamespaceName, &NamespaceRecord),
+    export: Export,
+    covers: Vec<NodeId>,
+) -> Capture {
+    Capture {
+        saved: export.describe(view, (name, record), inner.config.me, covers, inner.clock.now_ms()),
         digest: export.digest.filter(|_| !inner.has_planted(crate::Planted::SnapshotsOfManyMoments)),
         recoveries: record.extension.recoveries.clone(),
         cursor: frame::encode(&(inner.config.start.boot, inner.captures.add(export), Cursor::START)),
-    })
+    }
 }
 
 /// Returns a block, and the cursor of the next one.

@@ -18,6 +18,7 @@
 //! | `placement_driver`, `tie_breaker` | move replicas and leaders |
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `snapshots`, `captures`, `staging` | save and restore snapshots |
+//! | `fallbacks` | keeps the data of an outdated replica until the new one is complete |
 //! | `recovery` | continues without lost nodes |
 //! | `feature_level` | this node's part in raising the feature level |
 //! | `audit` | the entries of the audit log that the catalog gets |
@@ -35,6 +36,7 @@ mod captures;
 mod conflicts;
 mod direct_reports;
 mod dispatch;
+mod fallbacks;
 mod feature_level;
 mod freshness;
 mod local_view;

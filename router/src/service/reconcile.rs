@@ -35,10 +35,13 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::Queue;
 pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{RouterState, staging, system_group};
-use crate::catalog::{
-    Entry, NamespaceRecord, View,
-    plan::{self, Plan},
+use super::{RouterState, fallbacks, staging, system_group};
+use crate::{
+    catalog::{
+        Entry, NamespaceRecord, View,
+        plan::{self, Plan},
+    },
+    fallback::Fallback,
 };
 
 /// Pause before an unfinished namespace is compared again.
@@ -98,6 +101,10 @@ pub(super) enum EngineError {
     /// must see it.
     #[error("the data on this node differs from the data with which epoch {epoch} began: {why}")]
     NotTheBase { epoch: Epoch, why: String },
+    #[error(
+        "its outdated data stays, because too few members show newer data, and no fallback copy can be stored: {0}"
+    )]
+    LastCopy(Error),
 }
 
 impl EngineError {
@@ -119,10 +126,12 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
     let spaces = inner.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
     // A deleted namespace may have left only late writes.
     let late = inner.eventual.with_stash().unwrap_or_default();
+    let fallbacks = Fallback::list(&**inner.strong.store()).unwrap_or_default();
     let mut queue = Queue::default();
     groups
         .chain(spaces)
         .chain(late)
+        .chain(fallbacks.into_iter().map(|copy| copy.id.namespace))
         .chain(staging::list(inner).unwrap_or_default())
         .for_each(|id| queue.mark(id, Instant::now()));
     let mut steps = FuturesUnordered::new();
@@ -171,10 +180,18 @@ async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> R
     if id == NamespaceId::SYSTEM {
         return Ok(Pace::settled(system_group::campaign_for_catalog(inner, track).await?));
     }
+    let pace = reconcile_replicas(inner, id, track).await;
+    // Also after an error, which may have left a part of a fallback copy.
+    let is_released = fallbacks::release(inner, id).await?;
+    pace.map(|pace| if is_released { pace } else { pace.min(Pace::Later) })
+}
+
+async fn reconcile_replicas(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
     let (view, me) = (inner.view(), inner.config.me);
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
             staging::settle(inner, id, None).await?;
+            fallbacks::keep_replaced(inner, &view, id).await?;
             remove_replicas(inner, id).await?;
             inner.eventual.purge(id).await?;
         }

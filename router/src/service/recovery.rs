@@ -1,11 +1,11 @@
 //! A survivor's part in `duet recover`. The command decides each step, so no node ever begins or continues one by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duet_engine_eventual::image::Image;
 use duet_engine_strong::{RecoveryStep, machine::image as strong};
 use duet_proto::{
-    Boot, EpochId, Error, Level, Mode, Requester, Response, Stamp,
+    Boot, EpochId, Error, Level, Mode, NamespaceName, Requester, Response, Stamp,
     audit::AuditEvent,
     limits, planted_bug,
     recovery::{Generation, GroupTerm, Inventory, RecoveryRequest, Replica, SurveyedNamespace},
@@ -16,7 +16,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{RouterState, audit};
-use crate::catalog::{NamespaceRecord, namespace_info, plan};
+use crate::catalog::{NamespaceRecord, View, namespace_info, plan};
 
 pub(super) async fn answer(
     inner: &RouterState,
@@ -100,10 +100,16 @@ fn connected(inner: &RouterState) -> Vec<duet_proto::NodeId> {
 
 async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
     let (mut logs, view, mut namespaces) = (inner.strong.logs().await, inner.view(), BTreeMap::new());
+    let replaced = replaced_names(inner, &view);
     for (name, entry) in &view.namespaces {
         let record = &entry.record;
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         let log = logs.remove(&id);
+        let replica = match replica(inner, record, id, log.as_ref().map(|log| log.last))? {
+            // The recovery must wait for the fallback copy.
+            Replica::Empty if replaced.contains(name) => Replica::Missing,
+            replica => replica,
+        };
         namespaces.insert(
             record.id,
             SurveyedNamespace {
@@ -112,7 +118,7 @@ async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
                 involved: record.involved(),
                 owed: record.owed.iter().map(|(node, _)| *node).collect(),
                 repaired: record.extension.recoveries.last().map_or(0, |last| last.generation.number),
-                replica: replica(inner, record, id, log.as_ref().map(|log| log.last))?,
+                replica,
                 log,
             },
         );
@@ -125,6 +131,13 @@ async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
         connected: connected(inner),
         namespaces,
     })
+}
+
+/// Returns the names for which this node still has the replica of an earlier namespace.
+fn replaced_names(inner: &RouterState, view: &View) -> BTreeSet<NamespaceName> {
+    let strong = inner.strong.groups().into_iter().map(|group| (group.id, group.name));
+    let eventual = inner.eventual.replicas().into_iter().map(|replica| (replica.id, replica.name));
+    strong.chain(eventual).filter(|(id, _)| view.is_deleted(id.namespace)).map(|(_, name)| name).collect()
 }
 
 /// Returns the state of the local replica. `last` is the end of its log.

@@ -8,13 +8,16 @@ use duet_engine_strong::{
     GroupSpec,
     machine::{Machine, image},
 };
-use duet_proto::{EpochId, Error, Mode, NamespaceId, NamespaceName, Summary, frame};
+use duet_proto::{EpochId, Error, Mode, NamespaceId, NamespaceName, Stamp, Summary, frame};
 use duet_store::{Batch, Family, StoreError, layout};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{RouterState, reconcile::EngineError};
-use crate::catalog::{NamespaceRecord, plan};
+use super::{RouterState, fallbacks, reconcile::EngineError};
+use crate::{
+    catalog::{NamespaceRecord, plan},
+    export::Export,
+};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Progress {
@@ -74,6 +77,12 @@ pub(super) fn list(inner: &RouterState) -> Result<Vec<NamespaceId>, StoreError> 
         .collect()
 }
 
+/// Returns whether this node has all blocks of a restored namespace, and has not made a replica of them yet.
+pub(super) fn is_loaded(inner: &RouterState, record: &NamespaceRecord) -> Result<bool, StoreError> {
+    let Some(restored) = &record.extension.restored else { return Ok(false) };
+    Ok(progress(inner, record.id)?.is_some_and(|progress| progress.blocks == restored.blocks))
+}
+
 /// Creates the replica of a restored namespace over its loaded data. If blocks are missing, or the namespace has moved on,
 /// deletes that data, so that the node joins like any new member.
 pub(super) async fn settle(
@@ -99,7 +108,8 @@ pub(super) async fn settle(
     Ok(inner.committer.submit(batch).await?)
 }
 
-/// Creates the replica, if this node has the data with which the present epoch begins.
+/// Creates the replica, if this node has the data with which the present epoch begins. If the namespace has moved on
+/// since its restore, the data becomes a fallback copy.
 async fn found(
     inner: &RouterState,
     name: &NamespaceName,
@@ -109,11 +119,14 @@ async fn found(
     let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, inner.config.me) else {
         return Ok(());
     };
-    if (restored.epoch, restored.blocks, base.data.digest) != (record.epoch, blocks, summary.digest)
-        || !record.starts(me)
-        || !record.holds(me)
-    {
+    if restored.blocks != blocks || !record.holds(me) {
         return Ok(());
+    }
+    if restored.epoch != record.epoch || base.data.digest != summary.digest || !record.starts(me) {
+        let id = EpochId { namespace: record.id, epoch: restored.epoch };
+        let last = Stamp { epoch: id.epoch, ..Stamp::default() };
+        let export = Export::of_records(&inner.strong.store().snapshot(), id, last);
+        return fallbacks::keep_records(inner, name, record, export).await;
     }
     let (namespace, epoch, name, last) = (record.id, record.epoch, name.clone(), base.data.last);
     tracing::info!(namespace = %name, keys = summary.keys, "creating a replica from a snapshot");

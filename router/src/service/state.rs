@@ -87,7 +87,7 @@ pub(crate) struct RouterState {
     pub(super) conflicts: ConflictLists,
     pub(super) freshness: Trackers,
     pub(super) captures: Captures,
-    /// Held while a block of a restore is stored.
+    /// Held while a block of a restore or of a fallback copy is stored.
     pub(super) staging: tokio::sync::Mutex<()>,
     /// Held while a generation is stored.
     pub(super) fencing: tokio::sync::Mutex<()>,

@@ -8,6 +8,7 @@ use duet_proto::{
     BaseInfo, Epoch, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase, Pattern, Placement,
     Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
     readable::span,
+    recovery::Recovered,
     revision,
     snapshot::{Header, Publication, Replication, SavedNamespace},
 };
@@ -174,6 +175,7 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
             history: saved.settings.history,
             revision,
         }),
+        recoveries: Vec::from_iter(old.and_then(|old| recovered(view, old, saved))),
         ..Extension::default()
     };
     let left = if saved.mode == Mode::Strong { new.absent.clone() } else { Vec::new() };
@@ -185,6 +187,13 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
         extension,
         ..NamespaceRecord::new(new.id, saved.mode, members, wanted.copies.clamp(1, count))
     })
+}
+
+/// Returns the note for `duet recover --compare`, if a restore takes the lost nodes out of a namespace.
+fn recovered(view: &View, old: &NamespaceRecord, saved: &SavedNamespace) -> Option<Recovered> {
+    let generation = &*view.generation.as_ref()?.record;
+    let has_lost = old.involved().into_iter().any(|node| generation.is_lost(node));
+    has_lost.then(|| Recovered { generation: generation.clone(), coverage: saved.coverage.clone() })
 }
 
 /// Returns an epoch above those of all stamps. Clients take each epoch for a change of the mode, so they must arrive at the right one.

@@ -3,7 +3,7 @@
 //! If the local data is the base of the current epoch, the records stay in place and only the
 //! replica around them changes. Otherwise this node joins without data and copies it from the other
 //! members. If its eventual replica may have writes that no other member has, they are first set
-//! aside as late writes.
+//! aside as late writes. Each removed replica leaves a [fallback copy](crate::fallback) of its records.
 //!
 //! ```text
 //!   eventual, in the base set ──► create the group over the records ───► retire the old replica
@@ -23,7 +23,7 @@ use super::{EngineError, Pace, Track, strong_replicas::sealed};
 use crate::{
     catalog::{NamespaceRecord, View},
     failpoint::failpoint,
-    service::RouterState,
+    service::{RouterState, fallbacks},
 };
 
 /// Up to this many tombstones are deleted while writes wait. The group deletes larger numbers
@@ -76,6 +76,7 @@ async fn from_eventual(
             );
             return Ok(Pace::Soon);
         }
+        keep_fallback(inner, name, record, id).await?;
         return remove_and_join(inner, name, record, id).await;
     }
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Strong;
@@ -90,9 +91,23 @@ async fn from_eventual(
     if standing.is_some_and(|standing| standing.fence < Some(record.fence_generation)) {
         inner.eventual.fence(id, record.fence_generation).await?;
     }
+    keep_fallback(inner, name, record, id).await?;
     inner.eventual.stash(id, record.end_of(id.epoch).cloned().unwrap_or_default()).await?;
     failpoint("late.stashed");
     remove_and_join(inner, name, record, id).await
+}
+
+/// Keeps the records of an earlier epoch, unless the replica of the current one has taken them over.
+async fn keep_fallback(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    id: EpochId,
+) -> Result<(), EngineError> {
+    if has_current_replica(inner, record) {
+        return Ok(());
+    }
+    fallbacks::keep(inner, name, record, id).await
 }
 
 /// Removes the replica of an earlier epoch that is not the base of the current one. Its records
@@ -230,6 +245,7 @@ async fn from_strong(
     if follows && track.in_epoch() < SEAL_WAIT {
         return Ok(Pace::AtOnce);
     }
+    keep_fallback(inner, name, record, id).await?;
     inner.strong.remove(id.namespace, id.epoch).await?;
     tracing::info!(
         namespace = %name, %id, epoch = %record.epoch,

@@ -11,7 +11,7 @@ use crate::{
         plan::{self, MembershipReport, ReplicaReport, ReportTime},
     },
     failpoint::failpoint,
-    service::{RouterState, direct_reports::DirectReport},
+    service::{RouterState, direct_reports::DirectReport, fallbacks},
 };
 
 /// The revision of everything that a namespace has before its first strong epoch.
@@ -40,6 +40,7 @@ pub(super) async fn reconcile(
     planted_bug!(inner, ReturnsWithOldReplica, is_outdated = false);
     if is_outdated {
         // This node has left and returned without noticing. The members may have forgotten tombstones without it.
+        fallbacks::keep(inner, name, record, id).await?;
         super::remove_replicas(inner, record.id).await?;
         return Ok(Pace::Now);
     }

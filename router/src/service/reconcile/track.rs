@@ -93,7 +93,7 @@ impl Track {
     /// must see, get a higher level.
     pub(super) fn log_error(&mut self, id: NamespaceId, error: &EngineError) {
         self.errors = self.errors.saturating_add(1);
-        if matches!(error, EngineError::NotTheBase { .. }) && self.errors == 1 {
+        if matches!(error, EngineError::NotTheBase { .. } | EngineError::LastCopy(_)) && self.errors == 1 {
             tracing::error!(namespace = %id, %error, "a replica cannot be brought to the state in the catalog");
         } else if self.errors == 50 {
             tracing::warn!(namespace = %id, %error, "a replica is not in the state of the catalog yet; trying again");

@@ -1,0 +1,171 @@
+//! The rule for outdated replicas: a member deletes no copy before it has a newer one, or knows that enough others do.
+//!
+//! ```text
+//!   outdated replica ─► fallback copy ─► replica deleted ─► new replica complete ─► fallback copy deleted
+//!          └─ no space for the copy ─► wait until a majority shows the new data ─► replica deleted
+//! ```
+
+use std::sync::Arc;
+
+use duet_engine_strong::machine::MachineError;
+use duet_proto::{EpochId, Error, NamespaceId, NamespaceName, planted_bug};
+use duet_store::{Batch, StoreError, stored_size};
+use tokio::time::sleep;
+
+use super::{
+    RouterState,
+    reconcile::{EngineError, LATER},
+    staging, survey,
+};
+use crate::{
+    catalog::{NamespaceRecord, View},
+    export::{Cursor, Export},
+    fallback::{self, Fallback},
+};
+
+/// Makes it safe to delete the replica `outdated`. `record` is the present entry of its name.
+pub(super) async fn keep(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    outdated: EpochId,
+) -> Result<(), EngineError> {
+    planted_bug!(inner, DeletesBeforeCopy, return Ok(()));
+    match Export::stored(&inner.strong.store().snapshot(), outdated, name, inner.config.me) {
+        Ok(Some(export)) => keep_records(inner, name, record, export).await,
+        // The replica was never complete, so an earlier fallback copy stays.
+        Ok(None) => Ok(()),
+        Err(MachineError::Store(error @ StoreError::Io { .. })) => Err(error.into()),
+        Err(error) => {
+            tracing::warn!(namespace = %name, %error, "an outdated replica is damaged, so no fallback copy is kept");
+            Ok(())
+        }
+    }
+}
+
+/// Makes it safe to delete the replica of a namespace that has left the catalog, if a restore has replaced it.
+pub(super) async fn keep_replaced(inner: &RouterState, view: &View, id: NamespaceId) -> Result<(), EngineError> {
+    let strong = inner.strong.groups_of(id).into_iter().map(|group| (group.id, group.name));
+    let eventual = inner.eventual.replicas_of(id).into_iter().map(|replica| (replica.id, replica.name));
+    let Some((outdated, name)) = strong.chain(eventual).max() else { return Ok(()) };
+    match awaited(inner, view, &name, id)? {
+        Some(record) => keep(inner, &name, record, outdated).await,
+        None => Ok(()),
+    }
+}
+
+/// Makes it safe to delete the records of an export.
+pub(super) async fn keep_records(
+    inner: &RouterState,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    export: Export,
+) -> Result<(), EngineError> {
+    let (copy, export) = export.for_fallback(name);
+    let id = copy.id;
+    let present = Fallback::read(&*export.store, id.namespace)?;
+    // A group can outlast the next epoch, which has taken its records over.
+    if present.is_some_and(|present| present.id.epoch > id.epoch) {
+        return Ok(());
+    }
+    let size = stored_size(&*export.store, id.namespace).ok().flatten().unwrap_or(0);
+    let stored = match check_space(inner, size) {
+        Ok(()) => store(inner, copy, export.into()).await,
+        refused => refused,
+    };
+    let Err(error) = stored else {
+        tracing::info!(namespace = %name, %id, "keeping a fallback copy until the new replica is complete");
+        return Ok(());
+    };
+    if others_suffice(inner, record).await {
+        tracing::info!(namespace = %name, %id, %error, "keeping no fallback copy; the other members have the data");
+        return Ok(());
+    }
+    sleep(LATER).await;
+    Err(EngineError::LastCopy(error))
+}
+
+/// Deletes the fallback copy of a namespace once it is not needed. Returns whether none is left.
+pub(super) async fn release(inner: &RouterState, id: NamespaceId) -> Result<bool, EngineError> {
+    let Some(copy) = Fallback::read(&**inner.strong.store(), id)? else { return Ok(true) };
+    let view = inner.view();
+    let is_needed = match awaited(inner, &view, &copy.name, id)? {
+        _ if copy.blocks.is_none() => false,
+        // On a full disk, the copy would keep the new replica from becoming complete.
+        Some(record) => check_space(inner, 0).is_ok() || !others_suffice(inner, record).await,
+        None => !view.by_id.contains_key(&id) && !view.is_deleted(id),
+    };
+    if !is_needed {
+        inner.committer.submit(fallback::deletion(id)).await?;
+        tracing::info!(namespace = %copy.name, id = %copy.id, "deleted a fallback copy");
+    }
+    Ok(!is_needed)
+}
+
+/// Returns the entry that continues the namespace `id`, if this node is a member and still waits for its data.
+fn awaited<'a>(
+    inner: &RouterState,
+    view: &'a View,
+    name: &NamespaceName,
+    id: NamespaceId,
+) -> Result<Option<&'a NamespaceRecord>, StoreError> {
+    let Some(record) = view.namespace(name).map(|entry| &*entry.record) else { return Ok(None) };
+    let is_replacement = record.id != id;
+    if !record.holds(inner.config.me) || is_replacement && record.extension.restored.is_none() {
+        return Ok(None);
+    }
+    // Loaded data becomes a replica before it ceases to count as loaded, so the order of these checks matters.
+    let has_data = is_replacement && staging::is_loaded(inner, record)? || is_complete(inner, record)?;
+    Ok((!has_data).then_some(record))
+}
+
+/// Returns whether the replica of the present epoch has received its first copy.
+pub(super) fn is_complete(inner: &RouterState, record: &NamespaceRecord) -> Result<bool, StoreError> {
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    match inner.eventual.replica(id) {
+        Some(replica) => Ok(replica.whole && replica.origin >= Some(record.origin(inner.config.me))),
+        None => Ok(inner.strong.state(id.namespace, id.epoch)?.is_some()),
+    }
+}
+
+/// Stores a copy durably, in the place of an earlier one.
+async fn store(inner: &RouterState, mut copy: Fallback, export: Arc<Export>) -> Result<(), Error> {
+    let namespace = copy.id.namespace;
+    let mut batch = fallback::deletion(namespace);
+    let mut next = Some(Cursor::START);
+    let mut blocks = 0;
+    while let Some(cursor) = next {
+        // The namespaces take turns, so the node has only one block in memory.
+        let _turn = inner.staging.lock().await;
+        let export = export.clone();
+        let (block, after) = inner.off_thread(move |_| export.block(&cursor)).await?;
+        check_space(inner, block.len() as u64)?;
+
+        fallback::put_block(&mut batch, namespace, blocks, &block);
+        blocks += 1;
+        copy.blocks = after.is_none().then_some(blocks);
+        copy.put(&mut batch);
+        inner.committer.submit(batch).await.map_err(|error| error.at(inner.config.me))?;
+        batch = Batch::new();
+        next = after;
+    }
+    Ok(())
+}
+
+fn check_space(inner: &RouterState, bytes: u64) -> Result<(), Error> {
+    if inner.monitor.sensors.get().is_some_and(|sensors| sensors.free() <= bytes) {
+        let why = format!("its disk has no space for {bytes} more bytes");
+        return Err(Error::Unavailable { node: inner.config.me, why });
+    }
+    Ok(())
+}
+
+/// Returns whether a majority of the members, or all other ones, show a current replica now.
+async fn others_suffice(inner: &RouterState, record: &NamespaceRecord) -> bool {
+    let members = record.members.len();
+    let needed = if members <= 2 { 1 } else { members / 2 + 1 };
+    let facts = survey::facts(inner, &inner.view()).await;
+    let namespace = facts.namespaces.iter().find(|namespace| namespace.record.id == record.id);
+    namespace
+        .is_some_and(|namespace| namespace.current.iter().filter(|node| **node != inner.config.me).count() >= needed)
+}
