@@ -115,6 +115,11 @@ impl Failure {
         Failure { exit: Exit::NotFound, code: "not_found", message: message.into(), class: None, age: Age::Current }
     }
 
+    /// The command has written its result, but that may lack acknowledged changes.
+    pub(crate) fn incomplete(message: impl Into<String>) -> Failure {
+        Failure { exit: Exit::Unhealthy, code: "incomplete", ..Failure::failed(message) }
+    }
+
     /// Puts the failed action in front of the message.
     #[must_use]
     pub(crate) fn context(mut self, doing: impl fmt::Display) -> Failure {

@@ -18,6 +18,8 @@ pub enum WayInBug {
     RestoresOpen,
     /// Reads the records of a backup from a member that may be behind.
     BackupsReadLocally,
+    /// Saves a snapshot from any node that answers, and calls it complete.
+    SavesFromAnyNode,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

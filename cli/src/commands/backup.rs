@@ -11,19 +11,21 @@ use std::{
 
 use duet_client::{Client, ClientError, DefaultQuota, EachNode};
 use duet_proto::{
-    ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, Phase, Retention,
-    Role, WayInBug,
+    Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
+    NodeId, Phase, Response, Retention, Role, WayInBug,
 };
+use duet_report::text::some_of;
 use serde::{Deserialize, Serialize};
 
 use super::{
     continuity::{is_unsupported, revision},
-    export::export_file,
+    export::{Exported, export_file},
+    snapshot::{current_node, unexpected},
 };
 use crate::{
     args::{Backup, Export, ExportFormat, Range},
     connection::open,
-    failure::{Failure, about},
+    failure::{Exit, Failure, about},
     files::replace,
     output::{Printer, count, say, table},
 };
@@ -74,6 +76,9 @@ pub(super) struct Kept {
     /// The revision of a strong namespace when its last record was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) revision: Option<u64>,
+    /// Whether it may lack acknowledged writes, because too few of its eventual replicas answered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) incomplete: bool,
 }
 
 /// Runs the command.
@@ -81,6 +86,8 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     let topology = client.topology().await?;
     // With --local, a single member may have to do. Its view of the catalog can be old.
     let all = if verb.local { topology.namespaces.clone() } else { client.admin().namespaces().await? };
+    // A node that is cut off would tell old permissions and quotas.
+    let node = if verb.local { None } else { Some(current_node(client).await?) };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&verb.dir).map_err(about(&verb.dir))?;
     if fs::read_dir(&verb.dir).map_err(about(&verb.dir))?.next().is_some() {
         return Err(Failure::failed(format!(
@@ -95,10 +102,11 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
-    let tables = keep_rights(client, &verb.dir.join(RIGHTS)).await?;
-    let usage = setting(verb, &NamespaceName::system(), "quotas", from_any_node(client.usage(None))).await?;
+    let tables = keep_rights(client, node, &verb.dir.join(RIGHTS)).await?;
+    let usage = setting(verb, &NamespaceName::system(), "quotas", from_nodes(node, client.usage(None))).await?;
     let admin = client.admin().timeout(patience(client, verb));
-    let storage = setting(verb, &NamespaceName::system(), "disk quotas", from_any_node(client.storage(None))).await?;
+    let storage =
+        setting(verb, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
     list.default_quotas = setting(verb, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
     for info in &all {
         let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
@@ -113,14 +121,22 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
+    if let Some(doubt) = list.doubt() {
+        return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", verb.dir.display())));
+    }
     printer.answer(&list, || list.render())
 }
 
-/// Joins the answers of the nodes. Each knows the quotas of all namespaces, so this fails only if none has answered.
-async fn from_any_node<T>(
+/// Returns the answer of the `current` node, or else those of all. Each knows the quotas of all namespaces, so this fails only
+/// if none has answered.
+async fn from_nodes<T>(
+    current: Option<NodeId>,
     answers: impl Future<Output = Result<EachNode<Vec<T>>, ClientError>>,
 ) -> Result<Vec<T>, ClientError> {
-    let answers = answers.await?;
+    let mut answers = answers.await?;
+    if let Some(current) = current.filter(|node| answers.get(node).is_some_and(Result::is_ok)) {
+        answers.retain(|node, _| *node == current);
+    }
     match answers.values().next() {
         Some(Err(error)) if answers.values().all(Result::is_err) => Err(error.clone()),
         _ => Ok(answers.into_values().flatten().flatten().collect()),
@@ -128,12 +144,14 @@ async fn from_any_node<T>(
 }
 
 /// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
-async fn keep_rights(client: &Client, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
+async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     let me = match client.whoami().await {
         Err(error) if is_unsupported(&error) => return Ok(Vec::new()),
         me => me?,
     };
-    let mut tables = client.admin().rights(None).await?;
+    let Response::Rights(mut tables) = client.admin().step(node, Admin::ShowRights { name: None }).await? else {
+        return Err(unexpected().into());
+    };
     tables.retain(|part| part.realm.revision > 0);
     if me.certificate != Role::Admin {
         say("without the role admin, the backup lacks the users and roles, and the namespaces that you may not see");
@@ -165,7 +183,8 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         local: verb.local || WayInBug::BackupsReadLocally.is_planted(),
     };
     create_private(&export.file)?;
-    let done = export_file(client, &export).await.map_err(|failure| failure.context(&info.name))?;
+    let (done, incomplete) =
+        export_records(client, &export, info.mode).await.map_err(|failure| failure.context(&info.name))?;
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
     let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
@@ -190,7 +209,27 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
         pinned: false,
         leader_zone: placement.leader_zone,
         revision,
+        incomplete,
     })
+}
+
+/// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.
+async fn export_records(client: &Client, export: &Export, mode: Mode) -> Result<(Exported, bool), Failure> {
+    let mut is_incomplete = false;
+    if mode == Mode::Eventual && !export.local {
+        let failure = match export_file(client, export, Freshness::Quorum).await {
+            Ok(done) => return Ok((done, false)),
+            Err(failure) => failure,
+        };
+        is_incomplete = match failure.exit {
+            Exit::Unhealthy | Exit::Unknown | Exit::Unreachable => true,
+            // Below feature level 4, the nodes cannot tell.
+            _ if failure.code == "needs_upgrade" => false,
+            _ => return Err(failure),
+        };
+        say(format!("warning: {} is read from one replica, which may lack writes: {failure}", export.namespace));
+    }
+    Ok((export_file(client, export, Freshness::Default).await?, is_incomplete))
 }
 
 /// Returns the timeout for the settings of a namespace.
@@ -224,6 +263,13 @@ pub(super) fn file_of(dir: &Path, name: &NamespaceName) -> std::path::PathBuf {
 }
 
 impl List {
+    /// Names the namespaces that may lack acknowledged writes.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
+        (!names.is_empty())
+            .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)))
+    }
+
     pub(super) fn render(&self) -> String {
         let row = |kept: &Kept| vec![kept.name.to_string(), kept.mode.to_string(), count(kept.records)];
         table(&["NAMESPACE", "MODE", ">RECORDS"], self.namespaces.iter().map(row))

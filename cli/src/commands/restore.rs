@@ -34,6 +34,9 @@ struct Restorer<'a> {
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Restore, printer: Printer) -> Result<(), Failure> {
     let mut list = read_list(&verb.dir)?;
+    if let Some(doubt) = list.doubt() {
+        say(format!("warning: {doubt}"));
+    }
     if let Some(name) = verb.namespaces.iter().find(|name| list.namespaces.iter().all(|kept| kept.name != **name)) {
         return Err(Failure::not_found(format!(
             "the backup in {} does not contain a namespace {name}",

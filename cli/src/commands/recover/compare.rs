@@ -1,23 +1,20 @@
 //! `duet recover --compare`: the writes that only a lost disk has. Both sides are read in the order of their keys.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    path::Path,
-};
+use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
 use duet_client::Client;
 use duet_proto::{
     NamespaceName, Record,
     row::{self, Count, Slot},
-    snapshot::{Coverage, Row, SavedNamespace},
+    snapshot::{Coverage, SavedNamespace},
 };
 use duet_report::text::{Text, escape};
-use duet_snapshot::{Frame, block};
+use duet_snapshot::Frame;
 use serde::Serialize;
 
 use crate::{
-    commands::snapshot::{Input, Source, Sources},
+    commands::snapshot::{Input, Source, Sources, records},
     failure::Failure,
     output::{Printer, counted, moment, say},
 };
@@ -48,8 +45,7 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
             ));
             continue;
         };
-        let mut comparison =
-            Comparison { saved, recovered, source, present: VecDeque::new(), printer, found: &mut found };
+        let mut comparison = Comparison { saved, recovered, source, printer, found: &mut found };
         while let Frame::Block(block) = input.read()? {
             for (key, record) in records(&block)? {
                 comparison.advance_to(Some((&key, &record))).await?;
@@ -71,14 +67,6 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
     Ok(())
 }
 
-fn records(block: &[u8]) -> Result<VecDeque<(Bytes, Record)>, Failure> {
-    let rows = block::decode(block).map_err(|fault| Failure::failed(fault.to_string()))?;
-    Ok(rows
-        .into_iter()
-        .filter_map(|row| if let Row::Record(key, record) = row { Some((key, record)) } else { None })
-        .collect())
-}
-
 fn content(record: &Record) -> Option<(&Bytes, Option<u64>)> {
     Some((record.live()?, record.deadline()))
 }
@@ -89,8 +77,6 @@ struct Comparison<'a> {
     /// The writes that the survivors had.
     recovered: Coverage,
     source: Source,
-    /// The next records of the cluster.
-    present: VecDeque<(Bytes, Record)>,
     printer: Printer,
     found: &'a mut u64,
 }
@@ -99,12 +85,8 @@ impl Comparison<'_> {
     /// Compares up to the next record of the disk, or to the end.
     async fn advance_to(&mut self, next: Option<(&Bytes, &Record)>) -> Result<(), Failure> {
         loop {
-            while self.present.is_empty()
-                && let Some(block) = self.source.next_block().await?
-            {
-                self.present = records(&block)?;
-            }
-            let Some((key, record)) = self.present.pop_front_if(|(key, _)| next.is_none_or(|(next, _)| *key < *next))
+            let present = self.source.upcoming().await?;
+            let Some((key, record)) = present.pop_front_if(|(key, _)| next.is_none_or(|(next, _)| *key < *next))
             else {
                 break;
             };
@@ -117,7 +99,8 @@ impl Comparison<'_> {
             }
         }
         let Some((key, record)) = next else { return Ok(()) };
-        let present = self.present.pop_front_if(|(present, _)| present == key).map(|(_, present)| present);
+        let present =
+            self.source.upcoming().await?.pop_front_if(|(present, _)| present == key).map(|(_, present)| present);
         if !self.recovered.includes(record.stamp) && present.as_ref().and_then(content) != content(record) {
             self.print(key, Some(record), present.as_ref())?;
         }

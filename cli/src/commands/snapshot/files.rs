@@ -19,6 +19,9 @@ use crate::{
     output::{moment, say},
 };
 
+/// The extension that is added to the name of an incomplete snapshot.
+const INCOMPLETE: &str = "incomplete";
+
 /// A snapshot that is being read.
 pub(in crate::commands) struct Input {
     path: PathBuf,
@@ -116,6 +119,13 @@ impl Output {
         Ok(Output { file, path, partial: Some(partial) })
     }
 
+    /// Changes the name of the file, so that it neither replaces a complete snapshot nor counts as one.
+    pub(super) fn mark_incomplete(&mut self) {
+        if self.partial.is_some() {
+            self.path.add_extension(INCOMPLETE);
+        }
+    }
+
     /// Makes the file durable under its name.
     pub(super) fn complete(&mut self) -> Result<(), Failure> {
         let Some(partial) = &self.partial else { return Ok(()) };
@@ -124,17 +134,23 @@ impl Output {
         File::open(self.path.with_file_name(".")).and_then(|folder| folder.sync_all()).map_err(about(&self.path))
     }
 
-    /// Deletes the oldest files whose names differ from this one's only in their time.
+    /// Deletes the oldest files whose names differ from this one's only in their time. An incomplete snapshot does not
+    /// count, and stays until `keep` complete ones are newer.
     pub(super) fn prune(&self, folder: &Path, keep: usize) -> Result<(), Failure> {
         let pattern = |path: &Path| {
             let (cluster, time) = path.file_name()?.to_str()?.rsplit_once('-')?;
             Some((cluster.to_owned(), time.replace(|c: char| c.is_ascii_digit(), "0")))
         };
         let all = fs::read_dir(folder).map_err(about(folder))?.flatten().map(|entry| entry.path());
-        let mut others =
-            Vec::from_iter(all.filter(|path| *path != self.path && pattern(path) == pattern(&self.path)));
+        let patterns = [pattern(&self.path), pattern(&self.path.with_added_extension(INCOMPLETE))];
+        let mut others = Vec::from_iter(all.filter(|path| *path != self.path && patterns.contains(&pattern(path))));
         others.sort();
-        for old in others.iter().rev().skip(keep - 1) {
+        let mut complete = 1;
+        for old in others.iter().rev() {
+            if complete < keep {
+                complete += usize::from(pattern(old) == patterns[0]);
+                continue;
+            }
             fs::remove_file(old).map_err(about(old))?;
             say(format!("deleted {}", old.display()));
         }

@@ -1,9 +1,11 @@
 //! `duet snapshot`: saves, verifies and restores exact copies of namespaces.
 
 mod files;
+mod reservation;
 mod restore;
 mod save;
 mod source;
+mod sources;
 
 use std::{path::Path, time::Duration};
 
@@ -18,7 +20,9 @@ use serde::Serialize;
 
 pub(super) use self::{
     files::Input,
-    source::{Source, Sources},
+    reservation::Reservation,
+    source::{Source, records},
+    sources::{Sources, current_node},
 };
 use crate::{
     args::Snapshot,
@@ -152,12 +156,16 @@ impl Listing {
     }
 }
 
-fn patient(client: &Client) -> Admin {
+pub(super) fn patient(client: &Client) -> Admin {
     client.admin().timeout(client.options().timeout.max(STEP_TIME))
 }
 
 /// Sends a step to one node, or to any.
-async fn ask(admin: &Admin, node: Option<NodeId>, request: SnapshotRequest) -> Result<SnapshotAnswer, ClientError> {
+pub(super) async fn ask(
+    admin: &Admin,
+    node: Option<NodeId>,
+    request: SnapshotRequest,
+) -> Result<SnapshotAnswer, ClientError> {
     match admin.step(node, duet_proto::Admin::Snapshot(request.into())).await? {
         Response::Snapshot(answer) => Ok(*answer),
         _ => Err(unexpected()),

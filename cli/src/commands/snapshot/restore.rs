@@ -1,23 +1,19 @@
 //! `duet snapshot restore`. The members load all namespaces under ids without a name. Only when the file has proved whole does
 //! each one get its name.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
     DataRequest, Error, IdentifiedRequest, NamespaceId, NamespaceName, NodeId, Op, Request, RightsTable,
-    snapshot::{Contents, Header, Publication, RESTORE_LEASE_MS, SavedNamespace, SnapshotAnswer, SnapshotRequest},
+    snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::text::some_of;
 use duet_snapshot::Frame;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
-use super::{Input, Listing, ask, patient, unexpected};
+use super::{Input, Listing, Reservation, ask, patient, unexpected};
 use crate::{
     args::RestoreSnapshot,
     commands::continuity::has_safeguards,
@@ -49,7 +45,6 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
         );
         return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });
     }
-    let (ids, reservations, renewals, staged, failed) = Default::default();
     let mut restorer = Restorer {
         client,
         admin,
@@ -57,17 +52,13 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
         header: &header,
         existing,
         count: selected.len() as u32,
-        ids,
-        reservations,
-        renewals,
-        staged,
-        failed,
+        reservations: Vec::new(),
+        staged: BTreeMap::new(),
+        failed: BTreeMap::new(),
     };
     let restored = restorer.restore(&mut input).await;
-    restorer.renewals.abort_all();
-    for first in restorer.reservations {
-        // Otherwise the cluster ends it a minute later.
-        drop(ask(&client.admin(), None, SnapshotRequest::End(first)).await);
+    for reservation in restorer.reservations {
+        reservation.end().await;
     }
     let listing = restored?;
     printer.answer(&listing, || listing.render("restored"))
@@ -90,10 +81,7 @@ struct Restorer<'a> {
     existing: BTreeMap<NamespaceName, NamespaceId>,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
     count: u32,
-    /// The reserved ids that are still free.
-    ids: Range<u64>,
-    reservations: Vec<NamespaceId>,
-    renewals: JoinSet<()>,
+    reservations: Vec<Reservation>,
     staged: BTreeMap<NodeId, u32>,
     /// The nodes that get no further blocks. They copy the data from the others later.
     failed: BTreeMap<NodeId, ClientError>,
@@ -209,24 +197,13 @@ impl Restorer<'_> {
     }
 
     async fn reserve(&mut self) -> Result<NamespaceId, ClientError> {
-        if let Some(id) = self.ids.next() {
-            return Ok(NamespaceId(id));
+        if let Some(id) = self.reservations.last_mut().and_then(Reservation::take_further) {
+            return Ok(id);
         }
-        let begin = SnapshotRequest::Begin {
-            namespaces: self.count,
-            last_timestamp: self.header.last_timestamp,
-            saved_ms: if self.verb.ignore_time { 0 } else { self.header.time_ms },
-        };
-        let SnapshotAnswer::Begun(first) = ask(&self.admin, None, begin).await? else { return Err(unexpected()) };
-        self.ids = first.0 + 1..first.0 + u64::from(self.count);
-        self.reservations.push(first);
-        let admin = self.client.admin();
-        self.renewals.spawn(async move {
-            loop {
-                tokio::time::sleep(Duration::from_millis(RESTORE_LEASE_MS / 4)).await;
-                drop(ask(&admin, None, SnapshotRequest::Renew(first)).await);
-            }
-        });
+        let saved_ms = if self.verb.ignore_time { 0 } else { self.header.time_ms };
+        let reservation = Reservation::begin(self.client, self.count, self.header.last_timestamp, saved_ms).await?;
+        let first = reservation.first;
+        self.reservations.push(reservation);
         Ok(first)
     }
 
