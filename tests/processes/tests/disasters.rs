@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::Client;
-use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_processes::{Cluster, Layout, PATIENCE, binary};
 use duet_proto::Role;
 use serde_json::Value;
 
@@ -129,10 +129,49 @@ ensure!(found.as_ref().is_err_and(|error| error.to_string().contains("declared l
 cluster.revive(1)?;
 assert_eq!([cluster.wait_end(2)?.code(), cluster.wait_end(3)?.code()], [Some(2); 2]);
 
-let (file, program) = (cluster.path("disk"), std::path::Path::new(cluster.duet(None, &[])?.get_program()).with_file_name("duetd"));
-ensure!(Command::new(program).arg("--config").arg(cluster.node_folder(2).join("duetd.toml")).arg("--dump").stdout(fs::File::create(&file)?).status()?.success());
-assert_eq!(duet(cluster, &format!("recover --compare {}", file.display()), 0)?, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
+assert_eq!(duet(cluster, &format!("recover --compare {}", dump(cluster, 2)?), 0)?, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
 assert_eq!(cluster.replace(2)?, 101);
 expect(cluster, &[("get s old", "3")])
 }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_has_missed_a_switch_keeps_its_data() -> Result<()> {
+    Cluster::with(Layout::local(5), async |cluster| {
+        duet(cluster, "upgrade --raise", 0)?;
+        duet(cluster, "ns create orders --nodes 1,2,3", 0)?;
+        duet(cluster, "put orders early v", 0)?;
+        duet(cluster, "ns verify orders", 0)?;
+
+        // Node 3 misses the switch, and returns when the other members are lost.
+        cluster.stop(3)?;
+        duet(cluster, "ns switch orders --to eventual --yes", 0)?;
+        duet(cluster, "put orders late v --copies 2", 0)?;
+        cluster.kill(1)?;
+        cluster.kill(2)?;
+        cluster.spawn(3)?;
+        cluster.wait_log(3, "created an eventual replica")?;
+        cluster.kill(3)?;
+        assert_eq!(listed(cluster, &format!("verify {}", dump(cluster, 3)?))?[0][1], 1);
+
+        cluster.revive(3)?;
+        expect(cluster, &[("recover --lost 1,2 --plan", "✗ its survivors have missed a switch")])?;
+        expect(cluster, &[("recover --lost 1,2 --yes", "only outdated data was left of orders")])?;
+        expect(cluster, &[("get orders early", "v"), ("ns show orders", "eventual")])?;
+        cluster.wait_log(3, "deleted a fallback copy")?;
+
+        // A lost disk turns up.
+        assert_eq!(duet(cluster, &format!("recover --compare {}", dump(cluster, 2)?), 0)?, "orders\tput\tlate\tv\n");
+        Ok(())
+    })
+    .await
+}
+
+/// Saves the disk of a stopped node, and returns the path of the file.
+fn dump(cluster: &Cluster, node: u32) -> Result<String> {
+    let file = cluster.path(&format!("disk{node}"));
+    let mut duetd = Command::new(binary("duetd")?);
+    duetd.arg("--config").arg(cluster.node_folder(node).join("duetd.toml")).arg("--dump");
+    ensure!(duetd.stdout(fs::File::create(&file)?).status()?.success());
+    Ok(file.display().to_string())
 }

@@ -9,7 +9,7 @@ use duet_proto::{
 use duet_report::{past::nodes, text::some_of};
 use serde::Serialize;
 
-use super::steps::Survey;
+use super::{fallback::Outdated, steps::Survey};
 use crate::output::{count, moment, table};
 
 #[derive(Serialize)]
@@ -37,6 +37,8 @@ struct Affected {
     late_writes: bool,
     /// Whether a switch to strong is given up.
     aborts_switch: bool,
+    /// Whether it goes back to the data from before a switch or a restore that its survivors have missed.
+    from_fallback: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -89,12 +91,29 @@ impl Losses {
         table(&["NAMESPACE", "MODE", "LEFT ON", ">KEYS", "MAY LOSE"], self.namespaces.iter().map(row))
     }
 
+    /// Returns the namespaces of which no survivor has a current replica.
+    pub(super) fn without_replica(&self) -> Vec<NamespaceId> {
+        self.namespaces.iter().filter(|one| one.replicas.is_empty()).map(|one| one.id).collect()
+    }
+
+    /// Notes that a namespace continues from fallback copies.
+    pub(super) fn go_back(&mut self, name: &NamespaceName, outdated: Outdated) {
+        let Some(one) = self.namespaces.iter_mut().find(|one| one.name == *name) else { return };
+        one.from_fallback = true;
+        one.loss = Loss::LatestWrites;
+        one.replicas = outdated.nodes;
+        one.keys = outdated.keys;
+        one.safe_until_ms = Some(outdated.time_ms).filter(|ms| *ms > 0);
+    }
+
     /// Notes the result.
     pub(super) fn complete(&mut self, after: &Survey) {
         self.recovered = true;
+        // A namespace that continues from fallback copies has a new id.
+        let left = after.newest().namespaces.values().filter(|entry| entry.info.phase != Phase::Deleting);
+        let left = BTreeSet::from_iter(left.map(|entry| &entry.info.name));
         for one in &mut self.namespaces {
-            let exists =
-                after.newest().namespaces.get(&one.id).is_some_and(|entry| entry.info.phase != Phase::Deleting);
+            let exists = left.contains(&one.name);
             one.loss = if exists { one.loss.min(Loss::LatestWrites) } else { Loss::Everything };
         }
     }
@@ -107,8 +126,17 @@ impl Losses {
         } else {
             format!("✗ no replica was left of {}; use duet snapshot restore\n", some_of(&gone))
         };
+        let back = Vec::from_iter(self.namespaces.iter().filter(|one| one.from_fallback).map(|one| &one.name));
+        let back = if back.is_empty() {
+            String::new()
+        } else {
+            format!(
+                "✗ only outdated data was left of {}; restore a snapshot if you have a newer one\n",
+                some_of(&back)
+            )
+        };
         format!(
-            "{gone}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node add); the namespaces then get their replicas back",
+            "{gone}{back}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node add); the namespaces then get their replicas back",
             nodes(&self.survivors)
         )
     }
@@ -160,6 +188,7 @@ impl Affected {
             loss,
             safe_until_ms: safe_until.map(|hlc| hlc.millis()).filter(|ms| *ms > 0),
             aborts_switch: (info.mode, info.phase) == (Mode::Eventual, Phase::Switching),
+            from_fallback: false,
             late_writes: entry.owed.iter().any(|node| generation.is_lost(*node)),
         }
     }
@@ -175,7 +204,8 @@ impl Affected {
             }
             (Loss::Everything, _) => "✗ everything: it is deleted".into(),
         };
-        text + if self.late_writes { "; late writes from before a switch" } else { "" }
+        text + if self.from_fallback { "; ✗ its survivors have missed a switch or a restore" } else { "" }
+            + if self.late_writes { "; late writes from before a switch" } else { "" }
             + if self.aborts_switch { "; its switch to strong" } else { "" }
     }
 }

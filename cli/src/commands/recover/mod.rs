@@ -2,6 +2,7 @@
 //! keeps no state, and an interrupted recovery continues when the command runs again. `specs/recovery.md` has the rules.
 
 mod compare;
+mod fallback;
 mod losses;
 mod steps;
 
@@ -13,13 +14,13 @@ use std::{
 use duet_client::{Client, ClientError};
 use duet_proto::{
     Admin, Class, Error, NodeId, Request, Response,
-    recovery::{Generation, RecoveryRequest},
+    recovery::{Copies, Generation, RecoveryRequest},
 };
 use duet_report::{past::nodes, text::some_of};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use self::{losses::Losses, steps::Survey};
+use self::{fallback::Fallbacks, losses::Losses, steps::Survey};
 use super::snapshot::unexpected;
 use crate::{
     args::Recover,
@@ -43,6 +44,7 @@ pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Re
     let survey = check(client, &lost).await?;
     let generation = survey.next_generation();
     let mut losses = Losses::new(&survey, &generation, lost);
+    inspect_fallbacks(client, &survey, &mut losses).await;
     if verb.plan {
         return printer.answer(&losses, || losses.render());
     }
@@ -54,6 +56,7 @@ pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Re
     let mut recovery = Recovery {
         client,
         generation,
+        losses: &mut losses,
         survivors: survey.0.keys().copied().collect(),
         waiting: Vec::new(),
         since: Instant::now(),
@@ -64,6 +67,18 @@ pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Re
         .map_err(|failure| failure.context("the recovery is not complete; run the command again"))?;
     losses.complete(&after);
     printer.answer(&losses, || losses.conclusion())
+}
+
+/// Adds the fallback copies to the plan. If a survivor does not show its copy now, the recovery asks again.
+async fn inspect_fallbacks(client: &Client, survey: &Survey, losses: &mut Losses) {
+    for id in losses.without_replica() {
+        let entry = &survey.newest().namespaces[&id];
+        if let Ok(Some(fallbacks)) = Fallbacks::open(client, survey, entry).await
+            && let Ok(outdated) = fallbacks.inspect().await
+        {
+            losses.go_back(&entry.info.name, outdated);
+        }
+    }
 }
 
 /// Surveys the survivors. Fails unless all of them answer, and no lost node does.
@@ -144,6 +159,7 @@ async fn ask(client: &Client, node: NodeId, request: RecoveryRequest) -> Result<
 struct Recovery<'a> {
     client: &'a Client,
     generation: Generation,
+    losses: &'a mut Losses,
     survivors: BTreeSet<NodeId>,
     /// The namespaces that do not serve yet.
     waiting: Vec<String>,
@@ -177,9 +193,41 @@ impl Recovery<'_> {
         if waiting != self.waiting {
             (self.waiting, self.since) = (waiting, Instant::now());
         }
-        for answer in join_all(requests.into_iter().map(|(node, request)| ask(self.client, node, request))).await {
+        let mut asking = Vec::new();
+        for (node, request) in requests {
+            let request = match request {
+                RecoveryRequest::Repair(all) => RecoveryRequest::Repair(self.fall_back(&survey, node, all).await?),
+                request => request,
+            };
+            asking.push(ask(self.client, node, request));
+        }
+        for answer in join_all(asking).await {
             answer?;
         }
         Ok(survey)
+    }
+
+    /// Restores the namespaces that have only fallback copies, because a repair would delete them. Returns the other ones.
+    async fn fall_back(&mut self, survey: &Survey, leader: NodeId, all: Vec<Copies>) -> Result<Vec<Copies>, Failure> {
+        let (orphans, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|copies| copies.whole.is_empty());
+        if orphans.is_empty() {
+            return Ok(others);
+        }
+        // The first repair also skips the ids that lost nodes may have given out, so it must precede each restore.
+        ask(self.client, leader, RecoveryRequest::Repair(std::mem::take(&mut others))).await?;
+        for copies in orphans {
+            let entry = &survey.newest().namespaces[&copies.namespace];
+            let name = &entry.info.name;
+            let failed = |failure: Failure| failure.context(format!("the fallback copy of {name}"));
+            match Fallbacks::open(self.client, survey, entry).await.map_err(|error| failed(error.into()))? {
+                Some(fallbacks) => {
+                    let outdated = fallbacks.restore(self.client, survey, entry).await.map_err(failed)?;
+                    self.losses.go_back(name, outdated);
+                    self.since = Instant::now();
+                }
+                None => others.push(copies),
+            }
+        }
+        Ok(others)
     }
 }
