@@ -338,6 +338,11 @@ impl World {
         }
     }
 
+    /// Returns the bytes that each node keeps free on its disk.
+    pub(super) fn disk_reserve(&self) -> u64 {
+        Resolved::in_memory(NodeId(1), self.cluster.clone(), address(1), self.founders.clone()).disk.reserve_bytes
+    }
+
     /// Cuts the link between two nodes, or connects them again.
     pub(super) fn cut_link(&self, one: u32, other: u32, cut: bool) {
         let (one, other) = (address(one).ip(), address(other).ip());

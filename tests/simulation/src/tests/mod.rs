@@ -54,8 +54,8 @@ impl Simulation {
         })
     }
 
-    /// Runs seeds that must all pass, and must together make enough progress.
-    fn passes(&self, seeds: impl IntoIterator<Item = u64>) {
+    /// Runs seeds that must all pass, and returns their progress.
+    fn passes(&self, seeds: impl IntoIterator<Item = u64>) -> Progress {
         let mut total = Progress::default();
         for seed in seeds {
             let progress = self.check(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
@@ -63,7 +63,7 @@ impl Simulation {
             total.add(&progress);
         }
         println!("{}: {total}{}", self.name, total.meetings());
-        self.is_enough(&total).unwrap_or_else(|lack| panic!("{lack}"));
+        total
     }
 
     fn is_enough(&self, total: &Progress) -> Result<(), String> {

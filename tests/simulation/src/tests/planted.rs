@@ -84,6 +84,8 @@ planted! {
     a_restore_that_keeps_its_revision: snapshots, Router::RestoresKeepRevisions, ["timestamp fall"];
     a_recovery_that_keeps_its_revision: recovery, Router::RecoveriesKeepRevisions, ["timestamp fall"];
     lost_nodes_that_are_accepted: recovery, Router::LostNodesAccepted, ["is not refused"];
+    a_survivor_that_deletes_the_last_copy: outdated_survivors, Router::DeletesBeforeCopy, ["the last copy of"];
+    a_full_survivor_that_deletes_the_last_copy: outdated_and_full, Router::DeletesBeforeCopy, ["the last copy of"];
 
     a_bounded_read_of_any_age: freshness, Router::BoundIgnored, ["a read with Within"];
     a_fallback_that_is_not_marked: freshness, Router::FallbackUnmarked, ["a read with IfPossible"];
@@ -102,6 +104,7 @@ planted! {
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
     a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];
+    a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 

@@ -1,0 +1,89 @@
+//! Snapshots and backups while a node is cut off from its peers, but not from the command.
+
+use std::{fs, path::Path, time::Duration};
+
+use duet_client::NewNamespace;
+use duet_proto::{NodeId, Role, portion::Shrunk};
+use tokio::time::sleep;
+
+use super::{
+    Bug, Finding, duet,
+    placement::{Run, check},
+    simulate, text, until,
+};
+
+/// Saves what the majority has written, and then a namespace of which each side has writes.
+///
+/// # Errors
+/// If a save lacks acknowledged changes, and succeeds or deletes an earlier file.
+pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let _small = Shrunk::by(seed);
+    let lonely = 1 + seed as u32 % 3;
+    let other = NodeId(1 + lonely % 3);
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let operator = run.world.client(3, Role::Admin).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        let [kept, backup, second_backup] = ["kept", "backup", "second"].map(|name| folder.path().join(name));
+        let save = async || duet(&operator, &["snapshot", "save", "--keep", "1"], &kept, None).await;
+        for name in ["busy", "idle"] {
+            run.create(name, NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
+        }
+        sleep(Duration::from_secs(1)).await;
+
+        // The majority gets a record, a setting and a namespace.
+        run.world.cut(&[lonely], false, true);
+        sleep(Duration::from_secs(4)).await;
+        run.client.namespace("busy").map_err(text)?.on(other).put("newer", "v").await.map_err(text)?;
+        until(async || run.admin.set_pinned("idle", true).await.map_err(text)).await?;
+        run.create("new", NewNamespace { members: [1, 2, 3].map(NodeId).into(), ..NewNamespace::strong() }).await?;
+        save().await?;
+        duet(&operator, &["backup"], &backup, None).await?;
+        let records = fs::read_to_string(backup.join("busy.jsonl")).map_err(text)?;
+        check(records.contains("newer"), "a backup lacks a write of the majority")?;
+
+        run.world.cut(&[lonely], false, false);
+        sleep(Duration::from_secs(10)).await;
+        let complete = files(&kept)?;
+        let file = kept.join(&complete[0]).display().to_string();
+        for name in ["new", "busy", "idle"] {
+            let restored =
+                duet(&operator, &["snapshot", "restore", &file, name, "--as"], format!("{name}-2"), None).await;
+            restored.map_err(|error| format!("a snapshot lacks changes of the majority: {error}"))?;
+        }
+        run.reads("busy-2", "newer").await?;
+        check(run.admin.safeguards("idle-2").await.map_err(text)?.pinned, "a snapshot has old settings")?;
+
+        // With one copy, no member has the writes of both sides.
+        run.create("split", NewNamespace { members: [1, 2, 3].map(NodeId).into(), ..NewNamespace::eventual() })
+            .await?;
+        sleep(Duration::from_secs(1)).await;
+        run.world.cut(&[lonely], false, true);
+        for node in [NodeId(lonely), other] {
+            run.client.namespace("split").map_err(text)?.on(node).put(node.to_string(), "v").await.map_err(text)?;
+        }
+        sleep(Duration::from_secs(4)).await;
+        for result in [save().await, duet(&operator, &["backup"], &second_backup, None).await] {
+            let says_so =
+                result.as_ref().is_err_and(|error| error.contains("is incomplete") && error.contains("split"));
+            check(says_so, &format!("a save that lacks writes ends with {result:?}"))?;
+        }
+        let found = files(&kept)?;
+        let has_both = matches!(&found[..], [old, new] if *old == complete[0] && new.ends_with(".duet.incomplete"));
+        check(has_both, &format!("an incomplete save has left {found:?}"))?;
+
+        run.world.cut(&[lonely], false, false);
+        until(save).await?;
+        let found = files(&kept)?;
+        check(found.len() == 1 && found != complete, &format!("a complete save has left {found:?}"))?;
+        run.finish().await
+    })
+}
+
+/// Returns the names in a folder, sorted.
+fn files(folder: &Path) -> Result<Vec<String>, String> {
+    let entries = fs::read_dir(folder).map_err(text)?.flatten();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.file_name().display().to_string()));
+    names.sort();
+    Ok(names)
+}
