@@ -53,6 +53,7 @@ fn every_command_and_every_key_is_documented() {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn man_accepts_the_pages() {
     let folder = pages();
     let mut all = Vec::new();

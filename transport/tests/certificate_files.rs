@@ -254,6 +254,7 @@ fn sign(folder: &Path) {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn keys_of_openssl_are_read() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path();
@@ -301,6 +302,7 @@ fn keys_of_openssl_are_read() {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn openssl_reads_our_keys() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = ClusterName::new("c1").unwrap();

@@ -54,6 +54,7 @@ fn the_cost_of_anti_entropy_depends_on_the_differences() {
 
 /// Checks the documented number. This takes half a minute and 2 GB of memory.
 #[test]
+#[ignore = "make test-all: takes long"]
 fn a_thousand_differences_in_a_million_records_cost_less_than_a_mebibyte() {
     assert!(exchanged(1_000_000, 1000) < 1 << 20);
 }

@@ -144,6 +144,7 @@ fn ids(nodes: &[u32]) -> Vec<NodeId> {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
     let mut model = Model::new(&"abcd".repeat(16), 1);
     for at in 0..10_000 {

@@ -19,7 +19,7 @@
 //!
 //! **Rules can be removed.** Every rule of `specs/switch-rules.md` is a [`Rule`](rules::Rule), and
 //! the models ask for it where the protocol depends on it. For each rule there is a counterexample
-//! without it: `tests/rules.rs` asserts which property breaks, and `timelines` prints the events.
+//! without it: `tests/models.rs` asserts which property breaks, and `timelines` prints the events.
 //! If a rule could be removed without effect, it would be unnecessary, or the model would not show
 //! its purpose.
 //!

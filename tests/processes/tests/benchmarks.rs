@@ -58,51 +58,61 @@ fn complete(document: &Value, figures: usize, samples: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn strong_namespaces_beside_etcd() -> Result<()> {
     complete(&measured("etcd")?, 5, 8)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn the_api_of_etcd_beside_etcd() -> Result<()> {
     complete(&measured("etcd-api")?, 5, 8)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn the_http_api_beside_the_gateway_of_etcd() -> Result<()> {
     complete(&measured("http")?, 2, 4)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn behind_kubernetes_beside_etcd() -> Result<()> {
     complete(&measured("kubernetes")?, 6, 6)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn one_build_beside_another() -> Result<()> {
     let other = test_binary("duetd")?.display().to_string();
     complete(&measured_with("builds", &["--other", &other, "--only", "counters"])?, 1, 2)
 }
 #[test]
+#[ignore = "make test-all: takes long"]
 fn eventual_namespaces_beside_redis() -> Result<()> {
     complete(&measured("redis")?, 8, 16)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn a_quiet_tenant_beside_a_busy_one() -> Result<()> {
     complete(&measured_with("tenants", &["--only", "strong"])?, 6, 10)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn beside_etcd_over_slow_links() -> Result<()> {
     complete(&measured_with("distant", &["--only", "80 ms"])?, 2, 4)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn many_records_and_namespaces_beside_few() -> Result<()> {
     complete(&measured("scale")?, 6, 12)
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn switches_by_size_and_divergence() -> Result<()> {
     let folder = TempDir::with_prefix("duet-bench-")?;
     let output = brief("switch", &folder)?.output()?;
@@ -129,6 +139,7 @@ fn started_by(process: u32) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn who_stops_one_stops_its_nodes() -> Result<()> {
     let folder = TempDir::with_prefix("duet-bench-")?;
     let mut command = brief("scale", &folder)?;

@@ -58,6 +58,7 @@ async fn until_refused(direct: &mut Direct, refused: bool) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn a_single_node_reaches_its_reserve() -> Result<()> {
     let disk = Disk::mount(DISK)?;
     Cluster::with(layout(1, &[&disk]), async |cluster| {
@@ -94,6 +95,7 @@ async fn a_single_node_reaches_its_reserve() -> Result<()> {
 /// After the deletion, no further write moves it into RocksDB's tables, so the node must do that by
 /// itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn deleting_a_namespace_frees_space() -> Result<()> {
     let disk = Disk::mount(DISK + 128)?;
     // RocksDB still writes tables when the disk fills up, and again when the namespace is deleted.
@@ -196,22 +198,26 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn deletes_free_space_on_a_full_disk() -> Result<()> {
     fill_and_delete(DISK_WITH_TABLES, NewNamespace::strong(), 100 << 10).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn deletes_free_space_on_a_full_disk_in_eventual_mode() -> Result<()> {
     fill_and_delete(DISK_WITH_TABLES, NewNamespace::eventual(), 100 << 10).await
 }
 
 /// The tables have several levels. A compaction writes its output before it removes its input.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn compactions_survive_a_disk_that_fills_up() -> Result<()> {
     fill_and_delete(2048, NewNamespace::strong(), 20 << 10).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn one_disk_of_three_fills_up() -> Result<()> {
     let disk = Disk::mount(DISK)?;
     Cluster::with(layout(3, &[&disk]), async |cluster| {
@@ -263,6 +269,7 @@ async fn one_disk_of_three_fills_up() -> Result<()> {
 /// The third node has space. It must refuse writes nevertheless, before the disks of the others are
 /// completely full and the quorum is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn two_disks_of_three_fill_up() -> Result<()> {
     let (one, two) = (Disk::mount(DISK)?, Disk::mount(DISK)?);
     Cluster::with(layout(3, &[&one, &two]), async |cluster| {

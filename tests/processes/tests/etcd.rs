@@ -115,6 +115,7 @@ fn serving(namespace: &str) -> Result<(Cluster, Vec<Port>, Vec<String>)> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_listener_the_host_name_or_the_user_selects_the_namespace() -> Result<()> {
     let port = Port::claim()?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.number()));
@@ -167,6 +168,7 @@ fn the_listener_the_host_name_or_the_user_selects_the_namespace() -> Result<()> 
 
 /// Service discovery continues while two of three members are gone, and the others learn of it afterwards.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()> {
     let (mut cluster, _ports, urls) = serving("services")?;
     duet(&cluster, &["ns", "create", "services", "--mode", "eventual"])?;
@@ -202,6 +204,7 @@ fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn no_acknowledged_write_is_lost_when_the_mode_changes() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -244,6 +247,7 @@ fn no_acknowledged_write_is_lost_when_the_mode_changes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_lease_continues_when_the_mode_changes() -> Result<()> {
     let (cluster, _ports, urls) = serving("services")?;
     duet(&cluster, &["ns", "create", "services", "--history", "10m"])?;
@@ -262,6 +266,7 @@ fn a_lease_continues_when_the_mode_changes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_revision_from_before_a_switch_is_compacted() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -292,6 +297,7 @@ fn a_revision_from_before_a_switch_is_compacted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_namespace_does_not_continue_a_deleted_one_with_its_name() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     wait_for_level(&cluster)?;
@@ -326,6 +332,7 @@ fn a_namespace_does_not_continue_a_deleted_one_with_its_name() -> Result<()> {
 
 /// A client that is told of an earlier revision than it wants would go back.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn progress_is_not_reported_before_a_watch_begins() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -342,6 +349,7 @@ fn progress_is_not_reported_before_a_watch_begins() -> Result<()> {
 
 /// A stale member is recognized by its term.
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn terms_rise_with_each_leader_epoch_and_namespace() -> Result<()> {
     let (mut cluster, _ports, urls) = serving("orders")?;
     wait_for_level(&cluster)?;
@@ -383,6 +391,7 @@ fn terms_rise_with_each_leader_epoch_and_namespace() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_range_arrives_in_parts() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -506,6 +515,7 @@ async fn merged(client: &mut KvClient<Channel>, request: RangeRequest) -> Result
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_member_that_is_down_stays_in_the_list() -> Result<()> {
     let (mut cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -531,6 +541,7 @@ fn a_member_that_is_down_stays_in_the_list() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn requests_have_the_limits_of_etcd() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     wait_for_level(&cluster)?;
@@ -580,6 +591,7 @@ fn refused(watch: &Value, reason: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_new_namespace_can_be_compacted() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
@@ -592,6 +604,7 @@ fn a_new_namespace_can_be_compacted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_refused_watch_has_a_header_and_a_reason() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;

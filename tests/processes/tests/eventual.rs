@@ -134,6 +134,7 @@ async fn repeatable_writes_survive_the_death_of_a_node() -> Result<()> {
 
 /// Members are killed at random moments while they write and catch up, sometimes two at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: takes long"]
 async fn kills_during_anti_entropy() -> Result<()> {
     for copies in [1, 2] {
         Cluster::with(Layout::local(3), async |cluster| {

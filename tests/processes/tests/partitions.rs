@@ -94,6 +94,7 @@ async fn served(direct: &mut Direct, key: &str) -> Result<Option<(duet_proto::St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn a_deaf_leader_and_an_unplugged_one() -> Result<()> {
     let link = Link::make(3)?;
     Cluster::with(link.layout(), async |cluster| {
@@ -122,6 +123,7 @@ async fn a_deaf_leader_and_an_unplugged_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn every_node_alone() -> Result<()> {
     let link = Link::make(3)?;
     Cluster::with(link.layout(), async |cluster| {

@@ -10,6 +10,7 @@ use duet_processes::{Cluster, Ledger, Link, PATIENCE, Writers, retry_until_answe
 const NAMESPACES: usize = 25;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs root"]
 async fn a_cluster_grows_loses_a_node_and_a_zone_and_ends_even() -> Result<()> {
     let link = Link::make(5)?;
     let mut layout = link.layout();

@@ -10,16 +10,19 @@ use tempfile::TempDir;
 const PORTS: [u16; 6] = [7501, 7502, 7503, 7511, 7512, 7513];
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_shop_survives_a_partition() -> Result<()> {
     follow("A shop survives a partition")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn move_from_etcd() -> Result<()> {
     follow("Move from etcd")
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn two_sites() -> Result<()> {
     follow("Two sites")
 }

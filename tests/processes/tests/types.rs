@@ -154,6 +154,7 @@ async fn fill(namespace: &Namespace, key: &'static str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn large_sets_are_listed_deleted_and_swept_in_both_modes() -> Result<()> {
     let mut cluster = Cluster::start(Layout::local(3))?;
     succeed(&cluster, "upgrade --raise")?;

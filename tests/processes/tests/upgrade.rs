@@ -43,6 +43,7 @@ fn replace(cluster: &mut Cluster, id: u32, program: Option<&PathBuf>) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all: needs other programs"]
 async fn from_the_last_release_without_a_failed_request() -> Result<()> {
     let (builds, etcd, mut layout) = (Builds::find()?, Port::claim()?, Layout::local(3));
     layout.hosts[0].settings = format!(r#"etcd.listeners = {{ "127.0.0.1:{}" = "config" }}"#, etcd.number());

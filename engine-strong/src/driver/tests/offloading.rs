@@ -35,6 +35,7 @@ fn rows(cluster: &Cluster, family: Family) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "make test-all: takes long"]
 async fn reads_see_all_writes_however_late_the_task_is() {
     for configure in [offload::<0>, offload::<3>, offload::<{ 1 << 30 }>] {
         let (mut cluster, leader) = three(configure).await;

@@ -80,6 +80,7 @@ fn certificates_that_are_not_this_nodes() -> Result<()> {
 
 /// Root can read files that the daemon cannot. The daemon's user is the owner of its data.
 #[test]
+#[ignore = "make test-all: needs root"]
 fn a_key_that_only_root_can_read() -> Result<()> {
     let cluster = &mut prepare(1)?;
     // The other user must reach the program and the files.

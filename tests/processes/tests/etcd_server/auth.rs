@@ -115,6 +115,7 @@ fn answers(endpoint: &str) -> Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn each_call_has_the_answer_of_etcd() -> Result<()> {
     let etcd = EtcdApi::etcd()?;
     let expected = answers(&etcd.endpoints()[0])?;

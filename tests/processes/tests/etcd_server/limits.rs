@@ -135,6 +135,7 @@ fn watch_a() -> WatchRequest {
 
 /// The client opens thousands of watches and reads none. Its other calls are answered, and so are other clients.
 #[test]
+#[ignore = "make test-all: takes long"]
 fn hanging_watches_use_little_memory() -> Result<()> {
     const STREAMS: usize = 2000;
     const PUTS: u8 = 8;
@@ -237,6 +238,7 @@ fn hanging_snapshots_stop_no_other() -> Result<()> {
 
 /// The client asks for a gigabyte and reads nothing. Meanwhile, it can still renew its leases, and others read.
 #[test]
+#[ignore = "make test-all: takes long"]
 fn a_hanging_client_uses_little_memory() -> Result<()> {
     with_members(async |members| {
         let endpoint = endpoint(members)?;

@@ -15,6 +15,7 @@ fn served(mode: &str) -> Result<Served> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn keys_arrive_unchanged_and_wrong_requests_change_nothing() -> Result<()> {
     let served = served("strong")?;
     served.script(
@@ -78,6 +79,7 @@ fn keys_arrive_unchanged_and_wrong_requests_change_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<()> {
     let served = served("strong")?;
     let add = |node, key: &str| served.send(node, "POST ns/n/counters/c 5", &[&format!("-HIdempotency-Key: {key}")]);
@@ -95,6 +97,7 @@ fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_session_never_reads_before_its_own_write() -> Result<()> {
     let mut served = served("eventual")?;
     served.send(3, "PUT ns/n/keys/k old", &[]).has("204");
@@ -113,6 +116,7 @@ fn a_session_never_reads_before_its_own_write() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_watch_continues_on_another_node_and_ends_with_its_right() -> Result<()> {
     let served = served("strong")?;
     for words in ["user add app --password", "grant n --to app --read", "grant --closed --yes"] {

@@ -19,6 +19,7 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
     let (folder, tools) = (TempDir::new()?, tools()?.join("languages"));
     let mut playground = Program::start(
@@ -83,6 +84,7 @@ fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all: needs other programs"]
 async fn the_shop_keeps_exact_books_on_both_sides_of_a_partition_and_through_switches() -> Result<()> {
     let link = Link::make(3)?;
     let mut served = Served::start(link.layout(), TLS)?;
@@ -128,6 +130,7 @@ async fn the_shop_keeps_exact_books_on_both_sides_of_a_partition_and_through_swi
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_answers_fit_the_openapi_document() -> Result<()> {
     let served = Served::start(Layout::local(1), ANONYMOUS)?;
     served.script(&[], "PUT ns/shop -> 201\nPUT ns/other -> 201");

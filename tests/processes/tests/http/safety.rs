@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{ANONYMOUS, Program, Served, TLS, curl};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
     let served = Served::start(Layout::local(1), TLS)?;
     served.script(&[], "GET ns -> 401 no_user");
@@ -66,6 +67,7 @@ fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_watch_ends_with_its_password() -> Result<()> {
     let served = Served::start(Layout::local(1), ANONYMOUS)?;
     served.script(&[], "PUT ns/n -> 201");
@@ -79,6 +81,7 @@ fn a_watch_ends_with_its_password() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_common_name_of_a_certificate_is_the_user() -> Result<()> {
     let served = Served::start(Layout::local(1), &format!("{TLS}\napi.clients = \"../ca.pem\""))?;
     let [cert, key] = ["ops.pem", "ops.key"].map(|name| served.cluster.path(name).display().to_string());
@@ -91,6 +94,7 @@ fn the_common_name_of_a_certificate_is_the_user() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn other_origins_and_large_requests_are_refused() -> Result<()> {
     let served = Served::start(Layout::local(1), ANONYMOUS)?;
     served.script(&["-HContent-Type: text/html"], "PUT ns/n -> 201\nPUT ns/n/keys/page.html <script> -> 204");
@@ -123,6 +127,7 @@ fn without_tls_the_api_listens_only_on_loopback() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn duet_web_serves_the_api_to_the_holder_of_its_token() -> Result<()> {
     let served = Served::start(Layout::local(1), "")?;
     let mut web = Program::start(&mut served.cluster.duet(None, &["web", "--port", "0", "-o", "json"])?)?;

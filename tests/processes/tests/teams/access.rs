@@ -16,6 +16,7 @@ fn call_with(site: &Site, token: &str, call: &str, document: &Value) -> Result<V
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn one_command_removes_a_person_everywhere() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all(
@@ -54,6 +55,7 @@ fn one_command_removes_a_person_everywhere() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_token_ends_when_its_namespace_is_opened_or_restored() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all("ops", &["user add root --in team-a.shop --password", "user give root root --in team-a.shop"])?;
@@ -80,6 +82,7 @@ fn a_token_ends_when_its_namespace_is_opened_or_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_audit_log_tells_accounts_and_namespaces_apart() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all(

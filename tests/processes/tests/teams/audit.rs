@@ -14,6 +14,7 @@ fn entries(site: &Site, options: &str) -> Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn changes_and_refusals_are_in_a_chain() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     let mut follower = site.command("ops", "audit --follow --user ops")?.stdout(Stdio::piped()).spawn()?;
@@ -61,6 +62,7 @@ fn changes_and_refusals_are_in_a_chain() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn requests_are_recorded_or_refused_or_counted() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     site.succeed("ops", "ns record team-a.shop writes")?;

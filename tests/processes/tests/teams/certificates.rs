@@ -6,6 +6,7 @@ use duet_transport::{CertificateAuthority, Identity};
 use super::*;
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn certificates_name_the_users_of_kamaji_and_cilium() -> Result<()> {
     let ports = [Port::claim()?, Port::claim()?];
     let settings = format!(

@@ -17,6 +17,7 @@ fn counted(site: &Site, keys: u64, bytes: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn bytes_and_keys_are_limited_and_counted_in_both_modes() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     site.succeed("ops", "ns quota team-a.shop --bytes 20 --keys 3")?;
@@ -52,6 +53,7 @@ fn bytes_and_keys_are_limited_and_counted_in_both_modes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn requests_and_watches_are_limited() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     site.succeed("ops", "ns quota team-a.shop --requests 0")?;
@@ -90,6 +92,7 @@ fn requests_and_watches_are_limited() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_full_namespace_changes_the_lifetimes_that_it_has() -> Result<()> {
     let site = Site::start()?;
     for mode in ["strong", "eventual"] {
@@ -106,6 +109,7 @@ fn a_full_namespace_changes_the_lifetimes_that_it_has() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> Result<()> {
     let site = Site::start()?;
     site.all("ops", &["ns default-quota * --keys 7", "ns default-quota team-a.* --disk 20kB --watches 9"])?;
@@ -153,6 +157,7 @@ fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> R
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn transactions_that_free_the_same_key_do_not_pass_the_quota() -> Result<()> {
     let mut site = Site::start()?;
     site.all(

@@ -21,6 +21,7 @@ fn one_node(settings: &str, program: Option<std::path::PathBuf>) -> Result<Site>
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn idle_connections_leave_files_for_the_store_and_room_for_others() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let script = folder.path().join("duetd");
@@ -99,6 +100,7 @@ fn a_batch_deletes_a_range_of_large_values_at_once() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn many_large_values_need_little_memory() -> Result<()> {
     let mut site = one_node("limits.memory_bytes = 536870912", None)?;
     site.run(

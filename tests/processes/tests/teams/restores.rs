@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{Site, base64, post};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<()> {
     let old = Site::with_namespaces()?;
     let backup = old.cluster.path("backup");
@@ -54,6 +55,7 @@ fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_backup_needs_no_role_and_its_revision_counts_up_to_a_day_ahead() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all("ops", &["put team-a.shop k v", "grant team-b.shop --to app-a --read"])?;
@@ -107,6 +109,7 @@ fn a_key_with_two_types_is_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> {
     let (site, etcd) = (Site::with_namespaces()?, EtcdApi::etcd()?);
     let (address, file) = (etcd.endpoints().remove(0), site.cluster.path("etcd.db"));
@@ -164,6 +167,7 @@ fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> 
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_snapshot_of_a_closed_namespace_comes_back_closed() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all(
@@ -196,6 +200,7 @@ fn a_snapshot_of_a_closed_namespace_comes_back_closed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_snapshot_gives_leases_to_values_with_lifetimes() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all("ops", &["user add ada --password", "grant team-a.* --to ada --read"])?;

@@ -18,6 +18,7 @@ fn names(site: &Site, user: &str, command: &str) -> Result<Value> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn teams_use_their_own_namespaces_through_duets_protocol() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     site.all("ops", &["put team-b.shop secret 1", "grant team-a.* --to app-a --read --write"])?;
@@ -153,6 +154,7 @@ fn denied<T>(result: Result<T, etcd_client::Error>) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.all(

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{Site, base64};
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn revisions_of_a_name_never_fall() -> Result<()> {
     let site = Site::with_namespaces()?;
     let mut seen = site.revision(1)?;
@@ -26,6 +27,7 @@ fn revisions_of_a_name_never_fall() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_delete_through_another_member_holds_in_eventual_mode() -> Result<()> {
     let site = Site::with_namespaces()?;
     site.succeed("ops", "ns switch team-a.shop --to eventual")?;
@@ -51,6 +53,7 @@ fn a_delete_through_another_member_holds_in_eventual_mode() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_write_without_a_history_is_not_refused_after_it_is_done() -> Result<()> {
     let site = Site::start()?;
     site.all("ops", &["ns create team-a.shop", "put team-a.shop k 1"])?;
@@ -70,6 +73,7 @@ fn a_write_without_a_history_is_not_refused_after_it_is_done() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_switch_names_its_costs_and_needs_a_quorum_and_no_pin() -> Result<()> {
     let mut site = Site::with_namespaces()?;
     site.call(3, "lease/grant", &json!({ "TTL": 600 }))?;
@@ -130,6 +134,7 @@ fn a_session_deletes_what_it_has_added_through_another_member() -> Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all: needs other programs"]
 fn the_revision_of_a_key_and_a_foreign_lease_continue_through_switches() -> Result<()> {
     let site = Site::with_namespaces()?;
     // An id as etcd chooses them.

@@ -19,6 +19,7 @@ macro_rules! planted {
 
         $(#[cfg(feature = "planted")]
         #[test]
+        #[ignore = "make test-all: takes long"]
         fn $test() {
             search::is_found(stringify!($test), stringify!($simulation), $bug.into(), &$about);
         })*

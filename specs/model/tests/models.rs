@@ -37,12 +37,12 @@ macro_rules! settings {
     ($($name:ident: $setting:ident;)*) => {
         mod with_all_rules_every_property_holds {
             use super::*;
-            $(#[test] fn $name() { holds(Setting::$setting, Rules::all()); })*
+            $(#[test] #[ignore = "make test-all: takes long"] fn $name() { holds(Setting::$setting, Rules::all()); })*
         }
 
         mod without_any_one_rule_a_property_breaks {
             use super::*;
-            $(#[test] fn $name() { breaks(Setting::$setting); })*
+            $(#[test] #[ignore = "make test-all: takes long"] fn $name() { breaks(Setting::$setting); })*
         }
 
         #[test]
@@ -79,6 +79,7 @@ fn every_rule_has_its_counterexample_or_is_for_speed() {
 }
 
 #[test]
+#[ignore = "make test-all: takes long"]
 fn rules_for_speed_are_not_needed_for_more() {
     for rule in Rule::FOR_SPEED {
         holds(Setting::OneCopy, Rules::without(*rule));
