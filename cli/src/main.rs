@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 /// As in `duetd`: `duet bench` takes its part of a machine that a cluster runs on.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,12 +1,12 @@
 //! Bugs for testing the tests. The model or the simulation plants one of them, and its checks must
 //! find it.
 //!
-//! Product code marks each bug with the macro `planted_bug!`. Without the feature `planted` no bug
+//! Product code marks each bug with the macro `planted_bug!`. In a release build, no bug
 //! can be chosen, so the compiler removes them.
 
 use crate::Config;
 
-/// A bug that a test can plant. It has an effect only with the feature `planted`. The
+/// A bug that a test can plant. It has an effect only in development builds. The
 /// rules are those of `specs/eventual-engine.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
@@ -76,7 +76,7 @@ pub enum Planted {
 
 impl Config {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.planted == Some(bug)
+        cfg!(debug_assertions) && self.planted == Some(bug)
     }
 
     /// Returns the bug for typed values, if one is planted.

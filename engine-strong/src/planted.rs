@@ -1,11 +1,11 @@
 //! Bugs for testing the tests. The simulation plants one of them, and its checkers must find it.
 //!
-//! Product code marks each bug with the macro `planted_bug!`. Without the feature `planted` no bug
+//! Product code marks each bug with the macro `planted_bug!`. In a release build, no bug
 //! can be chosen, so the compiler removes them.
 
 use crate::Config;
 
-/// A bug that the simulation can plant. It has an effect only with the feature `planted`.
+/// A bug that the simulation can plant. It has an effect only in development builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// Confirms entries and votes to peers before they are durable.
@@ -26,6 +26,6 @@ pub enum Planted {
 
 impl Config {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.planted == Some(bug)
+        cfg!(debug_assertions) && self.planted == Some(bug)
     }
 }

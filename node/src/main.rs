@@ -18,6 +18,7 @@ use duet_node::{
 };
 
 /// RocksDB allocates from it, too. It gives a quarter more puts per second than glibc's allocator.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

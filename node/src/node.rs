@@ -83,7 +83,7 @@ pub struct Parts {
     pub offload: Option<Offload>,
     /// The build that the node reports to the cluster. Simulations also run earlier builds.
     pub build: Build,
-    /// A bug that the simulation must find. It has an effect only with the feature `planted`.
+    /// A bug that the simulation must find. It has an effect only in development builds.
     pub planted: Option<crate::Planted>,
 }
 
@@ -213,7 +213,7 @@ impl Node {
         }
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
-        let settings = if cfg!(feature = "planted") { settings.plant(parts.planted) } else { settings };
+        let settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
         settings::plant_clock(&clock, parts.planted);

@@ -165,7 +165,7 @@ pub(crate) fn disk(id: DiskId, store: &Arc<dyn Store>) -> Disk {
 pub(crate) fn plant_disk(disk: Disk, bug: Option<Planted>) -> Disk {
     use duet_router::Planted as Router;
     match bug {
-        Some(Planted::Router(Router::CopiesRun | Router::RestoredDisksRun)) if cfg!(feature = "planted") => {
+        Some(Planted::Router(Router::CopiesRun | Router::RestoredDisksRun)) if cfg!(debug_assertions) => {
             Disk::default()
         }
         _ => disk,

@@ -32,17 +32,18 @@ impl WayInBug {
         PLANTED.set(bug);
     }
 
-    /// Returns whether this thread has the bug.
+    /// Returns whether this thread has the bug. In a release build it never has, so the compiler removes the bug.
     #[must_use]
+    #[inline]
     pub fn is_planted(self) -> bool {
-        PLANTED.get() == Some(self)
+        cfg!(debug_assertions) && PLANTED.get() == Some(self)
     }
 }
 
 /// Runs the statement only if a test has planted this bug.
 ///
-/// The calling crate has an enum `Planted` at its root, and `$at` has a method `has_planted`. Without the crate's feature
-/// `planted`, that method returns `false`, so the compiler removes the statement.
+/// The calling crate has an enum `Planted` at its root, and `$at` has a method `has_planted`. In a release build,
+/// that method returns `false`, so the compiler removes the statement.
 #[macro_export]
 #[allow(clippy::crate_in_macro_def, reason = "each crate has its own list of bugs")]
 macro_rules! planted_bug {

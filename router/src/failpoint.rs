@@ -3,10 +3,10 @@
 //!
 //! The environment variable `DUETD_FAILPOINT` names a place, or, as `@FILE`, a file whose content
 //! may change while the process runs. With the content `PLACE`, the process ends there once. With
-//! `hold PLACE`, it pauses there until the content changes. Without the feature `failpoints`
+//! `hold PLACE`, it pauses there until the content changes. In a release build,
 //! nothing happens.
 
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 pub(crate) fn failpoint(place: &str) {
     let Ok(named) = std::env::var("DUETD_FAILPOINT") else { return };
     match named.strip_prefix('@') {
@@ -16,7 +16,7 @@ pub(crate) fn failpoint(place: &str) {
     }
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 fn obey(file: &std::path::Path, place: &str) {
     let word = || std::fs::read_to_string(file).unwrap_or_default();
     // Without the file, the process passes this place after a restart. If the test removes it first, the process lives.
@@ -37,11 +37,11 @@ fn obey(file: &std::path::Path, place: &str) {
 }
 
 /// Ends the process like a kill.
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 fn die(place: &str) {
     tracing::error!(place, "the process ends at a failpoint");
     std::process::abort();
 }
 
-#[cfg(not(feature = "failpoints"))]
+#[cfg(not(debug_assertions))]
 pub(crate) fn failpoint(_: &str) {}

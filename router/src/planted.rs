@@ -4,7 +4,7 @@
 
 use crate::{catalog::plan::ReportTime, service::RouterState};
 
-/// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. It has an effect only with the feature `planted`.
+/// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. It has an effect only in development builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// Answers reads of an epoch with data that the next epoch has written.
@@ -84,12 +84,12 @@ pub enum Planted {
 
 impl RouterState {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.config.planted == Some(bug)
+        cfg!(debug_assertions) && self.config.planted == Some(bug)
     }
 }
 
 impl ReportTime {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.planted == Some(bug)
+        cfg!(debug_assertions) && self.planted == Some(bug)
     }
 }

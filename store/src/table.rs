@@ -180,8 +180,7 @@ impl Table {
     /// If the store cannot be read.
     pub fn keys_of(&self, view: &dyn View, prefix: &Bytes) -> Result<Option<Vec<Bytes>>, StoreError> {
         if let Some(keys) = self.key_lists.get(prefix) {
-            #[cfg(feature = "planted")]
-            assert!(
+            debug_assert!(
                 self.key_lists.are_stale || keys.is_none() || self.find_keys(view, prefix)? == keys,
                 "a cached list of keys is wrong"
             );

@@ -27,12 +27,12 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 /// The number of seeds after which a planted bug counts as not found.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 const PATIENCE: u64 = 2000;
 
 /// Checks that the model finds a planted bug with the right message, and that the same seed passes without the bug. `first`
 /// is the seed that found the bug last. If it misses, the following seeds are tried.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 fn hunt(draw: fn(&mut rand_chacha::ChaCha8Rng) -> Plan, configure: fn(&mut Config), first: u64, about: &str) {
     let found =
         (first..first + PATIENCE).find_map(|seed| Some((seed, World::new(seed, draw, configure).run().err()?)));
@@ -43,7 +43,7 @@ fn hunt(draw: fn(&mut rand_chacha::ChaCha8Rng) -> Plan, configure: fn(&mut Confi
     assert_eq!(without, Ok(()), "seed {seed} fails without the bug");
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 macro_rules! planted {
     ($($test:ident: $bug:ident $(($typed:ident))?, $plan:ident, $first:literal, $about:literal;)*) => {$(
         #[test]
@@ -54,7 +54,7 @@ macro_rules! planted {
 }
 
 // Forgetting tombstones on a stale view would take too many seeds, so a scenario finds it.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 planted! {
     finds_a_frontier_raised_per_chunk: FrontierPerChunk, draw, 2, "claims";
     finds_a_session_resumed_with_another_sender: ResumeWithAnother, draw, 43, "claims";

@@ -61,7 +61,7 @@ fn tombstones_are_kept_while_a_member_joins() {
     forgetting_while_a_member_joins(plain).unwrap();
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 #[test]
 fn finds_tombstones_forgotten_on_a_stale_view() {
     let stale = |config: &mut Config| config.planted = Some(duet_engine_eventual::Planted::ForgetOnStaleView);

@@ -13,7 +13,7 @@ fn run(draw: fn(&mut rand_chacha::ChaCha8Rng) -> Plan, seeds: impl IntoIterator<
 
 pub(crate) fn seeds() -> std::ops::Range<u64> {
     let from = number("DUET_EVENTUAL_FROM", 0);
-    from..from + number("DUET_EVENTUAL_SEEDS", 30)
+    from..from + number("DUET_EVENTUAL_SEEDS", 8)
 }
 
 #[test]

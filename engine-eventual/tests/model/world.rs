@@ -36,10 +36,7 @@ pub(crate) type Violation = String;
 
 /// Returns whether a bug is planted in the clock of a node.
 pub(crate) fn follows_wall(config: &Config) -> bool {
-    #[cfg(feature = "planted")]
-    return config.planted == Some(duet_engine_eventual::Planted::FollowJumps);
-    #[cfg(not(feature = "planted"))]
-    return config.boot == Boot(0);
+    config.planted == Some(duet_engine_eventual::Planted::FollowJumps)
 }
 
 /// The clock of a node.
@@ -389,10 +386,7 @@ impl World {
         let snapshot = || node.store.snapshot();
         let cx = Cx { view: &*node.store, snapshot: &snapshot, clock: &node.clock, now_ms: self.now };
         let unpersisted = replica.step(inputs, &cx).map_err(|e| format!("node {id}: {e}"))?;
-        #[cfg(feature = "planted")]
         let early = unpersisted.early_effects(&node.config);
-        #[cfg(not(feature = "planted"))]
-        let early: Option<Effects> = None;
         let (batch, persisting) = unpersisted.take_batch();
         if !self.unchecked {
             self.seen.note(id, replica.claims().0, persisting.changed());

@@ -355,6 +355,6 @@ impl Gate {
     }
 
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.config.planted == Some(bug)
+        cfg!(debug_assertions) && self.config.planted == Some(bug)
     }
 }

@@ -56,7 +56,7 @@ pub trait Policy: Send + Sync + 'static {
     }
 }
 
-/// A bug that the simulation can plant. It has an effect only with the feature `planted`.
+/// A bug that the simulation can plant. It has an effect only in development builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// Decides all requests of a connection by the rights that it had at first.

@@ -98,7 +98,7 @@ async fn a_namespace_becomes_strong_whenever_its_leader_fails() {
 }
 
 /// The test above would notice a duty that is lost with its leader.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 #[tokio::test(start_paused = true)]
 async fn settings_that_only_the_first_leader_knows_are_lost() {
     for moment in 0..MOMENTS {

@@ -72,7 +72,6 @@ pub(crate) struct Cluster {
     /// Returns the store of a strong engine.
     pub(crate) wrap_store: fn(Arc<MemoryStore>) -> Arc<dyn Store>,
     /// The bug in the nodes that start from now on.
-    #[cfg(feature = "planted")]
     pub(crate) planted: Option<duet_router::Planted>,
 }
 
@@ -97,7 +96,6 @@ impl Cluster {
             disks: BTreeMap::new(),
             bought: 0,
             wrap_store: |store| store,
-            #[cfg(feature = "planted")]
             planted: None,
         };
         cluster.name_founders(n);
@@ -156,7 +154,6 @@ impl Cluster {
             secret: Default::default(),
             gate: Default::default(),
             round_trips: Default::default(),
-            #[cfg(feature = "planted")]
             planted: self.planted,
         };
         let peers = Arc::new(Mutex::new(BTreeMap::new()));

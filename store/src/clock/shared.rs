@@ -212,7 +212,7 @@ impl SharedTime {
 
     /// Returns the shared time.
     pub fn now_ms(&mut self, wall_ms: u64, steady_ms: u64) -> u64 {
-        if cfg!(feature = "planted") && self.follows_jumps {
+        if cfg!(debug_assertions) && self.follows_jumps {
             (self.known, self.dispute) = (true, None);
             return wall_ms;
         }
@@ -230,7 +230,7 @@ impl SharedTime {
     /// Returns the same time as [`Self::now_ms`] if no correction is due, so that the wall clock need not be read.
     pub(super) fn uncorrected_ms(&self, steady_ms: u64) -> Option<u64> {
         let is_due =
-            steady_ms.saturating_sub(self.corrected_ms) >= SLEW || cfg!(feature = "planted") && self.follows_jumps;
+            steady_ms.saturating_sub(self.corrected_ms) >= SLEW || cfg!(debug_assertions) && self.follows_jumps;
         (!is_due).then(|| steady_ms.saturating_add_signed(self.ahead))
     }
 

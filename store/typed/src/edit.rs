@@ -32,7 +32,7 @@ pub struct Context {
     pub owed: bool,
     /// The feature level whose rules apply. The replicas of a strong epoch may run different releases, and must agree.
     pub level: Level,
-    /// A bug. It has an effect only with the feature `planted`.
+    /// A bug. It has an effect only in development builds.
     pub planted: Option<Planted>,
 }
 

@@ -1,4 +1,4 @@
-//! Bugs for testing the tests. Without the feature `planted`, the compiler removes them.
+//! Bugs for testing the tests. In a release build, the compiler removes them.
 
 use crate::Context;
 
@@ -35,6 +35,6 @@ impl Planted {
 
 impl Context {
     pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(feature = "planted") && self.planted == Some(bug)
+        cfg!(debug_assertions) && self.planted == Some(bug)
     }
 }

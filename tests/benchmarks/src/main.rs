@@ -20,6 +20,7 @@ use crate::{
 };
 
 /// The allocator of `duetd`. The load uses the same machine, so it must be cheap, too.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

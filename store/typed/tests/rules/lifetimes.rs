@@ -132,7 +132,7 @@ fn replicas_follow_the_rule() {
     (0..3000).try_for_each(|seed| run(seed, None)).unwrap_or_else(|difference| panic!("{difference}"));
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 #[test]
 fn a_delete_that_removes_the_lifetime_breaks_the_rule() {
     assert!((0..3000).any(|seed| run(seed, Some(Planted::RemovesLifetime)).is_err()));

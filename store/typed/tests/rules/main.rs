@@ -191,7 +191,7 @@ fn a_late_row_adds_what_the_base_lacks_unless_its_key_was_deleted() {
     assert_eq!(with_late_row(None, true).as_deref(), Some("1100"));
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 #[test]
 fn a_member_that_continues_its_owed_row_loses_additions() {
     assert_eq!(with_late_row(Some(Planted::ContinuesOwedRow), false).as_deref(), Some("1110"));

@@ -139,8 +139,8 @@ impl World {
     }
 
     async fn start_at(plan: &Plan, planted: Option<Bug>, began: Instant, ahead_ms: i64) -> Result<World, String> {
-        if planted.is_some() && !cfg!(feature = "planted") {
-            return Err("bugs are planted only with the feature `planted`".into());
+        if planted.is_some() && !cfg!(debug_assertions) {
+            return Err("bugs are planted only in development builds".into());
         }
         WayInBug::plant(if let Some(Bug::WayIn(bug)) = planted { Some(bug) } else { None });
         let cluster = ClusterName::new("sim").map_err(|e| e.to_string())?;

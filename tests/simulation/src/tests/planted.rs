@@ -2,7 +2,7 @@
 //! `engine-eventual/tests/model` finds the other bugs of that engine.
 //!
 //! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches the
-//! following seeds, and writes the new one into the file.
+//! following seeds. Only `make planted-seeds` lets it write the new one into the file.
 
 use duet_engine_eventual::Planted as Eventual;
 use duet_engine_strong::Planted as Strong;
@@ -17,7 +17,7 @@ macro_rules! planted {
     ($($test:ident: $simulation:ident, $bug:expr, $about:expr;)*) => {
         const ALL: &[fn() -> Bug] = &[$(|| $bug.into()),*];
 
-        $(#[cfg(feature = "planted")]
+        $(#[cfg(debug_assertions)]
         #[test]
         #[ignore = "make test-all: takes long"]
         fn $test() {
@@ -120,7 +120,7 @@ pub(super) fn named(wanted: &str) -> Bug {
     found.unwrap_or_else(|| panic!("no simulation has a bug {wanted:?}"))
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 mod search {
     use std::{
         collections::BTreeMap,
@@ -145,7 +145,7 @@ mod search {
         let found = violations.find(|(_, violation)| about.iter().any(|about| violation.contains(about)));
         let (seed, _) = found.unwrap_or_else(|| panic!("{bug:?} was not found as {about:?} in {SEARCHED} seeds"));
         simulation.check(seed, None).unwrap_or_else(|violation| panic!("without the bug: {violation}"));
-        if stored != Some(seed) {
+        if stored != Some(seed) && std::env::var_os("DUET_SIM_STORE_SEEDS").is_some() {
             with_seeds(|seeds| seeds.insert(test.to_owned(), seed));
         }
     }

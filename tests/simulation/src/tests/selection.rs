@@ -79,7 +79,7 @@ fn the_selected_seeds_pass() {
     selection.run().unwrap_or_else(|violation| panic!("{violation}"));
 }
 
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 #[test]
 fn the_printed_command_repeats_the_run() {
     let bug = Some(duet_router::Planted::ChangesByName.into());

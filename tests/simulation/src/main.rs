@@ -4,11 +4,6 @@
 //!   the history.
 //! - [`sim`] runs whole nodes and clients in a simulation, from a seed.
 //! - `tests` names the simulations, gives each its seeds, and plants the bugs that they must find.
-//!
-//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
-
-// No crate uses this library. `cargo test --doc` would still compile it, for more than a minute.
-#![cfg(any(test, doc))]
 
 pub mod checker;
 pub mod sim;
