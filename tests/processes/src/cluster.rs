@@ -7,6 +7,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,7 +21,7 @@ use nix::{
 };
 use tempfile::TempDir;
 
-use super::{Direct, PATIENCE, binary, port::Port, test_binary, until};
+use super::{Direct, PATIENCE, Relayed, binary, port::Port, until};
 
 /// The place where a node runs.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct Host {
     pub address: IpAddr,
     /// The network namespace in which it runs. `None` for that of the test.
     pub namespace: Option<String>,
+    /// The relay through which it is reached.
+    pub relay: Option<Arc<Relayed>>,
     /// The folder for its data. `None` for one in the cluster's folder.
     pub data: Option<PathBuf>,
     /// Lines for the beginning of its configuration file.
@@ -44,6 +47,7 @@ impl Host {
         Host {
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
             namespace: None,
+            relay: None,
             data: None,
             settings: String::new(),
             program: None,
@@ -63,16 +67,6 @@ impl Layout {
     #[must_use]
     pub fn local(nodes: usize) -> Layout {
         Layout { hosts: vec![Host::local(); nodes] }
-    }
-
-    /// Returns the same layout with a `duetd` that has failpoints; see [`Cluster::set_failpoint`].
-    ///
-    /// # Errors
-    /// If that program was not built.
-    pub fn with_failpoints(mut self) -> Result<Layout> {
-        let program = test_binary("duetd")?;
-        self.hosts.iter_mut().for_each(|host| host.program = Some(program.clone()));
-        Ok(self)
     }
 }
 
@@ -97,7 +91,8 @@ impl Process {
     /// Reserves the ports of a node. Also returns its address.
     fn on(host: Host) -> Result<(Process, SocketAddr)> {
         let ports = [Port::claim()?, Port::claim()?];
-        let address = SocketAddr::new(host.address, ports[0].number());
+        let port = host.relay.as_ref().map_or(&ports[0], |relay| &relay.outside);
+        let address = SocketAddr::new(host.address, port.number());
         let http = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), ports[1].number());
         Ok((Process { host, http, _ports: ports, child: None }, address))
     }
@@ -184,18 +179,23 @@ impl Cluster {
         self.configure_at(id, *self.founders.get(&id).context("no founder")?)
     }
 
-    fn configure_at(&mut self, id: u32, listen: SocketAddr) -> Result<()> {
+    fn configure_at(&mut self, id: u32, mut listen: SocketAddr) -> Result<()> {
         let folder = self.node_folder(id);
         fs::create_dir_all(&folder)?;
         self.certify_node(id, id, Validity::days(30))?;
         let process = self.nodes.get(&id).context("no such node")?;
         let data = process.host.data.clone().unwrap_or_else(|| folder.join("data"));
         let http = process.http;
+        let mut settings = process.host.settings.clone();
+        if let Some(relay) = &process.host.relay {
+            settings.insert_str(0, &format!("advertise = \"{listen}\"\n"));
+            listen.set_port(relay.inside.number());
+        }
         let mut text = format!(
             "node_id = {id}\ncluster = \"{}\"\nlisten = \"{listen}\"\nhttp = \"{http}\"\ndata_dir = {data:?}\n{}\n\
              [tls]\nca = {:?}\ncert = \"cert.pem\"\nkey = \"key.pem\"\n",
             self.name,
-            process.host.settings,
+            settings,
             self.path("ca.pem"),
         );
         for (id, address) in &self.founders {
@@ -387,13 +387,11 @@ impl Cluster {
 
     /// Makes a node die at a failpoint, a place in the code (`router/src/failpoint.rs`), once. With
     /// `hold` before the name, the node waits there until it gets another instruction. The node may
-    /// be running or not.
+    /// be running or not. Release builds have no failpoints.
     ///
     /// # Errors
-    /// If the layout is not [`Layout::with_failpoints`], or the file cannot be written.
+    /// If the file cannot be written.
     pub fn set_failpoint(&self, id: u32, word: &str) -> Result<()> {
-        let program = &self.nodes.get(&id).context("no such node")?.host.program;
-        ensure!(program.as_ref() == Some(&test_binary("duetd")?), "the node runs a duetd without failpoints");
         let folder = self.node_folder(id);
         let _ = fs::remove_file(folder.join("failpoint.held"));
         // Renaming replaces the file in one step, because the node may be reading it.
@@ -643,7 +641,7 @@ impl Cluster {
     /// If it cannot connect.
     pub async fn client(&mut self) -> Result<Client> {
         let tls = self.client_tls("test", Role::Admin)?;
-        let builder = Client::builder().endpoints(self.endpoints()).tls(tls).network(std::sync::Arc::new(Udp));
+        let builder = Client::builder().endpoints(self.endpoints()).tls(tls).network(Arc::new(Udp));
         Ok(builder.timeout(Duration::from_secs(20)).connect().await?)
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! Cluster   starts, kills, pauses, stops and revives daemons
 //! Link      network namespaces that a cluster's nodes run in, and cuts between them
+//! Relays    the same without root, on loopback
 //! Disk      a small tmpfs for one node's data
 //! Ledger    the answers that clients got to their writes, and a check of them; Writers fill it
 //! Port      a reserved port of loopback
@@ -10,7 +11,7 @@
 //! Direct    a connection to one node, for that node's own answers
 //! ```
 //!
-//! The programs under test are those of `make build`, without any feature for tests; see [`binary`]. Everything listens
+//! The programs under test are those of `make build`; see [`binary`]. Everything listens
 //! on loopback or on addresses of network namespaces that a test creates. Each of these types ends its own processes
 //! when it is dropped, and no others. If the machine lacks a tool or a permission, that is an error: no test is skipped.
 //!
@@ -28,6 +29,7 @@ mod ledger;
 mod link;
 mod port;
 mod programs;
+mod relays;
 mod stop;
 mod switch;
 mod tools;
@@ -47,6 +49,7 @@ pub use ledger::{Ledger, Tally, Writers, retry_until_answered};
 pub use link::Link;
 pub use port::Port;
 pub use programs::{binary, root, test_binary};
+pub use relays::{Relayed, Relays};
 pub use stop::unless_stopped;
 pub use switch::{SwitchInProgress, agreed};
 pub use tools::{go_program, installed, libraries, node_script, tools};

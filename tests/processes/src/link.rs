@@ -88,20 +88,6 @@ impl Link {
         Ok(())
     }
 
-    /// Cuts some nodes from all others in both directions. Clients still reach both sides.
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn split(&self, side: &[u8]) -> Result<()> {
-        for other in (1..=self.nodes).filter(|node| !side.contains(node)) {
-            for node in side {
-                self.drop_from(*node, other)?;
-                self.drop_from(other, *node)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Drops all packets from other nodes to this one. The others still hear it.
     ///
     /// # Errors

@@ -20,6 +20,7 @@ const COUNT: u16 = 20_000;
 const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 68, 84, 67);
 
 /// A reserved port of loopback. Dropping it releases the port.
+#[derive(Debug)]
 pub struct Port {
     number: u16,
     _claim: TcpListener,

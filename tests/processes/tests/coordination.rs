@@ -10,6 +10,10 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use duet_processes::{Cluster, Layout, PATIENCE};
 use duet_proto::{Error, Mode};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -248,7 +252,7 @@ impl Drop for Job {
         // Both processes may have ended.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
-        let _ = Command::new("kill").args(["-9", &self.work.to_string()]).stderr(Stdio::null()).status();
+        let _ = signal(self.work, Signal::SIGKILL);
     }
 }
 
@@ -287,7 +291,7 @@ fn a_command_ends_with_duet_lock_and_with_its_guard() -> Result<()> {
         {
             process = parent;
         }
-        ensure!(Command::new("kill").args(["-9", &process.to_string()]).status()?.success());
+        signal(process, Signal::SIGKILL)?;
         job.end()?;
         let next = run(&cluster, &["--timeout", "20s", "lock", "jobs", "nightly", "--", "echo", "mine"])?;
         ensure!(next.status.success() && next.stdout == b"mine\n", "{next:?}");
@@ -306,7 +310,7 @@ fn a_stopped_command_releases_its_lock_at_once() -> Result<()> {
     wait_for_queue(&cluster, 2)?;
     // The waiting process gives up, and must not get the lock later.
     for process in [waiter.id(), job.holder.id()] {
-        ensure!(Command::new("kill").args(["-INT", &process.to_string()]).status()?.success());
+        signal(process, Signal::SIGINT)?;
     }
     ensure!(waiter.wait()?.code() == Some(1));
     ensure!(job.holder.wait()?.code() == Some(143));
@@ -391,4 +395,8 @@ fn a_lifetime_is_part_of_a_backup() -> Result<()> {
     let ends = [&first[1], &second[1]].map(|record| record["expires_ms"].as_i64().unwrap_or_default());
     ensure!(ends[0] > 0 && (ends[0] - ends[1]).abs() < 60_000, "{ends:?}");
     Ok(())
+}
+
+fn signal(process: u32, signal: Signal) -> Result<()> {
+    Ok(kill(Pid::from_raw(process.try_into()?), signal)?)
 }

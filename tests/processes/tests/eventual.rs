@@ -12,7 +12,7 @@ use bytes::Bytes;
 use duet_client::{Class, Client, Namespace, NewNamespace};
 use duet_engine_eventual::{Config, Replica};
 use duet_processes::{
-    Cluster, Layout, Ledger, Link, LocalWriters, PATIENCE, Writers, retry_until_answered, settled, shown, status_of,
+    Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, Writers, retry_until_answered, settled, shown, status_of,
 };
 use duet_proto::{Boot, Consistency, Epoch, Error, NamespaceId, NodeId, Role, Stamp};
 use duet_store::{
@@ -47,8 +47,8 @@ fn members(cluster: &mut Cluster, nodes: &[u32]) -> Result<BTreeMap<u32, (String
 /// strong one. After it heals, all members have all writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_of_a_partition() -> Result<()> {
-    let link = Link::make(3)?;
-    Cluster::with(link.layout(), async |cluster| {
+    let relays = Relays::open(3)?;
+    Cluster::with(relays.layout(), async |cluster| {
         let (client, namespace) = open(cluster, 1).await?;
         client.admin().timeout(PATIENCE).create_namespace(ORDERS, NewNamespace::strong()).await?;
         retry_until_answered(async || client.namespace(ORDERS)?.put("fixed", "value").await).await?;
@@ -58,7 +58,7 @@ async fn both_sides_of_a_partition() -> Result<()> {
             namespace.put("contested", format!("before {round}")).await?;
             namespace.put("doomed", "to be deleted").await?;
             settled(&client, EVENTS, 3).await?;
-            link.isolate(lonely)?;
+            relays.split(&[lonely]);
             let mut direct = cluster.direct(lonely).await?;
             without_a_quorum(&mut direct).await?;
 
@@ -75,7 +75,7 @@ async fn both_sides_of_a_partition() -> Result<()> {
             ledger.progress(100).await?;
             writers.finish().await?;
 
-            link.heal()?;
+            relays.heal();
             let healed = Instant::now();
             settled(&client, EVENTS, 3).await?;
             println!("round {round}: converged {:?} after the heal; {}", healed.elapsed(), ledger.tally());

@@ -1,10 +1,10 @@
-//! Real daemons in network namespaces, which are cut from each other and connected again.
+//! Real daemons behind relays or in network namespaces, which are cut from each other and connected again.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
-use duet_processes::{Cluster, Direct, Ledger, Link, PATIENCE, SwitchInProgress, Writers, converged, leader};
+use duet_processes::{Cluster, Direct, Ledger, Link, PATIENCE, Relays, SwitchInProgress, Writers, converged, leader};
 use duet_proto::{Consistency, Error};
 
 /// The namespace of every test here.
@@ -47,8 +47,8 @@ async fn without_quorum(direct: &mut Direct, ledger: &Ledger, key: &str) -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_from_the_others() -> Result<()> {
-    let link = Link::make(3)?;
-    Cluster::with(link.layout(), async |cluster| {
+    let relays = Relays::open(3)?;
+    Cluster::with(relays.layout(), async |cluster| {
         let (client, namespace) = open(cluster).await?;
         let ledger = Ledger::new();
         ledger.put(&namespace, "fixed", "value".into()).await?;
@@ -57,13 +57,13 @@ async fn a_leader_cut_from_the_others() -> Result<()> {
             ledger.progress(50).await?;
             let old = leader(&client, NAMESPACE).await?;
             let mut direct = cluster.direct(old).await?;
-            link.isolate(old)?;
+            relays.split(&[old]);
             ledger.progress(50).await.context("the majority does not continue")?;
             ledger.put(&namespace, "fixed", "newer".into()).await?;
             // From here on, a read that returns the old value is stale.
             without_quorum(&mut direct, &ledger, "fixed").await?;
             ensure!(leader(&client, NAMESPACE).await? != old, "node {old} leads without a quorum");
-            link.heal()?;
+            relays.heal();
             ledger.progress(50).await.context("healed")?;
             // The old leader serves again, with the new value.
             let found = served(&mut direct, "fixed").await?;
@@ -155,14 +155,14 @@ async fn every_node_alone() -> Result<()> {
 /// that knows the present mode.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_leave_members_that_missed_a_switch() -> Result<()> {
-    let link = Link::make(5)?;
-    Cluster::with(link.layout(), async |cluster| {
+    let relays = Relays::open(5)?;
+    Cluster::with(relays.layout(), async |cluster| {
         let client = cluster.client().await?;
         let new = NewNamespace { replicas: Some(5), ..NewNamespace::strong() };
         client.admin().timeout(PATIENCE).create_namespace(NAMESPACE, new).await?;
         client.namespace(NAMESPACE)?.put("before", "v").await?;
         converged(&client, NAMESPACE, 5).await?;
-        link.split(&[1, 2])?;
+        relays.split(&[1, 2]);
         let mut switching = SwitchInProgress::begin(cluster, &client, NAMESPACE, Mode::Eventual, &[]).await?;
         switching.wait_for_end(cluster).await?;
         for number in 0..20 {
@@ -170,7 +170,7 @@ async fn clients_leave_members_that_missed_a_switch() -> Result<()> {
             let put = cluster.duet(None, &["put", NAMESPACE, &key, "v"])?.output()?;
             ensure!(put.status.success(), "put {number}: {}", String::from_utf8_lossy(&put.stderr));
         }
-        link.heal()?;
+        relays.heal();
         Ok(())
     })
     .await

@@ -1,19 +1,9 @@
-//! The programs under test are those that users get, and programs for earlier releases work with them.
+//! Programs for earlier releases of the client library work with this build.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, binary, root, test_binary};
-
-#[test]
-fn only_the_daemon_for_failpoints_has_features_for_tests() -> Result<()> {
-    let has_failpoints = |program| -> Result<bool> {
-        Ok(Command::new("grep").args(["-qF", "DUETD_FAILPOINT"]).arg(program).status()?.success())
-    };
-    ensure!(has_failpoints(test_binary("duetd")?)?, "run make test-programs");
-    ensure!(!has_failpoints(binary("duetd")?)?, "the tests would not run the duetd of make build");
-    Ok(())
-}
+use duet_processes::{Cluster, Layout, root, test_binary};
 
 /// Each release whose data is in `tests/released` has a program in `tests/programs`.
 #[test]

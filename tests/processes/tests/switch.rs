@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
 use duet_processes::{
-    Cluster, Layout, Ledger, Link, LocalWriters, PATIENCE, SwitchInProgress, Writers, agreed, leader,
+    Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, SwitchInProgress, Writers, agreed, leader,
     retry_until_answered, settled,
 };
 use duet_proto::{Consistency, Role};
@@ -43,7 +43,7 @@ async fn open(cluster: &mut Cluster, copies: u32) -> Result<(Client, Namespace)>
 /// Each node dies when it reaches a certain step of the switch. One of them leads the catalog.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_at_each_step() -> Result<()> {
-    Cluster::with(Layout::local(3).with_failpoints()?, async |cluster| {
+    Cluster::with(Layout::local(3), async |cluster| {
         let (client, namespace) = open(cluster, 2).await?;
         let ledger = Ledger::new();
         let writers = Writers::start(&namespace, &ledger, 4);
@@ -120,8 +120,8 @@ async fn every_node_killed_during_a_switch() -> Result<()> {
 /// A node is cut off from the others while a failpoint keeps the switch in one of its phases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_off_in_each_phase() -> Result<()> {
-    let link = Link::make(3)?;
-    Cluster::with(link.layout().with_failpoints()?, async |cluster| {
+    let relays = Relays::open(3)?;
+    Cluster::with(relays.layout(), async |cluster| {
         let (client, namespace) = open(cluster, 2).await?;
         let ledger = Ledger::new();
         let mut members = BTreeMap::new();
@@ -161,7 +161,7 @@ async fn cut_off_in_each_phase() -> Result<()> {
             };
             // Isolate the node that waits at its failpoint, or another one.
             let lonely = if round % 3 == 0 { held } else { 1 + held % 3 };
-            link.isolate(lonely)?;
+            relays.split(&[lonely]);
             for id in cluster.ids() {
                 cluster.set_failpoint(id, "")?;
             }
@@ -169,7 +169,7 @@ async fn cut_off_in_each_phase() -> Result<()> {
                 .progress(20)
                 .await
                 .with_context(|| format!("{}: writes do not continue without node {lonely}", told()))?;
-            link.heal()?;
+            relays.heal();
             switching.wait_for_end(cluster).await.with_context(told)?;
             println!("{}: node {held} waited there, node {lonely} was cut off; {}", told(), ledger.tally());
             ledger.progress(20).await.with_context(|| format!("{}: healed", told()))?;
@@ -189,7 +189,7 @@ async fn cut_off_in_each_phase() -> Result<()> {
 /// writes, although it is killed several times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_left_out_returns() -> Result<()> {
-    Cluster::with(Layout::local(3).with_failpoints()?, async |cluster| {
+    Cluster::with(Layout::local(3), async |cluster| {
         let (client, namespace) = open(cluster, 1).await?;
         let ledger = Ledger::new();
         ledger.put(&namespace, "contested", "early".into()).await?;

@@ -57,8 +57,8 @@ fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
 
     shell(
         r#""$ROOT/tools/languages" install
-        python3 -m pip install --quiet --target libraries "$ROOT/client/python"
-        echo {} >package.json && npm install --no-audit "$ROOT/client/javascript""#,
+        "$ROOT/tools/cached" python3 -m pip install --quiet --target libraries "$ROOT/client/python"
+        echo {} >package.json && "$ROOT/tools/cached" npm install "$ROOT/client/javascript""#,
     )?;
     let tsc = r#""$TOOLS/node_modules/.bin/tsc" --strict --module nodenext --typeRoots "$TOOLS/node_modules/@types" --types node"#;
     for (language, file, command) in [
@@ -68,7 +68,7 @@ fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
             r#"PYTHONPATH="libraries:$TOOLS/python"; python3 -m mypy --strict first.py >&2; python3 first.py"#,
         ),
         ("typescript", "first.mts", &format!("{tsc} first.mts; node first.mjs")),
-        ("go", "first.go", "CGO_ENABLED=0 go run -gcflags=all=-dwarf=false first.go"),
+        ("go", "first.go", "CGO_ENABLED=0 \"$ROOT/tools/cached\" go run -gcflags=all=-dwarf=false first.go"),
         ("rust", "first.rs", r#"tail -n +5 "$ROOT/client/examples/first.rs" | cmp - first.rs; "$RUST""#),
     ] {
         for program in blocks("languages.md", language) {
