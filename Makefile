@@ -1,6 +1,7 @@
 # Duet. `make help` lists the targets.
 #
 # All clones on a machine share one target folder, so RocksDB is compiled only once. CARGO_TARGET_DIR chooses another.
+CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/duet
 CARGO_TARGET_DIR ?= $(HOME)/.cache/duet/target
 export CARGO_TARGET_DIR
 # Builds in folders below it share the objects of RocksDB.
@@ -9,6 +10,8 @@ export DUET_ROCKSDB_OBJECTS ?= $(CARGO_TARGET_DIR)/rocksdb-objects
 ifneq ($(wildcard /usr/lib/ccache/cc),)
 export PATH := /usr/lib/ccache:$(PATH)
 endif
+# tools/deps unpacks the tools of checks, long tests and benchmarks here.
+export PATH := $(CACHE)/tools/bin:$(PATH)
 
 BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport client cli store typed gate engine-strong engine-eventual
@@ -19,6 +22,18 @@ MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
 TRAIN := $(CARGO_TARGET_DIR)/train
+
+# All development builds select the same packages, features and development dependencies, so that each crate is compiled once.
+# It is the example that adds the development dependencies.
+CARGO := tools/with-rocksdb cargo
+WORKSPACE := --workspace --no-default-features
+PROGRAMS := --bin duet --bin duetd --example first
+# Returns Cargo for a build that has its programs in another folder, and shares the compiled dependencies.
+CARGO_INTO = CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(1) $(CURDIR)/$(CARGO)
+# Long tests have optimized programs, with the allocator of releases.
+OPTIMIZED := $(WORKSPACE) --features duet-node/jemalloc --config .cargo/optimized.toml
+OPTIMIZED_BIN := $(CARGO_TARGET_DIR)/optimized/debug
+OPTIMIZED_CARGO := $(call CARGO_INTO,$(CARGO_TARGET_DIR)/optimized)
 
 # Releases are compiled with a profile of the running programs (specs/performance.md). PROFILE= disables it. All release
 # builds need the same flags, otherwise cargo compiles everything again.
@@ -31,14 +46,14 @@ BY_PROFILE := -Cprofile-use=$(PROFDATA) -Cllvm-args=-pgo-warn-missing-function=f
 endif
 # These names include the types of generic functions, which helps in the output of a profiler.
 NAMES := -Csymbol-mangling-version=v0
-TUNED = RUSTFLAGS="$(strip $(RUSTFLAGS) $(NAMES) $(if $(X86),--cfg duet_sse42) $(1))" cargo build --release
+TUNED = ROCKSDB_COMPILE=1 RUSTFLAGS="$(strip $(RUSTFLAGS) $(NAMES) $(if $(X86),--cfg duet_sse42) $(1))" cargo build --release
 RELEASE = $(call TUNED,$(BY_PROFILE))
 DUETD := $(CARGO_TARGET_DIR)/release/duetd
 DUET := $(CARGO_TARGET_DIR)/release/duet
 
 .DEFAULT_GOAL := help
-.PHONY: help deps test-deps build release profile demo playground clean-playground
-.PHONY: check fix test test-fast test-programs run-tests test-all upgrade-test drill sim chaos model soak
+.PHONY: help deps all-deps build release profile demo playground clean clean-playground
+.PHONY: check check-crates fix test test-fast test-programs test-all long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
 .PHONY: bench bench-builds bench-kubernetes
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
@@ -49,8 +64,8 @@ help: ## lists the targets
 deps: ## installs the tools that the build needs, or names them
 	@sh tools/deps
 
-build: deps ## builds duetd and duet
-	cargo build -p duet-node -p duet-cli --bins
+build: deps ## builds duetd and duet; ROCKSDB=source never takes a RocksDB that is already built
+	$(CARGO) build $(WORKSPACE) $(PROGRAMS)
 
 release: deps $(PROFDATA) ## builds optimized duetd and duet
 	$(RELEASE) -p duet-node -p duet-cli
@@ -78,96 +93,103 @@ demo: build ## shows both modes on three nodes: a killed leader, a partition, an
 playground: build ## runs a three-node cluster on this machine until Ctrl-C (DIR=…)
 	$(BIN)/duet playground --dir $(DIR)
 
-test-deps:
-	@sh tools/deps tests
+all-deps:
+	@sh tools/deps all
 
-# Clippy, rustdoc and the tests select the same packages, features and development dependencies, so that each dependency is
-# checked once and compiled once. For rustdoc, it is `--examples` that adds the development dependencies.
+# For rustdoc, it is `--examples` that adds the development dependencies.
 EVERYTHING := --workspace --all-features
 
-check: test-deps ## checks formatting, lints, documentation, licences, advisories and alerts; changes no file
+check: ## checks formatting, lints, documentation, licences, advisories and alerts; changes no file
+	@sh tools/deps check
 	cargo fmt --all --check
-	cargo clippy $(EVERYTHING) --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(EVERYTHING) --lib --examples --no-deps --document-private-items
+	$(CARGO) clippy $(EVERYTHING) --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(EVERYTHING) --lib --examples --no-deps --document-private-items
+	tools/check-selections flake
+	tools/check-macos
 	cargo deny check bans licenses sources
 	@sh tools/advisories
 	cd packaging/prometheus && promtool check rules duet.rules.yml && promtool test rules duet.rules.test.yml
 	nix-instantiate --parse flake.nix packaging/module.nix >/dev/null
 	tools/languages check
 
+check-crates: deps ## checks that each crate and its tests compile alone, as with cargo test -p
+	tools/check-selections crates
+
 fix: ## formats, and applies the lints that clippy can apply itself
 	cargo fmt --all
-	cargo clippy $(EVERYTHING) --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy $(EVERYTHING) --all-targets --fix --allow-dirty --allow-staged
 	tools/languages fix
 
 test-fast: deps ## tests the crates that need no RocksDB, or some of them: CRATES="client cli"
-	cargo test $(addprefix -p duet-,$(CRATES)) --no-default-features --lib --bins --tests
+	cargo test $(addprefix -p duet-,$(CRATES)) --no-default-features --config .cargo/optimized.toml --lib --bins --tests
 
-test: check run-tests ## runs all checks, and tests of every kind; WITHOUT_ROOT=1 leaves out those that need root
+# Tests with real processes mostly wait, so even a small machine runs several at once.
+THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) / 2 + 3)))
+test: build ## runs unit tests, simulations and real processes; needs no root and no further tool: ONLY=part-of-a-name
+	@tools/summarize $(CARGO) test $(WORKSPACE) --no-fail-fast -- --test-threads $(THREADS) $(ONLY)
 
-# Process tests run programs with the features of `make build`. The second build replaces them by programs with features
-# for tests.
 test-programs: deps
-	cargo build --profile test -p duet-node -p duet-cli --bins
-	mkdir -p $(BIN)/plain && ln -f $(BIN)/duet $(BIN)/duetd $(BIN)/plain
-	cargo build --profile test $(EVERYTHING) --bins --tests --examples
+	$(CARGO) build $(WORKSPACE) --bins --tests --examples
+	$(OPTIMIZED_CARGO) build $(OPTIMIZED) $(PROGRAMS) --test simulation --test model --test models
 
-# .config/nextest.toml says which tests are left to `make test-all`.
-NEXTEST := cargo nextest run $(EVERYTHING) --tests
-NEEDS_ROOT := test(/^(disk|partitions)::|cut_off_in_each_phase|both_sides_of_a_partition|over_slow_links|only_root|the_user_reads_the_key/) - test(disk::a_damaged)
-# Returns the option that selects some tests.
-SELECT = -E '($(1))$(if $(WITHOUT_ROOT), - ($(NEEDS_ROOT)))'
-run-tests: test-deps test-programs
-	$(NEXTEST) $(call SELECT,all())
-	cargo test $(EVERYTHING) --doc
-
-# The last release, from the repository's history. It shares the compiled dependencies of `make build`, so they need
-# the same settings. Its own crates get another profile, so that Cargo tells them from the present ones; they also
-# compile faster without the optimizer.
-RELEASED ?= d9fd985
+# The last release, from the repository's history. It shares the compiled dependencies of `make build`, so it gets the present
+# profiles. Its own crates differ in one setting, so that Cargo tells them from the present ones.
+RELEASED ?= 43d9c61
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
 export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
 $(RELEASED_BUILD)/debug/duet:
 	rm -rf $(RELEASED_BUILD) && mkdir -p $(RELEASED_BUILD)/source
 	git archive $(RELEASED) | tar x -m -C $(RELEASED_BUILD)/source
 	cp .cargo/config.toml $(RELEASED_BUILD)/source/.cargo
-	sed -n '/^\[profile.dev.package\]/,/^$$/p' Cargo.toml >$(RELEASED_BUILD)/dependencies.toml
+	sed -i '/^\[profile\./,$$d' $(RELEASED_BUILD)/source/Cargo.toml
+	sed -n '/^\[profile\./,$$p' Cargo.toml >>$(RELEASED_BUILD)/source/Cargo.toml
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
-	 CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(RELEASED_BUILD) \
-	 cargo build --locked -p duet-node -p duet-cli --bins \
-	 --config $(RELEASED_BUILD)/dependencies.toml \
-	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.opt-level=0 --config profile.dev.package.\1.debug=false/p' Cargo.lock)
+	 $(call CARGO_INTO,$(RELEASED_BUILD)) build --locked $(WORKSPACE) $(PROGRAMS) \
+	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.codegen-units=3/p' Cargo.lock)
 
-test-all: test $(RELEASED_BUILD)/debug/duet ## also runs the further seeds, other languages' clients, the browser, Kubernetes, the benchmarks and an upgrade
-	@sh tools/deps all
+test-all: test all-deps test-programs $(RELEASED_BUILD)/debug/duet ## also runs the tests that take long, or need root or other programs
 	tools/go-programs
-	DUET_EVENTUAL_FROM=30 DUET_EVENTUAL_SEEDS=170 $(NEXTEST) --ignore-default-filter $(call SELECT,not default() | test(/^seeded::/))
+	$(MAKE) --jobs 2 --keep-going long-simulations long-tests
 
-upgrade-test: test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
-	$(NEXTEST) --ignore-default-filter --no-capture -E 'binary(processes) & test(/^upgrade::/)'
+# Simulations do not depend on real time. They run in the time that the other tests leave idle.
+long-simulations:
+	DUET_EVENTUAL_SEEDS=200 nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model -- --include-ignored
+	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation --test models --no-fail-fast -- --ignored
 
-drill: test-programs ## moves Kubernetes from etcd to Duet and back, with a lost disk, a restore and a recovery: MEGABYTES=1000
+LONG_TESTS := DUET_BIN_DIR=$(OPTIMIZED_BIN) $(CARGO) nextest run $(WORKSPACE) --tests --run-ignored only
+long-tests:
+	$(LONG_TESTS) -E 'not binary(/^(simulation|models?)$$/)' $(ONLY)
+
+upgrade-test: all-deps test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
+	$(LONG_TESTS) --no-capture -E 'binary(processes) & test(/^upgrade::/)'
+
+drill: ## moves Kubernetes from etcd to Duet and back, with a lost disk, a restore and a recovery: MEGABYTES=1000
 	@sh tools/deps drill
-	$(BIN)/examples/drill $(MEGABYTES)
+	$(OPTIMIZED_CARGO) build $(OPTIMIZED) $(PROGRAMS) --example drill
+	$(OPTIMIZED_BIN)/examples/drill $(MEGABYTES)
 
-# From 500 seeds on, an optimized build saves more time than it takes. A seed is the same run in both builds.
-SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) cargo nextest run --lib --no-capture --profile unlimited -E 'test(the_selected_seeds_pass)'
-sim: test-deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM=0 SEEDS=1000 BUG=name
-	DUET_SIM_SIMS="$(SIMS)" DUET_SIM_SEEDS=$(SEEDS) $(SIMULATE) \
-	 $(shell [ $(SEEDS) -ge 500 ] && echo --cargo-profile soak -p duet-tests --all-features || echo $(EVERYTHING))
+# The optimizer saves more time than it takes from 10 seeds on, and its highest level from 500 on. A seed is the same run in all builds.
+SIMULATE = DUET_SIM_FROM=$(FROM) DUET_SIM_BUG=$(BUG) $(OPTIMIZED_CARGO) test --test simulation $(1) -- --no-capture the_selected_seeds_pass
+sim: deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM=0 SEEDS=1000 BUG=name
+	DUET_SIM_SIMS="$(SIMS)" DUET_SIM_SEEDS=$(SEEDS) \
+	 $(call SIMULATE,$(shell [ $(SEEDS) -ge 500 ] && echo --profile soak -p duet-tests || { [ $(SEEDS) -ge 10 ] && echo $(OPTIMIZED); } || echo $(WORKSPACE)))
 
-chaos: test-deps ## simulates the whole product for some minutes, and counts what was checked: MINUTES=10 FROM=0
-	DUET_SIM_SIMS=product DUET_SIM_MINUTES=$(MINUTES) $(SIMULATE) $(EVERYTHING)
+chaos: deps ## simulates the whole product for some minutes, and counts what was checked: MINUTES=10 FROM=0
+	DUET_SIM_SIMS=product DUET_SIM_MINUTES=$(MINUTES) $(call SIMULATE,$(OPTIMIZED))
+
+planted-seeds: deps ## stores the seeds that find the planted bugs, so that their tests need not search
+	DUET_SIM_STORE_SEEDS=1 $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation -- --ignored planted::
 
 model: ## explores the models of the mode switch exhaustively (several minutes)
-	cargo run -p duet-model
+	$(OPTIMIZED_CARGO) run -p duet-model --config .cargo/optimized.toml
 
 soak: deps ## runs the simulations and the model of anti-entropy with many seeds
 	$(MAKE) sim SEEDS=2000
-	DUET_EVENTUAL_SEEDS=5000 cargo test -p duet-engine-eventual --all-features --test model seeded::
+	DUET_EVENTUAL_SEEDS=5000 $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model seeded::
 
+PAGES := $(CARGO) build -q $(WORKSPACE) $(PROGRAMS) --bin duet-pages && $(BIN)/duet-pages
 man: deps ## writes the manual pages and completions to pages/ in the target folder
-	cargo run -q -p duet-package -- $(CARGO_TARGET_DIR)/pages
+	$(PAGES) $(CARGO_TARGET_DIR)/pages
 
 # Static programs run on every Linux.
 DIST := $(CARGO_TARGET_DIR)/dist
@@ -181,13 +203,14 @@ dist: static man ## writes an archive with both programs and install.sh, for any
 image: static ## writes an OCI image to dist/ in the target folder; needs no container engine
 	packaging/image $(CARGO_TARGET_DIR)/release $(DIST)/duet-image.tar
 
-manifests: ## renews packaging/kubernetes/duet.yaml from the chart; needs helm
+manifests: ## renews packaging/kubernetes/duet.yaml from the chart
+	@sh tools/test-tools helm
 	packaging/kubernetes/plain >packaging/kubernetes/duet.yaml.new && mv packaging/kubernetes/duet.yaml.new packaging/kubernetes/duet.yaml
 
 PACKED := $(CARGO_TARGET_DIR)/release/packed
 deb: release ## builds a Debian package in debian/ of the target folder; needs cargo-deb
 	rm -rf $(CARGO_TARGET_DIR)/release/pages
-	cargo run -q -p duet-package -- $(CARGO_TARGET_DIR)/release/pages
+	$(PAGES) $(CARGO_TARGET_DIR)/release/pages
 	gzip -9n $(CARGO_TARGET_DIR)/release/pages/man*/*
 	@cargo deb --version >/dev/null 2>&1 || { echo "cargo-deb is not installed: cargo install cargo-deb --locked" >&2; exit 1; }
 	mkdir -p $(PACKED) && cp $(DUETD) $(DUET) $(PACKED)
@@ -204,7 +227,7 @@ load-program: deps
 
 # All benchmarks measure the programs of the archive.
 MEASURED := $(DIST)/measured
-bench-build: dist load-program
+bench-build: all-deps dist load-program
 	rm -rf $(MEASURED) && mkdir -p $(MEASURED)
 	tar xf "$$(ls -t $(DIST)/duet-*.tar.gz | head -n 1)" -C $(MEASURED) --strip-components=1
 
@@ -217,7 +240,6 @@ ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(
         $(if $(ONLY),--only "$(ONLY)")
 
 bench: bench-build ## measures all figures of specs/performance.md, and writes its plot; needs root: BENCH=folder
-	@sh tools/deps all
 	for name in etcd etcd-api kubernetes http redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
 	$(MEASURE) plot $(BENCH)
 	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)
@@ -234,7 +256,6 @@ bench-builds: bench-build ## compares this build with another one: OTHER=path/of
 	$(MEASURE) builds $(ASKED) --other $(OTHER)
 
 bench-kubernetes: bench-build ## compares Duet with etcd as the store of a kube-apiserver
-	@sh tools/deps drill
 	$(MEASURE) kubernetes $(ASKED)
 
 bench-etcd: bench-build ## compares Duet with etcd under the same load: ROUNDS=5 SECONDS=5 BENCH=folder SHORT=1
@@ -263,6 +284,9 @@ bench-shares: bench-build ## shows the busiest driver and thread while 1, 4 and 
 
 bench-floor: bench-build ## measures the messages and syncs of one request alone, the lower limit for its latency: BENCH=folder
 	$(LOAD)/release/duet-benchmark floor $(BENCH)
+
+clean: ## removes all that make has created: builds, tools, and the playground in this clone
+	@sh tools/clean "$(CARGO_TARGET_DIR)" "$(CACHE)"
 
 clean-playground: ## removes the folder of the playground
 	rm -rf $(DIR)

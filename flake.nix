@@ -24,9 +24,6 @@
             # There is no repository in the sandbox.
             DUET_COMMIT = builtins.substring 0 12 (self.rev or "");
             cargoBuildFlags = [ "-p" "duet-node" "-p" "duet-cli" "-p" "duet-package" ];
-            buildFeatures = [ "duet-node/jemalloc" "duet-cli/jemalloc" ];
-            # The default is buildFeatures, but the tests select other crates.
-            checkFeatures = [ ];
             # What needs no other process, network namespace or root; `make test` runs the rest.
             cargoTestFlags = map (crate: "--package=duet-${crate}") [ "proto" "store" "engine-strong" "engine-eventual" "router" ];
             postInstall = ''
