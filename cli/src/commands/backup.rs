@@ -16,11 +16,12 @@ use duet_proto::{
 };
 use duet_report::text::some_of;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::{
     continuity::{is_unsupported, revision},
     export::{Exported, export_file},
-    snapshot::{current_node, unexpected},
+    snapshot::{current_among, current_node, unexpected},
 };
 use crate::{
     args::{Backup, Export, ExportFormat, Range},
@@ -84,10 +85,17 @@ pub(super) struct Kept {
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(), Failure> {
     let topology = client.topology().await?;
-    // With --local, a single member may have to do. Its view of the catalog can be old.
-    let all = if verb.local { topology.namespaces.clone() } else { client.admin().namespaces().await? };
-    // A node that is cut off would tell old permissions and quotas.
-    let node = if verb.local { None } else { Some(current_node(client).await?) };
+    // A node that is cut off would tell old namespaces, permissions and quotas.
+    let node = match verb.local {
+        true => timeout(LOCAL_PATIENCE, current_node(client)).await.ok().and_then(Result::ok),
+        false => Some(current_node(client).await?),
+    };
+    let all = if node.is_some() {
+        client.admin().namespaces().await?
+    } else {
+        say("warning: no node reaches a majority, so the backup may lack namespaces and writes");
+        topology.namespaces.clone()
+    };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&verb.dir).map_err(about(&verb.dir))?;
     if fs::read_dir(&verb.dir).map_err(about(&verb.dir))?.next().is_some() {
         return Err(Failure::failed(format!(
@@ -117,7 +125,7 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
             continue;
         }
         let (closed, pinned) = (is_closed(&tables, &info.name), safeguards.pinned);
-        list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info).await? });
+        list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info, node).await? });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&verb.dir.join(LIST), &text)?;
@@ -173,7 +181,12 @@ fn create_private(path: &Path) -> Result<fs::File, Failure> {
     fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))
 }
 
-async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Kept, Failure> {
+async fn keep(
+    client: &Client,
+    verb: &Backup,
+    info: &NamespaceInfo,
+    current: Option<NodeId>,
+) -> Result<Kept, Failure> {
     let export = Export {
         namespace: info.name.clone(),
         file: file_of(&verb.dir, &info.name),
@@ -184,7 +197,7 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
     };
     create_private(&export.file)?;
     let (done, incomplete) =
-        export_records(client, &export, info.mode).await.map_err(|failure| failure.context(&info.name))?;
+        export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
     let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
@@ -214,10 +227,19 @@ async fn keep(client: &Client, verb: &Backup, info: &NamespaceInfo) -> Result<Ke
 }
 
 /// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.
-async fn export_records(client: &Client, export: &Export, mode: Mode) -> Result<(Exported, bool), Failure> {
+async fn export_records(
+    client: &Client,
+    export: &Export,
+    info: &NamespaceInfo,
+    current: Option<NodeId>,
+) -> Result<(Exported, bool), Failure> {
+    let namespace = open(client, &info.name, export.local)?;
+    if info.mode == Mode::Strong && !export.local || WayInBug::BackupsReadLocally.is_planted() {
+        return Ok((export_file(namespace, export).await?, false));
+    }
     let mut is_incomplete = false;
-    if mode == Mode::Eventual && !export.local {
-        let failure = match export_file(client, export, Freshness::Quorum).await {
+    if !export.local {
+        let failure = match export_file(namespace.freshness(Freshness::Quorum), export).await {
             Ok(done) => return Ok((done, false)),
             Err(failure) => failure,
         };
@@ -227,9 +249,24 @@ async fn export_records(client: &Client, export: &Export, mode: Mode) -> Result<
             _ if failure.code == "needs_upgrade" => false,
             _ => return Err(failure),
         };
-        say(format!("warning: {} is read from one replica, which may lack writes: {failure}", export.namespace));
+        let needed = (info.members.len() + 1).saturating_sub(info.copies as usize);
+        say(format!(
+            "warning: {} may lack writes, because a complete read needs {needed} replicas: {failure}",
+            info.name
+        ));
     }
-    Ok((export_file(client, export, Freshness::Default).await?, is_incomplete))
+
+    // One replica has to do, if possible on the side of the majority.
+    let member = match current {
+        Some(node) if !info.members.contains(&node) => current_among(client, &info.members).await.ok(),
+        node => node,
+    };
+    if let Some(member) = member
+        && let Ok(done) = export_file(namespace.on(member), export).await
+    {
+        return Ok((done, is_incomplete));
+    }
+    Ok((export_file(namespace, export).await?, is_incomplete))
 }
 
 /// Returns the timeout for the settings of a namespace.

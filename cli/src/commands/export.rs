@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use duet_client::{Client, Element, Freshness};
+use duet_client::{Client, Element, Namespace};
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -111,7 +111,7 @@ pub(crate) struct Exported {
 
 /// Runs `duet export`.
 pub(super) async fn run(client: &Client, verb: &Export, printer: Printer) -> Result<(), Failure> {
-    let done = match export_file(client, verb, Freshness::Default).await {
+    let done = match export_file(open(client, &verb.namespace, verb.local)?, verb).await {
         Err(failure) if failure.code == READER_LEFT => return Ok(()),
         done => done?,
     };
@@ -124,7 +124,7 @@ pub(super) async fn run(client: &Client, verb: &Export, printer: Printer) -> Res
 }
 
 /// Exports to a file, with progress on standard error.
-pub(crate) async fn export_file(client: &Client, verb: &Export, freshness: Freshness) -> Result<Exported, Failure> {
+pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<Exported, Failure> {
     let format = verb.format.map_or_else(|| ExportFormat::of(&verb.file), Ok)?;
     let range = verb.range.resolve()?;
     let to_stdout = verb.file == Path::new("-");
@@ -141,7 +141,6 @@ pub(crate) async fn export_file(client: &Client, verb: &Export, freshness: Fresh
         after = last_name(&mut begun, format)?;
         file = Some(begun);
     }
-    let namespace = open(client, &verb.namespace, verb.local)?.freshness(freshness);
     if format != ExportFormat::Jsonl
         && let Some(item) = next_item(&mut namespace.items(range.clone()).page(1)).await?
     {

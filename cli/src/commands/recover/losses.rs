@@ -204,8 +204,8 @@ impl Affected {
             }
             (Loss::Everything, _) => "✗ everything: it is deleted".into(),
         };
-        text + if self.from_fallback { "; ✗ its survivors have missed a switch or a restore" } else { "" }
-            + if self.late_writes { "; late writes from before a switch" } else { "" }
+        text + if self.late_writes { "; late writes from before a switch" } else { "" }
             + if self.aborts_switch { "; its switch to strong" } else { "" }
+            + if self.from_fallback { "; ✗ its survivors have missed a switch or a restore" } else { "" }
     }
 }

@@ -22,12 +22,12 @@ pub(super) use self::{
     files::Input,
     reservation::Reservation,
     source::{Source, records},
-    sources::{Sources, current_node},
+    sources::{Sources, current_among, current_node},
 };
 use crate::{
     args::Snapshot,
     failure::Failure,
-    output::{Printer, count, counted, moment, size, table},
+    output::{Printer, count, counted, moment, say, size, table},
 };
 
 /// The least time for a step. A block of 3.5 MiB for each of three members then needs a link of 5 Mbit/s.
@@ -54,11 +54,18 @@ pub(super) fn verify(file: &Path, printer: Printer) -> Result<(), Failure> {
             }
         };
         if let Frame::End(contents) = end {
+            warn_if_incomplete(&saved);
             listing.add(&saved.name, &saved, contents);
         }
     }
     listing.file_bytes = input.size();
     printer.answer(&listing, || listing.render("verified"))
+}
+
+fn warn_if_incomplete(saved: &SavedNamespace) {
+    if let Some(doubt) = sources::missing_writes(saved, saved.settings.replication.copies) {
+        say(format!("warning: the snapshot is incomplete: {doubt}"));
+    }
 }
 
 /// The content of a file, or the restored part of it.

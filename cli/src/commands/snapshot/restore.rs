@@ -13,7 +13,7 @@ use duet_snapshot::Frame;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
-use super::{Input, Listing, Reservation, ask, patient, unexpected};
+use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
     commands::continuity::has_safeguards,
@@ -134,6 +134,7 @@ impl Restorer<'_> {
         let mut loaded = Vec::new();
         while let Some(saved) = input.next_namespace()? {
             if self.verb.namespaces.is_empty() || self.verb.namespaces.contains(&saved.name) {
+                warn_if_incomplete(&saved);
                 loaded.extend(self.load(saved, input).await?);
             }
         }

@@ -14,6 +14,7 @@ use duet_report::past::nodes;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{Source, ask, unexpected};
+use crate::output::say;
 
 /// After so many failures, a node gets no questions that only help to choose.
 const FAILURES: u32 = 3;
@@ -21,7 +22,12 @@ const FAILURES: u32 = 3;
 /// Returns the first node that proves to be current.
 pub(in crate::commands) async fn current_node(client: &Client) -> Result<NodeId, ClientError> {
     let topology = client.topology().await?;
-    let mut answers = FuturesUnordered::from_iter(topology.nodes.iter().map(|node| confirm(client, node.id)));
+    current_among(client, &Vec::from_iter(topology.nodes.iter().map(|node| node.id))).await
+}
+
+/// Returns the first of these nodes that proves to be current.
+pub(in crate::commands) async fn current_among(client: &Client, nodes: &[NodeId]) -> Result<NodeId, ClientError> {
+    let mut answers = FuturesUnordered::from_iter(nodes.iter().map(|node| confirm(client, *node)));
     let mut errors = Vec::new();
     while let Some(answer) = answers.next().await {
         match answer {
@@ -39,6 +45,13 @@ async fn confirm(client: &Client, node: NodeId) -> Result<NodeId, ClientError> {
 /// Returns one of several errors. The answer of a node says more than the silence of another one.
 pub(super) fn most_telling(errors: Vec<ClientError>) -> ClientError {
     errors.into_iter().max_by_key(|error| error.cluster().is_some()).unwrap_or_else(unexpected)
+}
+
+/// Names the members whose acknowledged writes a saved namespace may lack. With two copies, each write of one missing member is
+/// also on a covered one.
+pub(super) fn missing_writes(saved: &SavedNamespace, copies: u32) -> Option<String> {
+    let lacks_writes = saved.mode == Mode::Eventual && saved.may_lack.len() >= copies.max(1) as usize;
+    lacks_writes.then(|| format!("{} may lack writes of {}", saved.name, nodes(&saved.may_lack)))
 }
 
 /// The choice among members. It remembers failures, so a dead node does not delay each namespace.
@@ -76,6 +89,7 @@ impl<'a> Sources<'a> {
                 vec![node]
             }
             Err(_) => {
+                say("no node reaches a majority; looking for the newest catalog");
                 self.lacks_catalog = true;
                 self.client.topology().await?.nodes.iter().map(|node| node.id).collect()
             }
@@ -140,10 +154,8 @@ impl<'a> Sources<'a> {
         if !is_current || saved.epoch < info.epoch {
             return Some(format!("{name} comes from node {}, which is behind the others", saved.source));
         }
-        // With two copies, each write of one missing member is also on a covered one. During a move, that is not certain.
-        let copies = if info.phase == Phase::Moving { 1 } else { info.copies.max(1) };
-        let lacks_writes = saved.mode == Mode::Eventual && saved.may_lack.len() >= copies as usize;
-        lacks_writes.then(|| format!("{name} may lack writes of {}", nodes(&saved.may_lack)))
+        // During a move, earlier writes may have fewer copies.
+        missing_writes(saved, if info.phase == Phase::Moving { 1 } else { info.copies })
     }
 
     pub(super) fn avoid(&mut self, node: NodeId) {

@@ -68,6 +68,8 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
                 result.as_ref().is_err_and(|error| error.contains("is incomplete") && error.contains("split"));
             check(says_so, &format!("a save that lacks writes ends with {result:?}"))?;
         }
+        let records = fs::read_to_string(second_backup.join("split.jsonl")).map_err(text)?;
+        check(records.contains(&format!("\"{other}\"")), "an incomplete backup lacks the write of the majority")?;
         let found = files(&kept)?;
         let has_both = matches!(&found[..], [old, new] if *old == complete[0] && new.ends_with(".duet.incomplete"));
         check(has_both, &format!("an incomplete save has left {found:?}"))?;
