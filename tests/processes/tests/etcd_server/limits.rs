@@ -74,6 +74,7 @@ fn a_client_may_ping_and_send_long_headers() -> Result<()> {
 
 /// Each message is a frame of its own, as with the client for Go.
 #[test]
+#[ignore = "make test-all: takes long"]
 fn renewals_need_not_wait_for_answers() -> Result<()> {
     const RENEWALS: usize = 20_000;
     with_members(async |members| {
