@@ -17,7 +17,9 @@ mod typed;
 mod world;
 
 use duet_engine_eventual::Config;
+#[cfg(debug_assertions)]
 use faults::Plan;
+#[cfg(debug_assertions)]
 use world::World;
 
 fn plain(_: &mut Config) {}
