@@ -53,7 +53,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 
 .DEFAULT_GOAL := help
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
-.PHONY: check check-crates fix test test-fast test-programs test-all long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
+.PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static dist image manifests deb deb-test
 .PHONY: bench bench-builds bench-kubernetes
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
@@ -149,12 +149,16 @@ $(RELEASED_BUILD)/debug/duet:
 
 test-all: test all-deps test-programs $(RELEASED_BUILD)/debug/duet ## also runs the tests that take long, or need root or other programs
 	tools/go-programs
-	$(MAKE) --jobs 2 --keep-going long-simulations long-tests
+	$(MAKE) --jobs 3 --keep-going long-product long-simulations long-tests
 
 # Simulations do not depend on real time. They run in the time that the other tests leave idle.
 long-simulations:
 	DUET_EVENTUAL_SEEDS=200 nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model -- --include-ignored
-	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation --test models --no-fail-fast -- --ignored
+	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation --test models --no-fail-fast -- --ignored --skip product::
+
+# This test takes a third of their time, so it must not begin last.
+long-product:
+	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation -- --ignored product::
 
 LONG_TESTS := DUET_BIN_DIR=$(OPTIMIZED_BIN) $(CARGO) nextest run $(WORKSPACE) --tests --run-ignored only
 long-tests:
