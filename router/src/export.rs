@@ -1,6 +1,6 @@
 //! A stored replica as the blocks of a snapshot, for a running node and for the disk of a stopped one.
 
-use std::{collections::BTreeMap, io::Write, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use duet_engine_eventual::{Frontier, image as eventual};
@@ -8,11 +8,11 @@ use duet_engine_strong::machine::{MachineError, image as strong};
 use duet_gate::Policy;
 use duet_proto::{
     Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Mode, NamespaceId,
-    NamespaceName, NodeId, Record, Stamp, audit,
+    NamespaceName, NodeId, Record, Stamp,
     snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings},
 };
-use duet_snapshot::{Frame, Writer, block};
-use duet_store::{Overlay, Snapshot, StoreError, read_identity, read_record, records};
+use duet_snapshot::block;
+use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -26,7 +26,7 @@ pub(crate) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, ep
 #[derive(Clone)]
 pub(crate) struct Export {
     pub(crate) store: Arc<dyn Snapshot>,
-    id: EpochId,
+    pub(crate) id: EpochId,
     last: Stamp,
     /// Only an eventual replica has one.
     pub(crate) frontier: Option<Frontier>,
@@ -113,17 +113,32 @@ impl Export {
             None => Export::eventual(store, id)?,
         };
         let Some(mut export) = replica else { return Ok(None) };
-        for (key, late) in eventual::late_writes(&**store, id.namespace)? {
-            let present = export
-                .unwritten
-                .get(&key)
-                .cloned()
-                .unwrap_or_else(|| read_record(&**store, id.namespace, &key).ok().flatten());
+        export.add_late_writes()?;
+        Ok(Some(export))
+    }
+
+    /// Returns as much as can be read of a replica whose log or state is damaged.
+    pub(crate) fn salvaged(store: &Arc<dyn Snapshot>, id: EpochId) -> Export {
+        let strong = strong::Image::applied(&**store, id, false).ok().flatten();
+        let mut export = strong
+            .map(|image| Export::strong(store, id, image))
+            .or_else(|| Export::eventual(store, id).ok().flatten())
+            .unwrap_or_else(|| Export::of_records(store, id, Stamp { epoch: id.epoch, ..Stamp::default() }));
+        if let Err(error) = export.add_late_writes() {
+            tracing::warn!(%id, %error, "the late writes of a damaged replica cannot be read");
+        }
+        export
+    }
+
+    fn add_late_writes(&mut self) -> Result<(), StoreError> {
+        for (key, late) in eventual::late_writes(&*self.store, self.id.namespace)? {
+            let stored = || read_record(&*self.store, self.id.namespace, &key).ok().flatten();
+            let present = self.unwritten.get(&key).cloned().unwrap_or_else(stored);
             if present.is_none_or(|present| present.rank(&key) < late.rank(&key)) {
-                export.unwritten.insert(key, Some(late));
+                self.unwritten.insert(key, Some(late));
             }
         }
-        Ok(Some(export))
+        Ok(())
     }
 
     /// Returns the fallback copy of a namespace, if the store has one.
@@ -278,75 +293,4 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
         default_quotas: view.defaults().to_vec(),
         namespaces: complete.map(|(name, _)| name.clone()).collect(),
     }
-}
-
-/// The reason why a disk cannot be saved.
-#[derive(Debug, thiserror::Error)]
-pub enum DiskError {
-    /// No node has used it.
-    #[error("the data directory contains no catalog")]
-    Blank,
-    /// It cannot be read.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// A log cannot be applied.
-    #[error(transparent)]
-    Log(#[from] MachineError),
-    /// The snapshot cannot be written.
-    #[error(transparent)]
-    File(#[from] duet_snapshot::Error),
-}
-
-/// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes.
-///
-/// # Errors
-/// [`DiskError`].
-pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Result<(), DiskError> {
-    let identity = read_identity(&**store)?.ok_or(DiskError::Blank)?;
-    let catalog = strong::Image::applied(&**store, CATALOG, false)?.ok_or(DiskError::Blank)?;
-    let mut view = View::default();
-    for found in records(
-        &**store,
-        NamespaceId::SYSTEM,
-        &KeyRange { start: Bytes::new(), end: Some(audit::PREFIX.into()) },
-        Overlay::new(),
-    )? {
-        let (key, record) = found?;
-        let record = record.map_err(|error| MachineError::Record { key: key.clone(), error })?;
-        view.apply(&key, record.live().map(|value| (record.stamp, &value[..])));
-    }
-    let header = header(&view, identity.cluster, catalog.state.last.hlc, time_ms);
-    let mut writer = Writer::new(out, &header)?;
-    for name in &header.namespaces {
-        let record = &*view.namespaces[name].record;
-        let Some(export) = last_replica(store, name, record, identity.node)? else { continue };
-        writer.write(&Frame::Begin(
-            export.describe(&view, (name, record), identity.node, vec![identity.node], time_ms).into(),
-        ))?;
-        let mut next = Some(Cursor::START);
-        while let Some(cursor) = next {
-            let block;
-            (block, next) = export.block(&cursor)?;
-            writer.write(&Frame::Block(block))?;
-        }
-        writer.write(&Frame::End(writer.contents()))?;
-    }
-    Ok(writer.finish().map(drop)?)
-}
-
-/// Returns the replica of the latest epoch that a disk has, or the fallback copy if that is newer.
-fn last_replica(
-    store: &Arc<dyn Snapshot>,
-    name: &NamespaceName,
-    record: &NamespaceRecord,
-    node: NodeId,
-) -> Result<Option<Export>, DiskError> {
-    let fallback = Export::of_fallback(store, name, record)?;
-    let oldest = fallback.as_ref().filter(|copy| copy.id.namespace == record.id).map_or(1, |copy| copy.id.epoch.0);
-    for epoch in (oldest..=record.epoch.0).rev().map(Epoch) {
-        if let Some(export) = Export::stored(store, EpochId { namespace: record.id, epoch }, name, node)? {
-            return Ok(Some(export));
-        }
-    }
-    Ok(fallback)
 }

@@ -41,6 +41,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod catalog;
+mod dump;
 mod export;
 mod failpoint;
 mod fallback;
@@ -50,6 +51,6 @@ mod service;
 
 pub use catalog::{Entry, NamespaceState, Secret, View};
 pub use duet_gate::Planted as GatePlanted;
-pub use export::{DiskError, save_disk};
+pub use dump::{DiskError, save_disk};
 pub use planted::Planted;
 pub use service::{Config, Founder, Metrics, PeerLink, Router, Sensors};

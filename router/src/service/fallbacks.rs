@@ -31,14 +31,17 @@ pub(super) async fn keep(
     outdated: EpochId,
 ) -> Result<(), EngineError> {
     planted_bug!(inner, DeletesBeforeCopy, return Ok(()));
-    match Export::stored(&inner.strong.store().snapshot(), outdated, name, inner.config.me) {
+    let store = inner.strong.store().snapshot();
+    match Export::stored(&store, outdated, name, inner.config.me) {
         Ok(Some(export)) => keep_records(inner, name, record, export).await,
         // The replica was never complete, so an earlier fallback copy stays.
         Ok(None) => Ok(()),
         Err(MachineError::Store(error @ StoreError::Io { .. })) => Err(error.into()),
+        // An earlier copy is deleted once the replica is complete, so this replica has only a part of the records.
+        Err(_) if Fallback::find(&*store, name, record)?.is_some() => Ok(()),
         Err(error) => {
-            tracing::warn!(namespace = %name, %error, "an outdated replica is damaged, so no fallback copy is kept");
-            Ok(())
+            tracing::warn!(namespace = %name, %error, "an outdated replica is damaged; keeping its readable records");
+            keep_records(inner, name, record, Export::salvaged(&store, outdated)).await
         }
     }
 }

@@ -23,9 +23,11 @@ const NAMESPACES: [(&str, Mode, Mode); 4] = [
     ("restored-eventual", Mode::Eventual, Mode::Eventual),
 ];
 const KEYS: usize = 20;
+/// The row with the state of a strong replica, in `specs/data-layout.md`.
+const STATE_ROW: u8 = 0x10;
 
 /// Lets some members miss the changes, and loses all others before they return. Even seeds have one survivor of three members,
-/// and odd seeds two of five.
+/// and odd seeds two of five. For every fourth seed, the survivor's strong replicas are damaged.
 ///
 /// # Errors
 /// If the recovery loses anything that the survivors had.
@@ -48,6 +50,9 @@ pub fn run_outdated_survivors(seed: u64, planted: Option<Bug>) -> Result<(), Fin
             run.world.cut(&[node], false, false);
         }
         drop(leases);
+        if seed % 4 == 2 {
+            damage_states(&run, NodeId(members)).await?;
+        }
         change_without(&run, &operator, &survivors).await?;
 
         // A survivor also becomes a member of namespaces whose data it never gets.
@@ -145,6 +150,17 @@ async fn fill(run: &mut Run, members: u32) -> Result<Vec<Lease>, String> {
     }
     sleep(Duration::from_secs(1)).await;
     Ok(leases)
+}
+
+/// Damages the state of a node's strong replicas, but none of their records.
+async fn damage_states(run: &Run, node: NodeId) -> Result<(), String> {
+    let disk = run.world.disks().all().remove(&node).ok_or("no disk")?;
+    for name in ["to-eventual", "restored-strong"] {
+        let info = until(async || run.admin.namespace(name).await.map_err(text)).await?;
+        let state = layout::namespace_key(info.id, STATE_ROW, &[]);
+        check(disk.damage(Family::Namespace, &state), "a replica has no state")?;
+    }
+    Ok(())
 }
 
 /// Switches two namespaces, and replaces the two others by a snapshot of themselves.
