@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Client, ClientError, DefaultQuota, EachNode};
+use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
 use duet_proto::{
     Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
     NodeId, Phase, Response, Retention, Role, WayInBug,
 };
 use duet_report::text::some_of;
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -135,20 +136,17 @@ pub(super) async fn run(client: &Client, verb: &Backup, printer: Printer) -> Res
     printer.answer(&list, || list.render())
 }
 
-/// Returns the answer of the `current` node, or else those of all. Each knows the quotas of all namespaces, so this fails only
-/// if none has answered.
+/// Returns the answer of the `current` node. Each node knows the quotas of all namespaces, but another one may be cut off. Without
+/// a current node, any answer has to do.
 async fn from_nodes<T>(
     current: Option<NodeId>,
     answers: impl Future<Output = Result<EachNode<Vec<T>>, ClientError>>,
 ) -> Result<Vec<T>, ClientError> {
     let mut answers = answers.await?;
-    if let Some(current) = current.filter(|node| answers.get(node).is_some_and(Result::is_ok)) {
-        answers.retain(|node, _| *node == current);
+    if let Some(node) = current {
+        return answers.remove(&node).ok_or(Error::NodeNotFound { node })?;
     }
-    match answers.values().next() {
-        Some(Err(error)) if answers.values().all(Result::is_err) => Err(error.clone()),
-        _ => Ok(answers.into_values().flatten().flatten().collect()),
-    }
+    answers.into_values().reduce(Result::or).ok_or_else(unexpected)?
 }
 
 /// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
@@ -237,19 +235,16 @@ async fn export_records(
     if info.mode == Mode::Strong && !export.local || WayInBug::BackupsReadLocally.is_planted() {
         return Ok((export_file(namespace, export).await?, false));
     }
-    let mut is_incomplete = false;
     if !export.local {
-        let failure = match export_file(namespace.freshness(Freshness::Quorum), export).await {
+        let needed = (info.members.len() + 1).saturating_sub(info.copies as usize);
+        let failure = match export_with_quorum(&namespace, export, &info.members, needed).await {
             Ok(done) => return Ok((done, false)),
             Err(failure) => failure,
         };
-        is_incomplete = match failure.exit {
-            Exit::Unhealthy | Exit::Unknown | Exit::Unreachable => true,
-            // Below feature level 4, the nodes cannot tell.
-            _ if failure.code == "needs_upgrade" => false,
-            _ => return Err(failure),
-        };
-        let needed = (info.members.len() + 1).saturating_sub(info.copies as usize);
+        let lacks_replicas = matches!(failure.exit, Exit::Unhealthy | Exit::Unknown | Exit::Unreachable);
+        if !lacks_replicas && failure.code != "token_not_covered" {
+            return Err(failure);
+        }
         say(format!(
             "warning: {} may lack writes, because a complete read needs {needed} replicas: {failure}",
             info.name
@@ -257,6 +252,7 @@ async fn export_records(
     }
 
     // One replica has to do, if possible on the side of the majority.
+    let is_incomplete = !export.local;
     let member = match current {
         Some(node) if !info.members.contains(&node) => current_among(client, &info.members).await.ok(),
         node => node,
@@ -267,6 +263,29 @@ async fn export_records(
         return Ok((done, is_incomplete));
     }
     Ok((export_file(namespace, export).await?, is_incomplete))
+}
+
+/// Writes the records of an eventual namespace, with all writes that `needed` members have.
+async fn export_with_quorum(
+    namespace: &Namespace,
+    export: &Export,
+    members: &[NodeId],
+    needed: usize,
+) -> Result<Exported, Failure> {
+    match export_file(namespace.freshness(Freshness::Quorum), export).await {
+        Err(failure) if failure.code == "needs_upgrade" => {}
+        done => return done,
+    }
+
+    // Below feature level 4, the nodes cannot ask each other. A session that has read from enough members sees their writes, too.
+    let reads = members.iter().map(|&member| async move { namespace.on(member).session(true).get("-").await });
+    let mut errors = Vec::from_iter(join_all(reads).await.into_iter().filter_map(Result::err));
+    if members.len() - errors.len() < needed
+        && let Some(error) = errors.pop()
+    {
+        return Err(error.into());
+    }
+    export_file(namespace.session(true), export).await
 }
 
 /// Returns the timeout for the settings of a namespace.

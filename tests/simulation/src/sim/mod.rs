@@ -50,7 +50,7 @@ pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk};
 pub use restored::{run_restored, run_restored_alone};
 pub use resuming::run_missed_end;
 pub use routes::run_routes;
-pub use saves::run_cut_off_save;
+pub use saves::{run_cut_off_old_backup, run_cut_off_save};
 pub use stopping::run_stopping;
 use tokio::time::{Instant, sleep};
 pub use world::{Bug, World};

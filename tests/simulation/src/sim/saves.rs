@@ -7,7 +7,7 @@ use duet_proto::{NodeId, Role, portion::Shrunk};
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, duet,
+    Bug, Finding, Plan, World, duet,
     placement::{Run, check},
     simulate, text, until,
 };
@@ -79,6 +79,39 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         let found = files(&kept)?;
         check(found.len() == 1 && found != complete, &format!("a complete save has left {found:?}"))?;
         run.finish().await
+    })
+}
+
+/// Backs up a cluster whose nodes are too old for quorum reads.
+///
+/// # Errors
+/// If a backup succeeds without the write of a node that is cut off, or fails once that node is back.
+pub fn run_cut_off_old_backup(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let lonely = 1 + seed as u32 % 3;
+    simulate(seed, async {
+        let mut world = World::start(&Plan { second_release: true, ..Plan::scripted(seed) }, planted).await?;
+        let (_client, namespace) = world.create("split", NewNamespace::eventual()).await?;
+        let operator = world.client(3, Role::Admin).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        let [during, after] = ["during", "after"].map(|name| folder.path().join(name));
+        sleep(Duration::from_secs(1)).await;
+
+        // Each side has writes that the other lacks.
+        world.cut(&[lonely], false, true);
+        for node in [1, 2, 3].map(NodeId) {
+            namespace.on(node).put(node.to_string(), "v").await.map_err(text)?;
+        }
+        sleep(Duration::from_secs(4)).await;
+        let result = duet(&operator, &["backup"], &during, None).await;
+        let says_so = result.as_ref().is_err_and(|error| error.contains("is incomplete"));
+        check(says_so, &format!("a backup that lacks writes ends with {result:?}"))?;
+
+        world.cut(&[lonely], false, false);
+        sleep(Duration::from_secs(10)).await;
+        duet(&operator, &["backup"], &after, None).await?;
+        let records = fs::read_to_string(after.join("split.jsonl")).map_err(text)?;
+        world.stop();
+        check(records.lines().count() == 3, &format!("a complete backup has {records}"))
     })
 }
 
