@@ -53,7 +53,8 @@ pub fn libraries(source: &Path, list: &str, install: fn(&Path, &Path) -> Command
     // Another test may be installing them.
     let lock = fs::File::create(target.with_extension("lock"))?;
     lock.lock()?;
-    let (wanted, installed) = (fs::read(source.join(list))?, target.join(".installed"));
+    let wanted = fs::read(source.join(list))?;
+    let installed = target.join(".installed");
     if !fs::read(&installed).is_ok_and(|found| found == wanted) {
         succeed(&mut install(source, &target))?;
         fs::write(installed, wanted)?;
