@@ -165,7 +165,7 @@ long-tests:
 	$(LONG_TESTS) -E 'not binary(/^(simulation|models?)$$/)' $(ONLY)
 
 upgrade-test: all-deps test-programs $(RELEASED_BUILD)/debug/duet ## upgrades a running cluster of the last release to this build, under load
-	$(LONG_TESTS) --no-capture -E 'binary(processes) & test(/^upgrade::/)'
+	$(LONG_TESTS) --no-capture -E 'binary(processes) & test(/^(upgrade|released_commands)::/)'
 
 drill: ## moves Kubernetes from etcd to Duet and back, with a lost disk, a restore and a recovery: MEGABYTES=1000
 	@sh tools/deps drill

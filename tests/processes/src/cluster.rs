@@ -158,6 +158,18 @@ impl Cluster {
         self.join(process, address)
     }
 
+    /// Starts the node that `duet node replace` has registered, on the host of the lost node.
+    ///
+    /// # Errors
+    /// If the node does not become ready.
+    pub fn start_successor(&mut self, lost: u32, id: u32) -> Result<()> {
+        let process = self.nodes.remove(&lost).context("no such node")?;
+        let address = self.founders.remove(&lost).context("no founder")?;
+        self.nodes.insert(id, process);
+        self.configure_at(id, address)?;
+        self.revive(id)
+    }
+
     /// Registers and starts a further node. Returns its id.
     ///
     /// # Errors

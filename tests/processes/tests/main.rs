@@ -29,6 +29,7 @@ mod placement;
 mod programs;
 mod refusals;
 mod released;
+mod released_commands;
 mod shipped;
 mod switch;
 mod teams;
