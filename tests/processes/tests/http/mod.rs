@@ -3,6 +3,7 @@
 mod conventions;
 mod library;
 mod programs;
+mod released;
 mod safety;
 mod scenarios;
 
