@@ -1,17 +1,14 @@
 //! Administration: namespaces and nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use duet_proto::{
-    self as proto, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Request, Response, Retention,
-    SwitchInfo, UpgradeInfo,
+    self as proto, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Response, Retention, SwitchInfo,
+    UpgradeInfo,
 };
+use duet_routing::{AdminHandle, NodeAnswer, Routed};
 
-use crate::{
-    ClientError,
-    client::{Shared, deadline, unexpected},
-    request::{NodeAnswer, RequestPolicy},
-};
+use crate::{Client, ClientError};
 
 /// The properties of a new namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,15 +54,22 @@ impl NewNamespace {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) timeout: Duration,
+    pub(crate) handle: AdminHandle,
+}
+
+impl Routed for Admin {
+    type Handle = AdminHandle;
+
+    fn routing(&self) -> &AdminHandle {
+        &self.handle
+    }
 }
 
 impl Admin {
     /// Returns a handle with another time for each request.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Admin {
-        Admin { timeout, ..self.clone() }
+        Admin { handle: AdminHandle { timeout, ..self.handle.clone() } }
     }
 
     /// Creates a namespace.
@@ -89,7 +93,7 @@ impl Admin {
     pub async fn namespaces(&self) -> Result<Vec<NamespaceInfo>, ClientError> {
         match self.ask(proto::Admin::ListNamespaces).await? {
             NodeAnswer { response: Response::Namespaces(list), .. } => Ok(list),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -173,7 +177,7 @@ impl Admin {
     pub async fn switch(&self, name: impl AsRef<str>) -> Result<SwitchInfo, ClientError> {
         match self.ask(proto::Admin::ShowSwitch { name: NamespaceName::new(name)? }).await? {
             NodeAnswer { response: Response::Switch(info), .. } => Ok(*info),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -184,11 +188,9 @@ impl Admin {
     /// [`ClientError`]; `Unreachable` or `TimedOut` if the node does not answer.
     pub async fn late(&self, name: impl AsRef<str>, node: NodeId, limit: u32) -> Result<Vec<LateWrite>, ClientError> {
         let request = proto::Admin::ListLate { name: NamespaceName::new(name)?, limit };
-        let deadline = deadline(self.timeout);
-        let policy = RequestPolicy { only_node: Some(node), ..self.shared.policy(deadline, self.timeout) };
-        match self.shared.run(policy, Request::Admin(request)).await? {
+        match self.handle.run_repeatable(Some(node), request).await? {
             NodeAnswer { response: Response::Late(list), .. } => Ok(list),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -203,7 +205,7 @@ impl Admin {
     pub(crate) async fn node(&self, request: proto::Admin) -> Result<NodeInfo, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Node(info), .. } => Ok(info),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -224,7 +226,7 @@ impl Admin {
     pub async fn hold_level(&self, hold: bool) -> Result<UpgradeInfo, ClientError> {
         match self.ask(proto::Admin::SetLevel { hold }).await? {
             NodeAnswer { response: Response::Upgrade(info), .. } => Ok(*info),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -263,82 +265,29 @@ impl Admin {
     async fn kept(&self, request: proto::Admin) -> Result<Option<Retention>, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::History(history), .. } => Ok(history),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
-    /// Sends a request that is safe to repeat, to one node or to any. The command line needs this for snapshots and recoveries.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    #[doc(hidden)]
-    pub async fn step(&self, only_node: Option<NodeId>, request: proto::Admin) -> Result<Response, ClientError> {
-        let policy = RequestPolicy { only_node, ..self.shared.policy(deadline(self.timeout), self.timeout) };
-        Ok(self.shared.run(policy, Request::Admin(request)).await?.response)
-    }
-
-    /// Sends a request for administration.
     pub(crate) async fn ask(&self, request: proto::Admin) -> Result<NodeAnswer, ClientError> {
-        let write = request.is_write();
-        // Operators learn at once of another change that blocks a switch.
-        let waits_for_change = !matches!(
-            request,
-            proto::Admin::SwitchMode { .. } | proto::Admin::AbortSwitch { .. } | proto::Admin::Forget { .. }
-        );
-        let system = self.shared.system();
-        let policy = RequestPolicy {
-            namespace: system.as_deref(),
-            prefers_leader: true,
-            write,
-            safe: !write,
-            waits_for_change,
-            ..self.shared.policy(deadline(self.timeout), self.timeout)
-        };
-        let answer = match request.namespace() {
-            Some(name) if write && !matches!(request, proto::Admin::CreateNamespace { .. }) => {
-                self.change(policy, name, &request).await?
-            }
-            _ => self.shared.run(policy, Request::Admin(request)).await?,
-        };
-        if write {
-            self.shared.refresh(policy.deadline).await;
-        }
-        Ok(answer)
+        self.handle.run(request).await
     }
 
-    /// Sends a change with the id of its namespace. It can arrive long after its timeout, and must not reach a later
-    /// namespace of the same name then.
-    async fn change(
-        &self,
-        mut policy: RequestPolicy<'_>,
-        name: &NamespaceName,
-        request: &proto::Admin,
-    ) -> Result<NodeAnswer, ClientError> {
-        if self.shared.namespace_id(name).is_none() {
-            self.shared.refresh(policy.deadline).await;
-        }
-        loop {
-            policy.precondition.id = self.shared.namespace_id(name);
-            let answer = self.shared.run(policy, Request::Admin(request.clone())).await;
-            // A request that does not find its namespace fetches the topology.
-            let refused = matches!(answer, Err(ClientError::Cluster(proto::Error::NamespaceNotFound { .. })));
-            if !refused || self.shared.namespace_id(name).is_none_or(|id| Some(id) == policy.precondition.id) {
-                return answer;
-            }
-        }
+    pub(crate) fn client(&self) -> Client {
+        self.handle.cluster.clone().into()
     }
 
     async fn info(&self, request: proto::Admin) -> Result<NamespaceInfo, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Namespace(info), .. } => Ok(info),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
     pub(crate) async fn done(&self, request: proto::Admin) -> Result<(), ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Done, .. } => Ok(()),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 }

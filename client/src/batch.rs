@@ -55,9 +55,7 @@ impl Batch {
         self
     }
 
-    /// Adds an action on a typed value. The other functions are more convenient.
-    #[doc(hidden)]
-    pub fn typed(self, action: TypedAction) -> Batch {
+    pub(crate) fn typed(self, action: TypedAction) -> Batch {
         self.push(Action::Typed(action))
     }
 
@@ -176,6 +174,12 @@ impl Batch {
             Outcome::Batch(result) => Ok(result),
             other => Err(self.namespace.unexpected(&other)),
         }
+    }
+}
+
+impl Extend<TypedAction> for Batch {
+    fn extend<I: IntoIterator<Item = TypedAction>>(&mut self, actions: I) {
+        self.actions.extend(actions.into_iter().map(Action::Typed));
     }
 }
 

@@ -3,36 +3,15 @@
 use std::{env, ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
 use duet_proto::{NodeId, Zone, readable::parse_span};
-use duet_transport::{Limits, Network, Part, Tls, Udp};
+use duet_routing::{Cluster, ClusterConfig};
+use duet_transport::{Limits, Network, Part, Tls};
 
-use crate::{Client, ClientError, LocalNode, Options, client::Shared};
+use crate::{Client, ClientError, LocalNode, Options};
 
 /// Builds a [`Client`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Builder {
-    pub(crate) endpoints: Vec<String>,
-    pub(crate) tls: Option<Tls>,
-    pub(crate) network: Arc<dyn Network>,
-    pub(crate) transport: Limits,
-    pub(crate) seed: Option<u64>,
-    pub(crate) zone: Option<Zone>,
-    pub(crate) options: Options,
-    pub(crate) local: Option<(NodeId, Arc<dyn LocalNode>)>,
-}
-
-impl Default for Builder {
-    fn default() -> Builder {
-        Builder {
-            endpoints: Vec::new(),
-            tls: None,
-            network: Arc::new(Udp),
-            transport: Limits::default(),
-            seed: None,
-            zone: None,
-            options: Options::default(),
-            local: None,
-        }
-    }
+    config: ClusterConfig,
 }
 
 impl Builder {
@@ -82,7 +61,7 @@ impl Builder {
             let timeout = parse_span(&time).map_err(|why| wrong(format!("DUET_TIMEOUT: {why}")))?;
             builder = builder.timeout(timeout);
         }
-        builder.zone = Zone::from_label(&text("DUET_ZONE").unwrap_or_default())
+        builder.config.zone = Zone::from_label(&text("DUET_ZONE").unwrap_or_default())
             .map_err(|why| wrong(format!("DUET_ZONE: {why}")))?;
         let no_session = text("DUET_NO_SESSION").unwrap_or_default().to_lowercase();
         Ok(builder.session(["", "0", "n", "no", "f", "false", "off"].contains(&no_session.as_str())))
@@ -92,28 +71,28 @@ impl Builder {
     /// answers is enough: the client learns the other nodes from it.
     #[must_use]
     pub fn endpoints(mut self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Builder {
-        self.endpoints = endpoints.into_iter().map(Into::into).collect();
+        self.config.endpoints = endpoints.into_iter().map(Into::into).collect();
         self
     }
 
     /// Sets the certificates. Every client needs them.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Builder {
-        self.tls = Some(tls);
+        self.config.tls = Some(tls);
         self
     }
 
     /// Sets all options at once.
     #[must_use]
     pub fn options(mut self, options: Options) -> Builder {
-        self.options = options;
+        self.config.options = options;
         self
     }
 
     /// Sets the time for one request, including all retries; see [`Options::timeout`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Builder {
-        self.options.timeout = timeout;
+        self.config.options.timeout = timeout;
         self
     }
 
@@ -121,35 +100,35 @@ impl Builder {
     /// and never goes back in time. See [`CallOptions::session`](crate::CallOptions::session).
     #[must_use]
     pub fn session(mut self, session: bool) -> Builder {
-        self.options.call.session = session;
+        self.config.options.call.session = session;
         self
     }
 
     /// Sets the zone in which the client runs. Eventual requests and local reads then prefer a member in that zone.
     #[must_use]
     pub fn zone(mut self, zone: Zone) -> Builder {
-        self.zone = Some(zone);
+        self.config.zone = Some(zone);
         self
     }
 
     /// Sets another network than UDP, such as a simulated one.
     #[must_use]
     pub fn network(mut self, network: Arc<dyn Network>) -> Builder {
-        self.network = network;
+        self.config.network = network;
         self
     }
 
     /// Prefers a node in the same process. Such a client needs no endpoints.
     #[must_use]
     pub fn within(mut self, node: NodeId, local: Arc<dyn LocalNode>) -> Builder {
-        self.local = Some((node, local));
+        self.config.local = Some((node, local));
         self
     }
 
     /// Sets the limits of the transport.
     #[must_use]
     pub fn transport(mut self, limits: Limits) -> Builder {
-        self.transport = limits;
+        self.config.transport = limits;
         self
     }
 
@@ -157,7 +136,7 @@ impl Builder {
     /// share a session, and the cluster would take their writes for retries.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Builder {
-        self.seed = Some(seed);
+        self.config.seed = Some(seed);
         self
     }
 
@@ -167,7 +146,7 @@ impl Builder {
     /// # Errors
     /// [`ClientError::Configuration`] if a setting is missing or wrong.
     pub fn build(self) -> Result<Client, ClientError> {
-        Ok(Client { shared: Arc::new(Shared::new(self)?) })
+        Ok(Arc::new(Cluster::new(self.config)?).into())
     }
 
     /// Creates the client, and connects to the first endpoint that answers. It keeps trying until
@@ -225,12 +204,15 @@ mod tests {
         assert!(error(&variables).contains("DUET_TIMEOUT"));
         variables.insert("DUET_TIMEOUT", "250ms".into());
         let builder = Builder::from_variables(|name| variables.get(name).cloned()).unwrap();
-        assert_eq!(builder.endpoints, ["127.0.0.1:7401", "127.0.0.1:7402"]);
-        assert_eq!((builder.options.timeout, builder.options.call.session), (Duration::from_millis(250), true));
+        assert_eq!(builder.config.endpoints, ["127.0.0.1:7401", "127.0.0.1:7402"]);
+        assert_eq!(
+            (builder.config.options.timeout, builder.config.options.call.session),
+            (Duration::from_millis(250), true)
+        );
         builder.build().unwrap();
         variables.insert("DUET_NO_SESSION", "1".into());
         let builder = Builder::from_variables(|name| variables.get(name).cloned()).unwrap();
-        assert!(!builder.options.call.session);
+        assert!(!builder.config.options.call.session);
         fs::remove_dir_all(folder).unwrap();
     }
 }

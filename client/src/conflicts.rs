@@ -4,10 +4,10 @@ use std::{collections::VecDeque, time::Duration};
 
 use duet_proto::{
     Action, ActionResult, Class, Compare, Conflict, ConflictCause, ConflictId, ConflictScan, Error, Expect, KeyRange,
-    Lifetime, Op, Outcome, Stamp, limits,
+    Lifetime, Op, Outcome, RequestOptions, Stamp, limits,
 };
 
-use crate::{ClientError, Namespace, batch::millis, data::Precondition, typed::first_value};
+use crate::{ClientError, Namespace, batch::millis, typed::first_value};
 
 /// The time between two requests for new conflicts.
 const POLL: Duration = Duration::from_millis(500);
@@ -115,9 +115,8 @@ impl Namespace {
             self.repetition(conflict).await?,
             Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true },
         ];
-        let precondition = Precondition { compares_locally: true, ..Precondition::NONE };
-        let mut done = match self.shared.data(&self.state, precondition, Op::Batch { actions }, self.options).await?.0
-        {
+        let options = RequestOptions { compares_locally: true, ..RequestOptions::default() };
+        let mut done = match self.handle.run_with(Op::Batch { actions }, &options).await?.outcome {
             Outcome::Batch(done) => done,
             other => return Err(self.unexpected(&other)),
         };

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{Action, Error, IntoBytes, KeyRange, Lifetime, Mode, Op};
+use duet_routing::Precondition;
 
-use crate::{ClientError, Namespace, batch::millis, data::Precondition};
+use crate::{ClientError, Namespace, batch::millis};
 
 impl Namespace {
     /// Lets a key of any type end after this time. With `None`, it stays. Returns `false` if the key does not exist.
@@ -34,16 +35,15 @@ impl Namespace {
     }
 
     async fn expire_plain(&self, key: Bytes, lifetime: Lifetime) -> Result<bool, ClientError> {
-        let (mode, action) = match self.state.with(|state| state.mode) {
+        let (mode, action) = match self.handle.mode() {
             Some(Mode::Eventual) => match self.get(key.clone()).await? {
                 Some(found) => (Mode::Eventual, Action::Put { key, value: found.value, lifetime }),
                 None => return Ok(false),
             },
             _ => (Mode::Strong, Action::Update { key, value: None, lifetime: Some(lifetime) }),
         };
-        let (precondition, op) =
-            (Precondition { mode: Some(mode), ..Precondition::NONE }, Op::Batch { actions: vec![action] });
-        match self.shared.data(&self.state, precondition, op, self.repeatable(false).options).await {
+        let op = Op::Batch { actions: vec![action] };
+        match self.repeatable(false).handle.run_if(Precondition::mode(mode), op).await {
             Err(ClientError::Cluster(Error::CompareFailed { .. })) => Ok(false),
             result => result.map(|_| true),
         }

@@ -1,8 +1,6 @@
 //! The guarantees of single requests: the freshness of reads, the age of their answers, and the copies of writes.
 
-use std::sync::Arc;
-
-use duet_proto::{Age, Freshness, IntoBytes, Meta, Outcome};
+use duet_proto::{Age, Freshness, IntoBytes};
 
 use crate::{CallOptions, ClientError, Namespace, Value};
 
@@ -22,13 +20,13 @@ impl Namespace {
     /// ```
     #[must_use]
     pub fn freshness(&self, freshness: Freshness) -> Namespace {
-        self.with(CallOptions { freshness, ..self.options })
+        self.with(CallOptions { freshness, ..self.handle.options })
     }
 
     /// Returns a handle whose eventual writes wait for this many members; see [`CallOptions::copies`].
     #[must_use]
     pub fn copies(&self, copies: u32) -> Namespace {
-        self.with(CallOptions { copies, ..self.options })
+        self.with(CallOptions { copies, ..self.handle.options })
     }
 
     /// Returns the value of a key, and how old the answer may be.
@@ -45,22 +43,12 @@ impl Namespace {
     /// share that memory.
     #[must_use]
     pub fn track_age(&self) -> Namespace {
-        Namespace { oldest: Some(Arc::default()), ..self.clone() }
+        self.handle.clone().track_age().into()
     }
 
     /// Returns the age of the oldest answer since [`Namespace::track_age`]. Without that call, the age is unknown.
     #[must_use]
     pub fn age(&self) -> Age {
-        self.oldest.as_ref().map_or(Age::Unknown, |oldest| *oldest.lock())
-    }
-
-    /// Returns a function that notes the age of an answer, and passes the answer on.
-    pub(crate) fn noting_age(&self) -> impl Fn((Outcome, Meta)) -> (Outcome, Meta) {
-        |(outcome, meta)| {
-            if let Some(mut oldest) = self.oldest.as_ref().map(|oldest| oldest.lock()) {
-                *oldest = meta.age.max(*oldest);
-            }
-            (outcome, meta)
-        }
+        self.handle.age()
     }
 }

@@ -8,9 +8,10 @@ use std::{
 };
 
 use duet_proto::{Element, IntoBytes, Item, ItemPage, ItemScan, KeyRange, NamespaceId, Op, Outcome, next_key, row};
+use duet_routing::Precondition;
 use futures::{FutureExt, Stream, future::BoxFuture};
 
-use crate::{ClientError, Namespace, data::Precondition, scan::first_page};
+use crate::{ClientError, Namespace, scan::first_page};
 
 /// The elements of typed values, ordered by key, type and name. It fetches a page when the one before is used up.
 ///
@@ -35,14 +36,9 @@ impl Namespace {
     }
 
     async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<ItemPage, ClientError> {
-        match self
-            .shared
-            .data(&self.state, Precondition::id(id), Op::Items(Box::new(scan)), self.options)
-            .await
-            .map(self.noting_age())?
-        {
-            (Outcome::Items(page), _) => Ok(page),
-            (other, _) => Err(self.unexpected(&other)),
+        match self.handle.run_if(Precondition::id(id), Op::Items(Box::new(scan))).await?.outcome {
+            Outcome::Items(page) => Ok(page),
+            other => Err(self.unexpected(&other)),
         }
     }
 }

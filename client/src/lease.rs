@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Class, Error, IntoBytes, LeaseChange, LeaseId, Mode, Op, Stamp};
+use duet_proto::{Class, Error, IntoBytes, LeaseChange, LeaseId, Stamp};
 use tokio::{
     runtime::Handle,
     sync::watch,
@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use crate::{ClientError, Namespace, data::Precondition};
+use crate::{ClientError, Namespace};
 
 /// The pause after a renewal that has failed.
 const RETRY: Duration = Duration::from_millis(100);
@@ -49,10 +49,10 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::put`].
     pub async fn lease(&self, time: Duration) -> Result<Lease, ClientError> {
-        let id = self.new_lease_id();
+        let id = self.handle.new_lease_id();
         let ttl_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let begun = Instant::now();
-        self.change_lease(id, LeaseChange::Grant { ttl_ms }).await?;
+        self.handle.change_lease(id, LeaseChange::Grant { ttl_ms }).await?;
         let (tell, ends) = watch::channel(Some(begun + time));
         let namespace = self.clone();
         let keeper = tokio::spawn(async move {
@@ -61,36 +61,6 @@ impl Namespace {
         });
         let keeper = keeper.abort_handle();
         Ok(Lease { namespace: self.clone(), id, ends, keeper, revoked: false })
-    }
-
-    /// Returns a random id for a lease.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new_lease_id(&self) -> LeaseId {
-        LeaseId(self.shared.random_number())
-    }
-
-    /// Changes a lease, unless the namespace is eventual. A member would then write the values of the lease as it knows
-    /// them, and so undo a newer write that has not reached it yet.
-    ///
-    /// # Errors
-    /// As [`Namespace::lease`].
-    #[doc(hidden)]
-    pub async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(), ClientError> {
-        if self.state.with(|state| state.mode == Some(Mode::Eventual)) {
-            // The answer tells whether it is still eventual.
-            self.session(false).run(Op::Batch { actions: Vec::new() }).await?;
-        }
-        let precondition = Precondition { mode: Some(Mode::Strong), ..Precondition::NONE };
-        match self.shared.data(&self.state, precondition, Op::Lease { id, change }, self.options).await {
-            Ok((_, meta)) if meta.token.is_none() => Ok(()),
-            // A token shows an eventual member, whose mode the client did not know.
-            Ok(_) | Err(ClientError::Cluster(Error::Unsupported { mode: Mode::Eventual, .. })) => {
-                let why = "leases need a strong namespace".into();
-                Err(Error::Unsupported { mode: Mode::Eventual, why }.into())
-            }
-            Err(error) => Err(error),
-        }
     }
 }
 
@@ -108,7 +78,7 @@ async fn keep(
         sleep_until(ends - time + time / 3).await;
         loop {
             let sent = Instant::now();
-            match timeout_at(ends, namespace.change_lease(id, LeaseChange::Renew)).await {
+            match timeout_at(ends, namespace.handle.change_lease(id, LeaseChange::Renew)).await {
                 Ok(Ok(())) => {
                     ends = sent + time;
                     tell.send_replace(Some(ends));
@@ -167,7 +137,7 @@ impl Lease {
     /// As [`Namespace::put`]. The lease then ends after its time.
     pub async fn revoke(mut self) -> Result<(), ClientError> {
         self.keeper.abort();
-        let revoked = self.namespace.change_lease(self.id, LeaseChange::Revoke).await;
+        let revoked = self.namespace.handle.change_lease(self.id, LeaseChange::Revoke).await;
         self.revoked = true;
         match revoked {
             Err(ClientError::Cluster(Error::LeaseNotFound { .. })) => Ok(()),
@@ -184,7 +154,7 @@ impl Drop for Lease {
         {
             let (namespace, id) = (self.namespace.clone(), self.id);
             runtime.spawn(async move {
-                if let Err(error) = namespace.change_lease(id, LeaseChange::Revoke).await {
+                if let Err(error) = namespace.handle.change_lease(id, LeaseChange::Revoke).await {
                     tracing::debug!(lease = %id, %error, "cannot revoke a lease; it ends after its time");
                 }
             });

@@ -49,25 +49,14 @@
 //! A [`Client`] is one handle for a whole cluster. It keeps thousands of requests in flight,
 //! retries what is safe to retry, and reports errors that say how to react.
 //!
-//! ```text
-//! Namespace::put ── Op ──▶ request.rs: number the write, show the session's tokens
-//!                              │
-//!                          RequestRun ── Attempt, Attempt, … the first answer counts
-//!                              │ retry.rs: which node to ask next, and what follows an error
-//!                          pool.rs ── NodeConnection: one QUIC connection for each node
-//! ```
-//!
-//! `state.rs` has the client's knowledge of each namespace, `seen.rs` and `unsettled.rs` the parts
-//! for eventual mode.
-//!
 //! **Routing.** A request for a strong namespace goes to the leader, and until the client is
 //! connected to it, through another member. Local reads and eventual namespaces use any member, and
 //! stay with the one that answered last. If a member holds a request for too long and a second copy
 //! does no harm, the client asks another member as well. So a client survives the death of a leader
 //! in less time than an election takes.
 //!
-//! **Retries.** The client always retries reads. It retries strong writes because each has a number
-//! ([`Try`](duet_proto::Try)): the cluster remembers the answer, so a write that is sent three
+//! **Retries.** The client always retries reads. It retries strong writes because each has a number:
+//! the cluster remembers the answer, so a write that is sent three
 //! times runs once. It retries eventual writes and administration only if no node can have carried
 //! them out. Otherwise they end with `OutcomeUnknown`. A repeated eventual write would get a later
 //! stamp, so it could undo a write of another client. The client never reports that nothing was
@@ -101,36 +90,20 @@ mod batch;
 mod builder;
 mod client;
 mod conflicts;
-mod connection;
-mod data;
-mod error;
 mod expiry;
 mod freshness;
-mod gateway;
 mod items;
-mod large;
 mod lease;
 mod lock;
 mod namespace;
-mod options;
 mod placement;
-mod plan;
-mod pool;
-mod request;
-mod retry;
 mod safeguards;
 mod scan;
-mod seen;
-mod state;
 mod storage;
 mod teams;
-mod token;
 mod txn;
 mod typed;
-mod unsettled;
 mod watch;
-mod within;
-mod zone;
 
 pub use admin::{Admin, NewNamespace};
 pub use batch::Batch;
@@ -154,25 +127,19 @@ pub use duet_proto::{
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};
+pub use duet_routing::{CallOptions, ClientError, EachNode, InvalidSessionToken, LocalNode, Options, SessionToken};
 pub use duet_transport::{
     AsyncUdpSocket, BoxFuture, Identity, InvalidIdentity, Limits, Network, Part, Principal, Revoked, Runtime, Tls,
     TlsError, Udp,
 };
-pub use error::ClientError;
-#[doc(hidden)]
-pub use gateway::Position;
 pub use items::Items;
 pub use lease::Lease;
 pub use lock::{Holder, Lock, NewLock};
 pub use namespace::{CasResult, Namespace, Value};
-pub use options::{CallOptions, Options};
 pub use scan::{Crossed, Scan};
-pub use teams::EachNode;
-pub use token::{InvalidSessionToken, SessionToken};
 pub use txn::Txn;
 pub use typed::{Counter, Map, Set, Window};
 pub use watch::{Changes, Event, InvalidWatchCursor, NewWatch, WatchCursor};
-pub use within::LocalNode;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]

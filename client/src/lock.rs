@@ -11,9 +11,9 @@ use duet_proto::{
     Action, ActionResult, Class, Compare, Entry, Error, Expect, IntoBytes, KeyRange, LeaseId, Lifetime, Mode, Op,
     Outcome, Stamp, limits,
 };
+use duet_routing::deadline;
 use tokio::time::{sleep, timeout_at};
 
-use crate::client::deadline;
 use crate::{ClientError, Event, Lease, Namespace};
 
 /// The time after which the lock of a process that has died is free.
@@ -97,9 +97,8 @@ async fn waiting(namespace: &Namespace, prefix: &Bytes) -> Result<(Vec<Entry>, M
     let (mut all, mut mode) = (Vec::new(), Mode::Strong);
     loop {
         let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
-        let answer = namespace.run(Op::Batch { actions: vec![read] }).await?;
-        // Only the members of eventual namespaces tell what a session has seen.
-        if answer.meta.token.is_some() {
+        let answer = namespace.handle.run(Op::Batch { actions: vec![read] }).await?;
+        if answer.meta.mode == Mode::Eventual {
             mode = Mode::Eventual;
         }
         let Outcome::Batch(result) = answer.outcome else { return Err(namespace.unexpected(&answer.outcome)) };
@@ -191,17 +190,17 @@ impl NewLock {
     }
 
     /// Gives a lease a place in the queue unless it has one, and waits for its turn. Returns the token, or `None` after `wait`.
-    /// This is for a gateway, whose client renews the lease.
+    /// The lease then keeps its place until [`NewLock::leave`]. Use this if the [lease](Lease::id) belongs to another
+    /// process, or holds several locks.
     ///
     /// # Errors
     /// As [`NewLock::acquire`].
-    #[doc(hidden)]
     pub async fn queue(&self, lease: LeaseId, wait: Duration) -> Result<Option<u64>, ClientError> {
         let (key, until) = (key(&self.prefix, lease), deadline(wait));
         let conditions = vec![Compare { key: key.clone(), expect: Expect::Absent }.into()];
         let put = Action::Put { key, value: self.value.clone(), lifetime: Lifetime::Lease(lease) };
         let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, put];
-        self.namespace.run(Op::Batch { actions }).await?;
+        self.namespace.handle.run(Op::Batch { actions }).await?;
         loop {
             let (token, before) = self.position(lease).await?;
             let Some(before) = before else { return Ok(Some(token)) };
@@ -214,7 +213,6 @@ impl NewLock {
     ///
     /// # Errors
     /// As [`Namespace::delete`].
-    #[doc(hidden)]
     pub async fn leave(&self, lease: LeaseId) -> Result<(), ClientError> {
         self.namespace.delete(key(&self.prefix, lease)).await.map(drop)
     }
@@ -231,7 +229,7 @@ impl NewLock {
                 // The wait outlives every outage, as a watch does.
                 Err(error) if matches!(error.class(), Class::Retry | Class::Unknown) => {
                     tracing::debug!(namespace = %self.namespace.name(), %error, "cannot wait for a lock; trying again");
-                    sleep(self.namespace.shared.backoff(round)).await;
+                    sleep(self.namespace.handle.cluster.backoff(round)).await;
                     round += 1;
                 }
                 Err(error) => return Err(error),

@@ -1,24 +1,15 @@
 //! A namespace: reads and writes of single keys, scans and transactions.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
-    NamespaceId, NamespaceName, NodeId, Op, Outcome, Request, Resource, Response, ScanLimit, Stamp, Token,
+    Answer, Change, Consistency, Cursor, Entry, Epoch, Error, Expect, IntoBytes, KeyRange, Mode, Mutation,
+    NamespaceId, NamespaceName, NodeId, Op, Outcome, Resource, ScanLimit, Stamp, Token,
 };
-use parking_lot::Mutex;
+use duet_routing::{NamespaceHandle, Precondition, Routed};
 
-use crate::{
-    CallOptions, ClientError, NewWatch, Scan, SessionToken, Txn,
-    client::{Shared, deadline, unexpected},
-    data::Precondition,
-    request::{NodeAnswer, RequestPolicy},
-    state::SharedNamespace,
-};
+use crate::{CallOptions, ClientError, NewWatch, Scan, SessionToken, Txn};
 
 /// The value of a key, with its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,18 +53,14 @@ pub struct CasResult {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Namespace {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) state: Arc<SharedNamespace>,
-    pub(crate) options: CallOptions,
-    /// The age of the oldest answer since [`Namespace::track_age`].
-    pub(crate) oldest: Option<Arc<Mutex<Age>>>,
+    pub(crate) handle: NamespaceHandle,
 }
 
 impl Namespace {
     /// Returns the name.
     #[must_use]
     pub fn name(&self) -> &NamespaceName {
-        &self.state.name
+        self.handle.name()
     }
 
     /// Returns the time that is left until a value ends. `deadline_ms` counts from 1970.
@@ -84,15 +71,8 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`] if no node answers in time.
     pub async fn time_until(&self, deadline_ms: u64) -> Result<Duration, ClientError> {
-        let shared = &self.shared;
-        let mut times = shared.pool.times_ms();
-        if times.is_empty() {
-            shared.fetch_topology(shared.default_policy()).await?;
-            times = shared.pool.times_ms();
-        }
-        // Of two times, the earlier one ends no value early.
-        let now = match times.get(times.len().saturating_sub(1) / 2) {
-            Some(now_ms) => Duration::from_millis(*now_ms),
+        let now = match self.handle.cluster.now_ms().await? {
+            Some(now_ms) => Duration::from_millis(now_ms),
             None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
         };
         Ok(Duration::from_millis(deadline_ms).saturating_sub(now))
@@ -101,26 +81,26 @@ impl Namespace {
     /// Returns a handle with another time for each request, including all retries.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Namespace {
-        self.with(CallOptions { timeout: Some(timeout), ..self.options })
+        self.with(CallOptions { timeout: Some(timeout), ..self.handle.options })
     }
 
     /// Returns a handle whose reads have this consistency.
     #[must_use]
     pub fn consistency(&self, consistency: Consistency) -> Namespace {
-        self.with(CallOptions { consistency, ..self.options })
+        self.with(CallOptions { consistency, ..self.handle.options })
     }
 
     /// Returns a handle with or without the guarantees of the session; see
     /// [`CallOptions::session`].
     #[must_use]
     pub fn session(&self, session: bool) -> Namespace {
-        self.with(CallOptions { session, ..self.options })
+        self.with(CallOptions { session, ..self.handle.options })
     }
 
     /// Returns a handle whose strong writes are retried or not; see [`CallOptions::exactly_once`].
     #[must_use]
     pub fn exactly_once(&self, exactly_once: bool) -> Namespace {
-        self.with(CallOptions { exactly_once, ..self.options })
+        self.with(CallOptions { exactly_once, ..self.handle.options })
     }
 
     /// Returns a handle whose eventual writes may run more than once, or not. If they may, the
@@ -135,7 +115,7 @@ impl Namespace {
     /// ```
     #[must_use]
     pub fn repeatable(&self, repeatable: bool) -> Namespace {
-        self.with(CallOptions { repeatable, ..self.options })
+        self.with(CallOptions { repeatable, ..self.handle.options })
     }
 
     /// Returns a handle that reads the namespace as it was at a revision. Only `get` and scans can do
@@ -156,7 +136,7 @@ impl Namespace {
     /// ```
     #[must_use]
     pub fn at(&self, revision: u64) -> Namespace {
-        self.with(CallOptions { revision: Some(revision), ..self.options })
+        self.with(CallOptions { revision: Some(revision), ..self.handle.options })
     }
 
     /// Returns the current revision of a strong namespace. Each change raises it.
@@ -164,7 +144,7 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`]; `Unsupported` in an eventual namespace.
     pub async fn revision(&self) -> Result<u64, ClientError> {
-        match self.with(CallOptions { revision: None, ..self.options }).batch().run().await?.revision {
+        match self.with(CallOptions { revision: None, ..self.handle.options }).batch().run().await?.revision {
             0 => {
                 let why = "revisions need a strong namespace".into();
                 Err(Error::Unsupported { mode: Mode::Eventual, why }.into())
@@ -178,19 +158,19 @@ impl Namespace {
     #[must_use]
     pub fn on(&self, node: NodeId) -> Namespace {
         let consistency = Consistency::Local;
-        self.with(CallOptions { node: Some(node), consistency, session: false, ..self.options })
+        self.with(CallOptions { node: Some(node), consistency, session: false, ..self.handle.options })
     }
 
     /// Returns a handle with other settings.
     #[must_use]
     pub fn with(&self, options: CallOptions) -> Namespace {
-        Namespace { options, ..self.clone() }
+        self.handle.with(options).into()
     }
 
     /// Returns the settings of this handle.
     #[must_use]
     pub fn options(&self) -> CallOptions {
-        self.options
+        self.handle.options
     }
 
     /// Returns everything that the session has seen in eventual mode, as one token for each epoch.
@@ -198,29 +178,27 @@ impl Namespace {
     /// [`Namespace::session_token`].
     #[must_use]
     pub fn tokens(&self) -> Vec<Token> {
-        self.state.with(|state| state.seen.show())
+        self.handle.tokens()
     }
 
     /// Continues another session: from now on, reads see everything that it has seen.
     pub fn resume(&self, tokens: &[Token]) {
-        self.state.with(|state| tokens.iter().for_each(|token| state.seen.join(token)));
+        for token in tokens {
+            self.handle.resume(token);
+        }
     }
 
     /// Returns everything that the session has seen in eventual mode, for another process; see
     /// [`SessionToken`].
     #[must_use]
     pub fn session_token(&self) -> SessionToken {
-        self.state.with(|state| SessionToken {
-            namespace: state.id,
-            tokens: state.seen.show(),
-            unsettled: state.unsettled.limit(),
-        })
+        self.handle.session_token()
     }
 
     /// Continues another session: from now on, reads see everything that it has seen, and writes win
     /// over its earlier ones. A token of a deleted namespace that had the same name has no effect.
     pub fn resume_session(&self, token: &SessionToken) {
-        self.state.with(|state| state.resume(token));
+        self.handle.resume_session(token);
     }
 
     /// Returns the value of a key.
@@ -240,21 +218,17 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`].
     pub async fn get_with_epoch(&self, key: impl IntoBytes) -> Result<(Option<Value>, Epoch), ClientError> {
-        match self
-            .shared
-            .data(&self.state, Precondition::NONE, Op::Get { key: key.into_bytes() }, self.options)
-            .await
-            .map(self.noting_age())?
-        {
-            (Outcome::Value(found), meta) => Ok((found.map(|(stamp, value)| Value { value, stamp }), meta.epoch)),
-            (other, _) => Err(self.unexpected(&other)),
+        let Answer { outcome, meta } = self.handle.run(Op::Get { key: key.into_bytes() }).await?;
+        match outcome {
+            Outcome::Value(found) => Ok((found.map(|(stamp, value)| Value { value, stamp }), meta.epoch)),
+            other => Err(self.unexpected(&other)),
         }
     }
 
     /// Returns the latest epoch that the session knows; 0 if none.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.state.with(|state| state.epoch)
+        self.handle.epoch()
     }
 
     /// Writes a value, and returns its version.
@@ -375,13 +349,7 @@ impl Namespace {
         let mut position = cursor.clone();
         loop {
             let scan = Op::Scan { range: range.clone(), limit, cursor: position };
-            match self
-                .shared
-                .data(&self.state, Precondition::id(id), scan, self.options)
-                .await
-                .map(self.noting_age())
-                .map(|(outcome, _)| outcome)
-            {
+            match self.handle.run_if(Precondition::id(id), scan).await.map(|answer| answer.outcome) {
                 // The node has skipped deleted keys, and continues after them.
                 Ok(Outcome::Page { entries, next: Some(next) }) if entries.is_empty() => position = Some(next),
                 Ok(Outcome::Page { entries, next }) => return Ok((entries, next)),
@@ -400,38 +368,26 @@ impl Namespace {
         }
     }
 
-    /// Runs an operation of the protocol. Services in front of a cluster need this; programs use the other
-    /// functions.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    #[doc(hidden)]
-    pub async fn run(&self, op: Op) -> Result<Answer, ClientError> {
-        let (outcome, meta) =
-            self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?;
-        Ok(Answer { outcome, meta })
-    }
-
-    /// Returns the term of the namespace, as a member knows it: a number that rises with each leader.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    #[doc(hidden)]
-    pub async fn term(&self) -> Result<u64, ClientError> {
-        let timeout = self.options.timeout.unwrap_or(self.shared.options.timeout);
-        let policy = RequestPolicy { namespace: Some(&self.state), ..self.shared.policy(deadline(timeout), timeout) };
-        match self.shared.run(policy, Request::Term { namespace: self.name().clone() }).await? {
-            NodeAnswer { response: Response::Term(term), .. } => Ok(term),
-            other => Err(unexpected(&other)),
-        }
-    }
-
     pub(crate) async fn call(&self, op: Op) -> Result<Outcome, ClientError> {
-        Ok(self.shared.data(&self.state, Precondition::NONE, op, self.options).await.map(self.noting_age())?.0)
+        Ok(self.handle.run(op).await?.outcome)
     }
 
     pub(crate) fn unexpected(&self, outcome: &Outcome) -> ClientError {
         let what = format!("{outcome:?}").chars().take(80).collect();
         ClientError::Unexpected { from: format!("namespace {}", self.name()), what }
+    }
+}
+
+impl Routed for Namespace {
+    type Handle = NamespaceHandle;
+
+    fn routing(&self) -> &NamespaceHandle {
+        &self.handle
+    }
+}
+
+impl From<NamespaceHandle> for Namespace {
+    fn from(handle: NamespaceHandle) -> Namespace {
+        Namespace { handle }
     }
 }

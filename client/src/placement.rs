@@ -1,10 +1,11 @@
 //! Zones, and the placement of replicas and leaders. They need feature level 4.
 
 use duet_proto::{
-    self as proto, Balance, NamespaceName, NodeFacts, NodeId, NodeInfo, Placement, Request, Response, Zone,
+    self as proto, Balance, NamespaceName, NodeFacts, NodeId, NodeInfo, Placement, Query, Response, Zone,
 };
+use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError, client::unexpected, request::NodeAnswer};
+use crate::{Admin, Client, ClientError};
 
 impl Client {
     /// Returns all nodes that have started, with their zones and their health, as one node sees them.
@@ -12,9 +13,9 @@ impl Client {
     /// # Errors
     /// [`ClientError`].
     pub async fn nodes(&self) -> Result<Vec<NodeFacts>, ClientError> {
-        match self.shared.run(self.shared.default_policy(), Request::Nodes).await? {
+        match self.cluster.ask_any(Query::Nodes.into()).await? {
             NodeAnswer { response: Response::Nodes(nodes), .. } => Ok(nodes),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 }
@@ -27,7 +28,7 @@ impl Admin {
     pub async fn balance(&self) -> Result<Balance, ClientError> {
         match self.ask(proto::Admin::ShowBalance).await? {
             NodeAnswer { response: Response::Balance(balance), .. } => Ok(*balance),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -82,7 +83,7 @@ impl Admin {
     async fn with_placement(&self, request: proto::Admin) -> Result<Placement, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Placement(placement), .. } => Ok(placement),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The settings that protect the clients of a namespace from switches and restores. They need feature level 4.
 
-use duet_proto::{self as proto, NamespaceName, RecentClient, Request, Response, Safeguards};
+use duet_proto::{self as proto, NamespaceName, RecentClient, Response, Safeguards, content};
+use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError, EachNode, client::unexpected, request::NodeAnswer};
+use crate::{Admin, ClientError, EachNode};
 
 impl Admin {
     /// Forbids switches of a namespace's mode, or allows them again.
@@ -44,17 +45,14 @@ impl Admin {
     /// # Errors
     /// [`ClientError`] if no node returns the topology in time.
     pub async fn comparing(&self, name: impl AsRef<str>) -> Result<EachNode<Vec<RecentClient>>, ClientError> {
-        let request = Request::Admin(proto::Admin::ListComparing { name: NamespaceName::new(name)? });
-        let read = |response: &Response| {
-            if let Response::Clients(clients) = response { Some(clients.clone()) } else { None }
-        };
-        Client { shared: self.shared.clone() }.of_each(&request, read).await
+        let request = proto::Admin::ListComparing { name: NamespaceName::new(name)? };
+        self.client().ask_each(request.into(), content!(Clients)).await
     }
 
     async fn with_safeguards(&self, request: proto::Admin) -> Result<Safeguards, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Safeguards(safeguards), .. } => Ok(safeguards),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 }

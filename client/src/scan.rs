@@ -180,7 +180,7 @@ pub(crate) async fn first_page<T, F: Future<Output = Result<T, ClientError>>>(
 ) -> (Result<T, ClientError>, Option<NamespaceId>) {
     let mut outdated = None;
     loop {
-        let id = match namespace.shared.identify(&namespace.state, outdated, namespace.options).await {
+        let id = match namespace.handle.identify(outdated).await {
             Ok(id) => id,
             Err(error) => return (Err(error), None),
         };

@@ -1,8 +1,9 @@
 //! The disk space of namespaces, its quota, and default quotas. They need feature level 4.
 
-use duet_proto::{self as proto, DefaultQuota, NamespaceName, Request, Response, Storage};
+use duet_proto::{self as proto, DefaultQuota, NamespaceName, Query, Response, Storage, content};
+use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError, EachNode, client::unexpected, request::NodeAnswer};
+use crate::{Admin, Client, ClientError, EachNode};
 
 impl Client {
     /// Asks all nodes for the disk space of one namespace, or of all that have a quota.
@@ -10,12 +11,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if no node returns the topology in time.
     pub async fn storage(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Storage>>, ClientError> {
-        let request = Request::Storage { namespace: namespace.map(NamespaceName::new).transpose()? };
-        self.of_each(
-            &request,
-            |response| if let Response::Storage(all) = response { Some(all.clone()) } else { None },
-        )
-        .await
+        let name = namespace.map(NamespaceName::new).transpose()?;
+        self.ask_each(Query::Storage(name).into(), content!(Storage)).await
     }
 }
 
@@ -48,7 +45,7 @@ impl Admin {
     async fn with_defaults(&self, request: proto::Admin) -> Result<Vec<DefaultQuota>, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::DefaultQuotas(all), .. } => Ok(all),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 }

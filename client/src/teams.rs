@@ -1,21 +1,13 @@
 //! Rights, quotas and the audit log. They need feature level 3.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use duet_proto::{
-    self as proto, Amount, Error, Grant, Grantee, NamedRightsTable, NamespaceName, NamespacePolicy, NodeId, Quota,
-    Recording, Request, Response, RightsChange, RightsFault, ScanLimit, Ungranted, Usage, Whoami, audit,
+    self as proto, Amount, Error, Grant, Grantee, NamedRightsTable, NamespaceName, NamespacePolicy, NodeId, Query,
+    Quota, Recording, Response, RightsChange, RightsFault, ScanLimit, Ungranted, Usage, Whoami, audit, content,
 };
+use duet_routing::NodeAnswer;
 
-use crate::{
-    Admin, Client, ClientError,
-    client::{deadline, unexpected},
-    request::{NodeAnswer, RequestPolicy},
-};
-
-/// The answer of each node, or the reason why it has given none.
-pub type EachNode<T> = BTreeMap<NodeId, Result<T, ClientError>>;
+use crate::{Admin, Client, ClientError, EachNode};
 
 impl Client {
     /// Returns the user of this client, and its rights.
@@ -23,9 +15,9 @@ impl Client {
     /// # Errors
     /// [`ClientError`].
     pub async fn whoami(&self) -> Result<Whoami, ClientError> {
-        match self.shared.run(self.shared.default_policy(), Request::Whoami).await? {
+        match self.cluster.ask_any(Query::Whoami.into()).await? {
             NodeAnswer { response: Response::Whoami(me), .. } => Ok(*me),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -35,27 +27,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if no node returns the topology in time.
     pub async fn usage(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Usage>>, ClientError> {
-        let request = Request::Usage { namespace: optional(namespace)? };
-        self.of_each(
-            &request,
-            |response| if let Response::Usage(usage) = response { Some(usage.clone()) } else { None },
-        )
-        .await
-    }
-
-    pub(crate) async fn of_each<T>(
-        &self,
-        request: &Request,
-        read: fn(&Response) -> Option<T>,
-    ) -> Result<EachNode<T>, ClientError> {
-        let topology = self.topology().await?;
-        let read = |answer: NodeAnswer| read(&answer.response).ok_or_else(|| unexpected(&answer));
-        Ok(self
-            .ask_each(&topology, request)
-            .await
-            .into_iter()
-            .map(|(node, answer)| (node.id, answer.and_then(read)))
-            .collect())
+        self.ask_each(Query::Usage(optional(namespace)?).into(), content!(Usage)).await
     }
 }
 
@@ -131,7 +103,7 @@ impl Admin {
     pub async fn rights(&self, namespace: Option<&str>) -> Result<Vec<NamedRightsTable>, ClientError> {
         match self.ask(proto::Admin::ShowRights { name: optional(namespace)? }).await? {
             NodeAnswer { response: Response::Rights(realms), .. } => Ok(realms),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -140,11 +112,8 @@ impl Admin {
     /// # Errors
     /// [`ClientError`] if no node returns the topology in time.
     pub async fn ungranted(&self, namespace: Option<&str>) -> Result<EachNode<Vec<Ungranted>>, ClientError> {
-        let request = Request::Admin(proto::Admin::ListUngranted { name: optional(namespace)? });
-        let read = |response: &Response| {
-            if let Response::Ungranted(clients) = response { Some(clients.clone()) } else { None }
-        };
-        Client { shared: self.shared.clone() }.of_each(&request, read).await
+        let request = proto::Admin::ListUngranted { name: optional(namespace)? };
+        self.client().ask_each(request.into(), content!(Ungranted)).await
     }
 
     /// Replaces the quotas of a namespace.
@@ -178,7 +147,7 @@ impl Admin {
     async fn with_terms(&self, request: proto::Admin) -> Result<NamespacePolicy, ClientError> {
         match self.ask(request).await? {
             NodeAnswer { response: Response::Policy(terms), .. } => Ok(*terms),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -188,11 +157,9 @@ impl Admin {
     /// [`ClientError`].
     pub async fn recount(&self, name: impl AsRef<str>, node: NodeId) -> Result<[Amount; 2], ClientError> {
         let request = proto::Admin::Recount { name: NamespaceName::new(name)? };
-        let policy =
-            RequestPolicy { only_node: Some(node), ..self.shared.policy(deadline(self.timeout), self.timeout) };
-        match self.shared.run(policy, Request::Admin(request)).await? {
+        match self.handle.run_repeatable(Some(node), request).await? {
             NodeAnswer { response: Response::Recount(amounts), .. } => Ok(*amounts),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -227,7 +194,7 @@ impl Admin {
     }
 
     fn catalog(&self) -> Result<crate::Namespace, ClientError> {
-        Ok(Client { shared: self.shared.clone() }.namespace(NamespaceName::SYSTEM)?.timeout(self.timeout))
+        Ok(self.client().namespace(NamespaceName::SYSTEM)?.timeout(self.handle.timeout))
     }
 }
 

@@ -288,7 +288,7 @@ impl Map {
     ) -> Result<Vec<Option<Value>>, ClientError> {
         let Typed { namespace, key, .. } = &self.0;
         let fields: Vec<Bytes> = fields.into_iter().map(IntoBytes::into_bytes).collect();
-        if namespace.options.revision.is_some() {
+        if namespace.handle.options.revision.is_some() {
             return futures::future::try_join_all(fields.into_iter().map(|field| self.0.get(field))).await;
         }
         namespace.read_many(&fields, |batch, field| batch.get_field(key.clone(), field)).await
@@ -348,7 +348,7 @@ impl Typed {
 
     async fn get(&self, name: Bytes) -> Result<Option<Value>, ClientError> {
         let element = self.element(name);
-        if self.namespace.options.revision.is_none() {
+        if self.namespace.handle.options.revision.is_none() {
             return Ok(first_value(self.run(TypedAction::Get(element)).await?));
         }
         let scan = ItemScan { from: duet_proto::row::element_prefix(&element), ..self.scan() };

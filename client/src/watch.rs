@@ -282,10 +282,10 @@ impl Changes {
         let begins = matches!(&self.watch.start, WatchStart::Snapshot)
             || matches!(&self.watch.start, WatchStart::After(cursor) if cursor.scanned.is_some());
         if let Place::Frontier(Token { epoch, .. }) = &page.next.place
-            && self.namespace.options.session
+            && self.namespace.handle.options.session
         {
             // A read after an event must not return what was there before it.
-            self.namespace.state.with(|state| state.seen.join(&seen(*epoch, &page.events)));
+            self.namespace.handle.resume(&seen(*epoch, &page.events));
         }
         self.ready.extend(page.events.into_iter().map(|event| match event {
             WatchEvent::Present(entry) => Event::Present(entry),
@@ -347,7 +347,7 @@ async fn follow(namespace: &Namespace, watch: Op) -> Result<WatchPage, ClientErr
         match fetch(namespace, watch.clone()).await {
             Err(error) if error.class() == Class::Retry => {
                 tracing::debug!(namespace = %namespace.name(), %error, "cannot get changes; trying again");
-                sleep(namespace.shared.backoff(round)).await;
+                sleep(namespace.handle.cluster.backoff(round)).await;
                 round += 1;
             }
             page => return page,

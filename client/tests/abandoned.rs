@@ -6,10 +6,11 @@ use std::{
     time::Duration,
 };
 
-use crate::fake::{Act, Fake, cluster, fails, written};
 use duet_client::{Namespace, SessionToken};
 use duet_proto::{Error, Hlc, Mode, Response};
 use tokio::time::timeout;
+
+use crate::fake::{Act, Fake, cluster, fails, written};
 
 /// Three members of an eventual namespace. `first` answers the first write, and they accept the
 /// others.
@@ -105,8 +106,11 @@ async fn a_repeatable_write_is_sent_to_another_member() {
         let mut fake = members(act);
         fake.orders().await.repeatable(true).put("k", "v").await.unwrap();
         let [first, second] = fake.windows()[..] else { panic!("two copies were sent") };
-        assert_eq!(first.since, Hlc::MAX);
-        assert!(second.since < first.before, "a time before the stamp of the first copy: {first:?} {second:?}");
+        assert_eq!(first.since, None);
+        assert!(
+            second.since.unwrap() < first.before,
+            "a time before the stamp of the first copy: {first:?} {second:?}"
+        );
         let asked = fake.asked();
         assert!(asked.len() == 2 && asked[0] != asked[1], "{asked:?}");
     }

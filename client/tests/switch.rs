@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use crate::fake::{Act, Fake, cluster, data, fails, name, stamp};
 use duet_client::{Change, ClientError, Consistency, Expect, KeyRange, Namespace};
 use duet_proto::{
     Admin, Class, Cursor, DataRequest, Entry, Epoch, Error, Hlc, LateState, LateWrite, Meta, Mode, NodeId, Op,
@@ -17,6 +16,8 @@ use duet_proto::{
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
+
+use crate::fake::{Act, Fake, cluster, data, fails, name, stamp};
 
 /// A namespace whose epochs alternate in mode. Its members answer as the protocol demands.
 #[derive(Clone)]
@@ -87,11 +88,10 @@ impl State {
         let strong = self.mode(self.epoch) == Mode::Strong;
         let token = Token { epoch: Epoch(self.epoch), seen: vec![(NodeId(1), Hlc(self.position))] };
         Meta {
-            age: Default::default(),
             epoch: Epoch(self.epoch),
             position: if strong { self.position } else { 0 },
-            leader: None,
             token: (!strong).then_some(token),
+            ..Meta::default()
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Age, Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus,
-    NodeId, Op, Stamp, StampWindow, Token, Tuning,
+    NodeId, Op, Stamp, Token,
 };
 use duet_store::{Committer, DiskGuard, Drivers, End, NodeClock, Store, StoreError, Update, prefetch};
 use parking_lot::{Mutex, MutexGuard};
@@ -217,7 +217,7 @@ pub(crate) type Reply<T> = oneshot::Sender<Result<T, EventualReplicaError>>;
 
 /// A change of a replica's records.
 pub(crate) enum Write {
-    Client(Op, Option<Token>, StampWindow, Tuning),
+    Client(Box<DataRequest>),
     Late(Box<LateWrites>),
 }
 
@@ -333,7 +333,10 @@ impl Handle {
     /// writes that the token names. If they have not arrived yet, the read waits until the deadline
     /// or for [`EngineConfig::token_wait`], whichever ends first.
     ///
+    /// Only the last token of the request counts; the router checks those of earlier epochs.
+    ///
     /// # Errors
+    /// - `Late` for a write that has missed its stamp window
     /// - `NotHere` without members if this node has no replica of the namespace in that epoch
     /// - `TokenNotCovered` if the writes of the token have not arrived in time
     /// - `NotEnoughCopies` if too few members have synced a write in time
@@ -345,23 +348,7 @@ impl Handle {
         &self,
         namespace: NamespaceId,
         epoch: Epoch,
-        request: DataRequest,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        self.call_within(namespace, epoch, request, StampWindow::ANY, deadline).await
-    }
-
-    /// Like [`Handle::call`], with limits for the stamp of a write. Only the last token of the request counts; the
-    /// router checks those of earlier epochs.
-    ///
-    /// # Errors
-    /// Also `Late`.
-    pub async fn call_within(
-        &self,
-        namespace: NamespaceId,
-        epoch: Epoch,
         request: impl Into<Box<DataRequest>>,
-        stamps: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let (id, request) = (EpochId { namespace, epoch }, request.into());
@@ -371,7 +358,7 @@ impl Handle {
         // A read from the disk would block its thread.
         prefetch(&self.store, namespace, request.op.keys(), deadline).await;
         if request.op.is_write() {
-            self.write(id, request, stamps, deadline).await
+            self.write(id, request, deadline).await
         } else {
             let complete_ms = window.complete_ms.load(Ordering::Acquire);
             let mut answer = self.read(&window, &request, deadline).await;
@@ -409,19 +396,12 @@ impl Handle {
         }
     }
 
-    async fn write(
-        &self,
-        id: EpochId,
-        request: Box<DataRequest>,
-        window: StampWindow,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        if request.op.is_conditional() && !request.tuning.compares_locally {
+    async fn write(&self, id: EpochId, request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
+        if request.op.is_conditional() && !request.options.compares_locally {
             return Err(unsupported());
         }
         self.disk.check_write(&request.op).map_err(|full| full.at(self.node))?;
-        let DataRequest { op, mut tokens, tuning, .. } = *request;
-        self.submit(id, Write::Client(op, tokens.pop(), window, tuning), deadline).await
+        self.submit(id, Write::Client(request), deadline).await
     }
 
     /// Merges late writes of this node, and waits for their copies.

@@ -7,7 +7,6 @@ use duet_console::Session;
 use duet_front::{Caller, Denied, Protocol, Stream, Users};
 use duet_http::{Service, User};
 use duet_proto::{Guest, NamespaceName, PasswordHash, Role, Who};
-use duet_transport::Tls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -34,11 +33,8 @@ pub struct Api {
 impl Api {
     /// Returns the API. Only a simulation gives it a seed.
     #[must_use]
-    pub fn new(node: &crate::Node, users: Arc<Users>, tls: Tls, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
-        Arc::new(Api {
-            clients: UserClients::new(node.host(), users, tls, node.config().site.zone.clone(), seed),
-            roles,
-        })
+    pub fn new(node: &crate::Node, users: Arc<Users>, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
+        Arc::new(Api { clients: UserClients::new(node.host(), users, node.config().site.zone.clone(), seed), roles })
     }
 
     /// Returns the API for one connection.

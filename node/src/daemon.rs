@@ -410,7 +410,7 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         [(api, node.config().api_users.clone(), false), (web, ApiUsers::default(), true)]
     {
         let Some(front) = front else { continue };
-        let (api, has_tls) = (Api::new(&node, front.users(), tls.clone(), roles, None), front.has_tls());
+        let (api, has_tls) = (Api::new(&node, front.users(), roles, None), front.has_tls());
         if has_console {
             api.record_load();
         }

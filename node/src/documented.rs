@@ -13,9 +13,9 @@ use bytes::Bytes;
 use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip, ReplicaGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
-    Boot, ClusterName, Consistency, Constraint, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc,
-    MemberProgress, Mode, Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus,
-    Op, Operation, PeerStatus, Phase, QuorumHealth,
+    Boot, ClusterName, Consistency, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc, MemberProgress, Mode,
+    Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Op, PeerStatus, Phase,
+    QuorumHealth, Request,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_store::{
@@ -75,19 +75,16 @@ fn replica(name: &str, eventual: Option<EventualStatus>) -> NamespaceStatus {
 }
 
 /// Returns a request to a namespace.
-pub(crate) fn asks(namespace: &str, op: Op) -> Operation {
-    Operation::Data(
-        DataRequest {
-            tuning: Default::default(),
-            namespace: namespace.parse().unwrap(),
-            epoch: Epoch(1),
-            op,
-            attempt: None,
-            tokens: Vec::new(),
-            consistency: Consistency::Local,
-        },
-        Constraint::None,
-    )
+pub(crate) fn asks(namespace: &str, op: Op) -> Request {
+    Request::Data(DataRequest {
+        options: Default::default(),
+        namespace: namespace.parse().unwrap(),
+        epoch: Epoch(1),
+        op,
+        attempt: None,
+        tokens: Vec::new(),
+        consistency: Consistency::Local,
+    })
 }
 
 fn tls() -> Tls {

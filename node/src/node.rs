@@ -13,14 +13,14 @@ use std::{
     time::Duration,
 };
 
-use duet_client::ClientError;
 use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Operation, Process, recovery::Generation,
+    NodeStatus, Process, Request, recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
+use duet_routing::ClientError;
 use duet_store::{
     Committer, DiskGuard, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, stored_size,
 };
@@ -96,7 +96,7 @@ pub enum StartError {
     /// The endpoint did not start.
     #[error(transparent)]
     Endpoint(#[from] duet_transport::StartError),
-    /// The client for other members did not start.
+    /// The forwarder did not start.
     #[error(transparent)]
     Forwarder(#[from] ClientError),
 }
@@ -485,8 +485,8 @@ impl Node {
     }
 
     /// Begins to count a request in the metrics.
-    pub(crate) fn count_request(&self, operation: &Operation, arrived: Instant) -> CountedRequest<'_> {
-        self.inner.metrics.count_request(operation, arrived, |name| self.router().view().namespace(name).is_some())
+    pub(crate) fn count_request(&self, request: &Request, arrived: Instant) -> CountedRequest<'_> {
+        self.inner.metrics.count_request(request, arrived, |name| self.router().view().namespace(name).is_some())
     }
 
     /// Returns the state of the certificates.
@@ -582,10 +582,10 @@ impl Node {
     }
 
     /// Refuses a request if the node is stopping, and a write if the node is sick.
-    pub(crate) fn admit(&self, operation: &Operation) -> Result<(), Error> {
+    pub(crate) fn admit(&self, request: &Request) -> Result<(), Error> {
         let why = match self.inner.stopping.load(Ordering::Relaxed) {
             true => Some("it is stopping".into()),
-            false => operation.is_write().then(|| self.sickness()).flatten(),
+            false => request.is_write().then(|| self.sickness()).flatten(),
         };
         why.map_or(Ok(()), |why| {
             Err(Error::Unavailable { node: self.inner.config.node, why: format!("{why}; use another node") })

@@ -10,9 +10,8 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Age, Error, Requester, Resource, Response,
-    frame::{self, RequestFrame, ResponseFrame},
-    limits,
+    Error, Requester, Resource, Response, frame, limits,
+    wire::{self, ReplyFormat, RequestFrame},
 };
 use duet_transport::{ClientConnection, ReplySender};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -48,7 +47,7 @@ async fn serve(node: Node, mut connection: ClientConnection) {
             biased;
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
-                Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
+                Some(request) if request.withdrawn => refuse_withdrawn(version, &request.body, request.reply),
                 // The future is large, and the set would copy it several times.
                 Some(request) => waiting.push(Box::pin(answer(&node, &client, version, request.body, request.reply))),
                 None => break,
@@ -60,47 +59,45 @@ async fn serve(node: Node, mut connection: ClientConnection) {
 }
 
 /// Refuses a request that its client has withdrawn before it was complete.
-fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
+fn refuse_withdrawn(version: u32, beginning: &[u8], reply: ReplySender) {
     if let Some(id) = frame::id_of(beginning) {
         let error = Error::TimedOut { after_ms: 0, why: "the client has taken the request back".into() };
-        reply.send(frame::encode(&ResponseFrame { id, response: Response::Error(error) }));
+        reply.send(ReplyFormat::new(version, id).encode(Response::Error(error)));
     }
 }
 
 async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, mut reply: ReplySender) {
     // Borrow the call: futures would store a moved value twice.
-    let (id, result) = match &decode(&body) {
-        Ok((id, call)) if hold(&call.operation).is_some() => {
-            (*id, Box::pin(watch(node, client, call, &mut reply)).await)
+    let (format, result) = match &decode(version, &body) {
+        Ok((format, call)) if hold(&call.request).is_some() => {
+            (*format, Box::pin(watch(node, client, call, &mut reply)).await)
         }
-        Ok((id, call)) => (*id, node.service().call(Origin::Client(client, Charge::Request), call).await),
+        Ok((format, call)) => (*format, node.service().call(Origin::Client(client, Charge::Request), call).await),
         // The frame's length was right, so the next one can be read: this one alone is refused.
         Err(error) => {
             node.counters().requests.malformed(error);
-            (frame::id_of(&body).unwrap_or_default(), Err(error.clone()))
+            let id = frame::id_of(&body).unwrap_or_default();
+            (ReplyFormat::new(version, id), Err(error.clone()))
         }
     };
-    let mut response = result.unwrap_or_else(|error| Response::Error(error.for_version(version)));
-    if let Response::Data(answer) = &mut response
-        && version < 4
-    {
-        answer.meta.age = Age::default();
-    }
-    let mut body = frame::encode(&ResponseFrame { id, response });
-    if body.len() > limits::CLIENT_FRAME {
-        // Only listings become that long. The receiver would close the connection, with all its
-        // other requests.
-        let (what, size, limit) = (Resource::Frame, body.len() as u64, limits::CLIENT_FRAME as u64);
-        body = frame::encode(&ResponseFrame { id, response: Response::Error(Error::TooLarge { what, size, limit }) });
-    }
-    reply.send(body);
+    reply.send(encode(format, result.unwrap_or_else(Response::Error)));
 }
 
-/// Returns the id and the call of a frame.
-fn decode(body: &Bytes) -> Result<(u64, Call), Error> {
-    let RequestFrame { id, timeout_ms, request } = frame::decode(body)?;
+fn decode(version: u32, body: &Bytes) -> Result<(ReplyFormat, Call), Error> {
+    let RequestFrame { timeout_ms, request, reply } = wire::decode_request(version, body)?;
     let timeout = Duration::from_millis(timeout_ms.into());
-    Ok((id, Call { operation: request.try_into()?, route: Route::Local, timeout }))
+    Ok((reply, Call { request, route: Route::Local, timeout }))
+}
+
+fn encode(format: ReplyFormat, response: Response) -> Bytes {
+    let body = format.encode(response);
+    if body.len() <= limits::CLIENT_FRAME {
+        return body;
+    }
+    // Only listings become that long. The receiver would close the connection, with all its other requests.
+    let error =
+        Error::TooLarge { what: Resource::Frame, size: body.len() as u64, limit: limits::CLIENT_FRAME as u64 };
+    format.encode(Response::Error(error))
 }
 
 /// Holds a watch until it has changes, but not longer than its connection lasts.
@@ -117,6 +114,6 @@ async fn watch(node: &Node, client: &ClientContext, call: &Call, reply: &mut Rep
     } else {
         Error::Overloaded { why: format!("the connection has {} watches; open another one", limits::HELD_REQUESTS) }
     };
-    node.count_request(&call.operation, Instant::now()).end(Some(&refusal));
+    node.count_request(&call.request, Instant::now()).end(Some(&refusal));
     Err(refusal)
 }

@@ -1,4 +1,7 @@
 //! The users of the console and of the HTTP API. Each gets a client whose requests are all calls of this node's service.
+//!
+//! Such a client has neither sockets nor certificates. It chooses the member, and the service checks the request and runs or
+//! relays it. So a request is routed once.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +18,7 @@ use duet_console::{Recorder, Session};
 use duet_front::{Call, Caller, Host, Origin, Route, Users};
 use duet_gate::{Charge, ClientContext, Gate};
 use duet_proto::{LocalNamespace, NamespaceName, NodeId, PasswordHash, Request, Requester, Response, Who, Zone};
-use duet_transport::Tls;
+use duet_routing::{Cluster, ClusterConfig};
 use parking_lot::Mutex;
 
 /// The number of clients that are kept. A user whose client was dropped gets another one.
@@ -25,8 +28,6 @@ const KEPT: usize = 256;
 pub(crate) struct UserClients {
     host: Arc<dyn Host>,
     users: Arc<Users>,
-    /// A client needs certificates. That of a user opens no connection with them.
-    tls: Tls,
     zone: Option<Zone>,
     /// The latest is first.
     kept: Mutex<VecDeque<(Who, IpAddr, Arc<Session>)>>,
@@ -37,17 +38,10 @@ pub(crate) struct UserClients {
 }
 
 impl UserClients {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        users: Arc<Users>,
-        tls: Tls,
-        zone: Option<Zone>,
-        seed: Option<u64>,
-    ) -> UserClients {
+    pub(crate) fn new(host: Arc<dyn Host>, users: Arc<Users>, zone: Option<Zone>, seed: Option<u64>) -> UserClients {
         UserClients {
             host,
             users,
-            tls,
             zone,
             kept: Mutex::default(),
             seed: seed.map(AtomicU64::new),
@@ -106,9 +100,13 @@ impl UserClients {
     /// Returns a new client of a user, or without one a monitor.
     fn client(&self, client: Option<Arc<ClientContext>>) -> Option<Client> {
         let connection = Arc::new(UserConnection { host: self.host.clone(), client, to: self.host.id() });
-        let builder = Client::builder().within(self.host.id(), connection).tls(self.tls.clone());
-        let builder = self.zone.iter().fold(builder, |builder, zone| builder.zone(zone.clone()));
-        self.seed.iter().fold(builder, |builder, seed| builder.seed(seed.fetch_add(1, Relaxed))).build().ok()
+        let config = ClusterConfig {
+            local: Some((self.host.id(), connection)),
+            zone: self.zone.clone(),
+            seed: self.seed.as_ref().map(|seed| seed.fetch_add(1, Relaxed)),
+            ..ClusterConfig::default()
+        };
+        Some(Arc::new(Cluster::new(config).ok()?).into())
     }
 }
 
@@ -125,7 +123,7 @@ impl LocalNode for UserConnection {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
         let UserConnection { host, client, to } = self.clone();
         let answer = async move {
-            let call = Call { operation: request.try_into()?, route: Route::Node(to), timeout };
+            let call = Call { request, route: Route::Node(to), timeout };
             let origin = client.as_deref().map_or(Origin::Monitor, |client| Origin::Client(client, Charge::Request));
             host.call(origin, call).await
         };

@@ -100,31 +100,31 @@ pub enum Admin {
         limit: u32,
     },
     /// Holds the cluster at its feature level, or allows each next level as soon as all nodes
-    /// support it. From protocol version 2 on.
+    /// support it.
     SetLevel {
         /// Whether to hold the level.
         hold: bool,
     },
-    /// Sets how long a strong namespace keeps earlier values. From protocol version 2 on.
+    /// Sets how long a strong namespace keeps earlier values.
     SetHistory {
         /// The namespace.
         name: NamespaceName,
         /// The time, or `None` for no history.
         history: Option<Retention>,
     },
-    /// Deletes the history of a namespace up to a revision. From protocol version 2 on.
+    /// Deletes the history of a namespace up to a revision.
     Compact {
         /// The namespace.
         name: NamespaceName,
         /// The revision, as of which clients can still read.
         revision: u64,
     },
-    /// Returns how long a namespace keeps earlier values. From protocol version 2 on.
+    /// Returns how long a namespace keeps earlier values.
     ShowHistory {
         /// The namespace.
         name: NamespaceName,
     },
-    /// Changes the table of rights. This and all later requests exist from protocol version 3 on.
+    /// Changes the table of rights.
     ChangeRights {
         /// The namespace whose rights table changes, or `None` for that of the cluster.
         name: Option<NamespaceName>,
@@ -165,7 +165,7 @@ pub enum Admin {
         /// The namespace.
         name: NamespaceName,
     },
-    /// Forbids or allows switches of the mode. This and all later requests exist from protocol version 4 on.
+    /// Forbids or allows switches of the mode.
     SetPinned {
         /// The namespace.
         name: NamespaceName,
@@ -333,36 +333,6 @@ impl Admin {
                 | Admin::ShowBalance
                 | Admin::ShowPlacement { .. }
         )
-    }
-
-    /// Returns the lowest protocol version that has this request.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        match self {
-            Admin::SetLevel { .. } | Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. } => {
-                2
-            }
-            Admin::ChangeRights { .. }
-            | Admin::ShowRights { .. }
-            | Admin::ListUngranted { .. }
-            | Admin::SetQuota { .. }
-            | Admin::SetRecording { .. }
-            | Admin::ShowTerms { .. }
-            | Admin::Recount { .. } => 3,
-            Admin::SetPinned { .. }
-            | Admin::SetRestoring { .. }
-            | Admin::RaiseRevision { .. }
-            | Admin::ShowSafeguards { .. }
-            | Admin::ListComparing { .. }
-            | Admin::NoteBackup { .. }
-            | Admin::SetDiskQuota { .. }
-            | Admin::SetDefaultQuota(_)
-            | Admin::Snapshot(_)
-            | Admin::Recovery(_)
-            | Admin::ShowDefaultQuotas => 4,
-            _ if self.is_placement() => 4,
-            _ => 1,
-        }
     }
 
     /// Returns whether the request needs [`Level::PLACEMENT`](crate::Level::PLACEMENT).

@@ -74,39 +74,37 @@ pub struct ConflictScan {
     pub known: Vec<ConflictId>,
 }
 
-impl Conflict {
-    /// Returns a conflict. Of a value beyond the default limit, it keeps only the beginning.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(
-        key: Bytes,
-        cause: ConflictCause,
-        loser: ConflictWrite,
-        winner: ConflictWrite,
-        found_ms: u64,
-    ) -> Conflict {
-        let identity = match cause {
-            // Each element of the two values would otherwise be a conflict of its own.
-            ConflictCause::TwoTypes => frame::encode(&(&key, winner.stamp.epoch)),
-            _ => frame::encode(&(&key, loser.stamp, &loser.element)),
-        };
-        let id = ConflictId(xxhash_rust::xxh3::xxh3_64(&identity));
-        Conflict { id, key, cause, found_ms, loser, winner }.truncated(limits::VALUE_DEFAULT)
-    }
+/// Returns a conflict. Of a value beyond the default limit, it keeps only the beginning.
+#[must_use]
+pub fn new_conflict(
+    key: Bytes,
+    cause: ConflictCause,
+    loser: ConflictWrite,
+    winner: ConflictWrite,
+    found_ms: u64,
+) -> Conflict {
+    let identity = match cause {
+        // Each element of the two values would otherwise be a conflict of its own.
+        ConflictCause::TwoTypes => frame::encode(&(&key, winner.stamp.epoch)),
+        _ => frame::encode(&(&key, loser.stamp, &loser.element)),
+    };
+    let id = ConflictId(xxhash_rust::xxh3::xxh3_64(&identity));
+    truncate_conflict(Conflict { id, key, cause, found_ms, loser, winner }, limits::VALUE_DEFAULT)
+}
 
-    /// Keeps only the beginning of values with more than `most` bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn truncated(mut self, most: usize) -> Conflict {
-        for write in [&mut self.loser, &mut self.winner] {
-            if let Some(value) = write.value.as_mut().filter(|value| value.len() > most.max(EXCERPT)) {
-                value.truncate(EXCERPT);
-                write.truncated = true;
-            }
+/// Keeps only the beginning of values with more than `most` bytes.
+#[must_use]
+pub fn truncate_conflict(mut conflict: Conflict, most: usize) -> Conflict {
+    for write in [&mut conflict.loser, &mut conflict.winner] {
+        if let Some(value) = write.value.as_mut().filter(|value| value.len() > most.max(EXCERPT)) {
+            value.truncate(EXCERPT);
+            write.truncated = true;
         }
-        self
     }
+    conflict
+}
 
+impl Conflict {
     /// Returns the space that the conflict takes in a list, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -8,16 +8,16 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Error, Request, Resource, Response};
+use crate::{Error, Resource};
 
 /// The highest version of the client protocol that this build speaks. It speaks all versions from 1
 /// on.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 /// The same for the protocol between nodes.
 pub const PEER_VERSION: u32 = 3;
 /// ALPN of connections from clients, the highest version first.
 pub const ALPN_CLIENT: [&[u8]; VERSION as usize] =
-    [b"duet-client/4", b"duet-client/3", b"duet-client/2", b"duet-client/1"];
+    [b"duet-client/5", b"duet-client/4", b"duet-client/3", b"duet-client/2", b"duet-client/1"];
 /// ALPN of connections between nodes, the highest version first.
 pub const ALPN_PEER: [&[u8]; PEER_VERSION as usize] = [b"duet-peer/3", b"duet-peer/2", b"duet-peer/1"];
 /// The length of the header before a body, in bytes.
@@ -45,26 +45,6 @@ pub struct Welcome {
     /// The time of the node's clock, in milliseconds since 1970. Eventual writes get their stamps
     /// from it.
     pub now_ms: u64,
-}
-
-/// The frame of a request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestFrame {
-    /// The number of the request on its connection. The answer repeats it.
-    pub id: u64,
-    /// The time for the request in milliseconds, from the arrival of the frame on.
-    pub timeout_ms: u32,
-    /// The request.
-    pub request: Request,
-}
-
-/// The frame of an answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResponseFrame {
-    /// The number of the request.
-    pub id: u64,
-    /// The answer.
-    pub response: Response,
 }
 
 /// Encodes a message as the body of a frame.
@@ -190,8 +170,10 @@ mod tests {
 
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = decode::<RequestFrame>(&bytes);
-            let _ = decode::<ResponseFrame>(&bytes);
+            for version in [4, 5] {
+                let _ = crate::wire::decode_request(version, &bytes);
+                let _ = crate::wire::decode_response(version, &bytes);
+            }
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(_)) = take(&mut buffer, 1 << 16) {}
         }
@@ -201,7 +183,7 @@ mod tests {
     fn names_stand_for_versions() {
         assert_eq!(version_of(&ALPN_PEER, b"duet-peer/1"), Some(1));
         assert_eq!(version_of(&ALPN_PEER, b"duet-peer/3"), Some(PEER_VERSION));
-        assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/4"), Some(VERSION));
+        assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/5"), Some(VERSION));
         assert_eq!(version_of(&ALPN_CLIENT, b"duet-peer/1"), None);
     }
 

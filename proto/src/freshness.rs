@@ -35,17 +35,6 @@ pub enum Age {
     Unknown,
 }
 
-/// The guarantees of one request. All but the default need protocol version 4.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tuning {
-    /// The freshness of a read.
-    pub freshness: Freshness,
-    /// The members that must sync an eventual write, if the namespace asks for fewer.
-    pub copies: u32,
-    /// Lets an eventual member decide the condition at the beginning of a batch by its own copy.
-    pub compares_locally: bool,
-}
-
 impl Age {
     /// Returns the age in whole milliseconds, rounded up. `None` if it is unknown.
     #[must_use]
@@ -90,25 +79,11 @@ impl FromStr for Freshness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{DataRequest, Meta, NamespaceName, Op, Request, Token, frame};
 
     #[test]
     fn levels_are_read_in_any_spelling() {
         assert_eq!("If_Possible".parse(), Ok(Freshness::IfPossible));
         assert_eq!("250ms".parse(), Ok(Freshness::Within(Duration::from_millis(250))));
         assert!("soon".parse::<Freshness>().unwrap_err().contains("quorum"));
-    }
-
-    #[test]
-    fn only_tuned_requests_and_aged_answers_have_new_bytes() {
-        let plain = DataRequest::new(NamespaceName::new("a").unwrap(), Op::Get { key: "k".into() });
-        assert_eq!(frame::encode(&plain)[..], *b"\x01a\0\0\x01k\0\0\0");
-        let tuned = Request::Data(DataRequest { tuning: Tuning { copies: 2, ..Tuning::default() }, ..plain });
-        assert_eq!((tuned.version(), frame::decode(&frame::encode(&tuned))), (4, Ok(tuned)));
-
-        let current = Meta { token: Some(Token::default()), ..Meta::default() };
-        assert_eq!(frame::encode(&current)[..], [0, 0, 0, 1, 0, 0]);
-        let aged = Meta { age: Age::AtMost(Duration::from_secs(3)), ..current };
-        assert_eq!(frame::decode(&frame::encode(&aged)), Ok(aged));
     }
 }

@@ -47,8 +47,10 @@ impl Level {
     pub const DISASTERS: Level = Level::ABORTS;
     /// Lists of conflicts, the freshness of reads, additions with an id, and late writes in eventual epochs.
     pub const CONFLICTS: Level = Level::ABORTS;
+    /// Clients can use protocol 5.
+    pub const TAGGED: Level = Level(5);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::ABORTS;
+    pub const NEWEST: Level = Level::TAGGED;
 
     /// Returns the next level.
     #[must_use]

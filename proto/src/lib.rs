@@ -2,7 +2,7 @@
 //!
 //! A client creates a [`Request`] and sends it in a [`frame`]. The node routes it by
 //! [`NamespaceName`] to an engine, which stores a [`Record`] with a [`Stamp`]. The answer is a
-//! [`Response`], which may be a typed [`Error`].
+//! [`Response`], which may be a typed [`Error`]. Only [`wire`] knows the versions of the protocol.
 //!
 //! This crate has no I/O, clocks, randomness, tasks or locks: functions that need the time take it
 //! as an argument. Catalog entries are in `router`, Raft messages in `engine-strong`, and
@@ -27,8 +27,8 @@ mod into_bytes;
 mod level;
 pub mod limits;
 mod link;
+mod local;
 mod op;
-mod operation;
 pub mod origin;
 mod placement;
 mod planted;
@@ -49,8 +49,10 @@ pub mod snapshot;
 mod stamp;
 mod status;
 mod switch;
+mod tagged;
 mod typed;
 mod watch;
+pub mod wire;
 
 pub use activity::Activity;
 pub use address::{InvalidAddress, check_address};
@@ -59,10 +61,12 @@ pub use batch::{
     Action, ActionResult, BatchResult, BatchWork, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime,
     Parts, Retention, Test, parts,
 };
-pub use conflict::{Conflict, ConflictCause, ConflictId, ConflictScan, ConflictWrite};
+pub use conflict::{
+    Conflict, ConflictCause, ConflictId, ConflictScan, ConflictWrite, new_conflict, truncate_conflict,
+};
 pub use digest::{Digest, Summary, fnv64a};
 pub use error::{Class, Error, QuorumView, Resource};
-pub use freshness::{Age, Freshness, Tuning};
+pub use freshness::{Age, Freshness};
 pub use hlc::{ClockFault, Hlc, HlcState};
 pub use ids::{
     Boot, ClusterName, DiskId, Epoch, EpochId, InvalidName, NamespaceId, NamespaceName, NodeId, Process, Role, Zone,
@@ -70,8 +74,8 @@ pub use ids::{
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use link::{Flow, FlowMeter, FrameSink, RoundTrips};
+pub use local::{LocalNamespace, LocalTerm};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
-pub use operation::{Constraint, LocalNamespace, LocalTerm, Operation, Query};
 pub use placement::{Balance, BlockedMove, Move, NodeFacts, NodePhase, NodeShare, Placement, Site};
 pub use planted::WayInBug;
 pub use policy::{
@@ -80,10 +84,7 @@ pub use policy::{
 };
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
-pub use request::{
-    Consistency, DataRequest, IdentifiedRequest, RepeatedWrite, Request, SessionId, StampWindow, TimedWrite, Token,
-    Try,
-};
+pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, Try};
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
 pub use rights::{
@@ -96,6 +97,7 @@ pub use status::{
     MemberProgress, NamespaceStatus, NodeStatus, PeerStatus, QuorumHealth,
 };
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
+pub use tagged::Unknown;
 pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
 pub use watch::{KeyChange, LocalPlace, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
 

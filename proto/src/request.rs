@@ -1,192 +1,123 @@
-//! The requests of clients.
+//! The requests of clients, in the one form that clients and nodes work with. [`wire`](crate::wire) has their bytes.
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    Admin, Epoch, Hlc, NamespaceId, NamespaceName, NodeId, Tuning,
+    Admin, Epoch, Error, Freshness, Hlc, NamespaceId, NamespaceName, NodeId,
     bounded::list,
     op::{MANY, Op},
+    tagged::tagged,
 };
 
 /// A request of a client to a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Returns the nodes, namespaces and leaders. For any role.
-    Topology,
-    /// Runs an operation on a namespace. For any role.
+    /// An operation on the data of a namespace.
     Data(DataRequest),
-    /// Returns the state of the node that answers. For any role.
-    Status,
-    /// Administers the cluster. For the role admin, and in part for users with rights to a namespace.
-    Admin(Admin),
-    /// Returns numbers that increase in the whole cluster. For any role. From protocol version 2
-    /// and [`Level::TIMESTAMPS`](crate::Level::TIMESTAMPS) on.
-    Timestamps {
-        /// The number of timestamps, up to [`limits::TIMESTAMPS`](crate::limits::TIMESTAMPS).
-        count: u32,
-    },
-    /// Returns the feature level and the builds of all nodes. For any role. From protocol version 2
-    /// on.
-    Upgrade,
-    /// Runs a write. If the namespace is eventual, its stamp must be within a window. For any role.
-    /// From protocol version 2 on.
-    TimedWrite(TimedWrite),
-    /// Returns when the certificates of the node that answers expire. For any role. From protocol
-    /// version 2 on.
-    Certificates,
-    /// Returns the URLs at which the node that answers serves etcd's API for a namespace. For any role. From
-    /// protocol version 2 on.
-    EtcdUrls {
-        /// The namespace.
-        namespace: NamespaceName,
-    },
-    /// Returns the connections of the node that answers to the other nodes. For any role. From protocol
-    /// version 2 on.
-    Peers,
-    /// Runs a [`TimedWrite`] again whose first copy may have run. For any role. From protocol version 3 on.
-    RepeatedWrite(RepeatedWrite),
-    /// Returns the term of a namespace, as the member that answers knows it: a number that rises with each leader.
-    /// For any role. From protocol version 3 and [`Level::CLOCKS`](crate::Level::CLOCKS) on.
-    Term {
-        /// The namespace.
-        namespace: NamespaceName,
-    },
-    /// Runs an operation on one certain namespace, whichever has its name now. For any role. From protocol
-    /// version 3 on.
-    Identified(IdentifiedRequest),
-    /// Returns the user of the client, and its rights. For any role. From protocol version 3 on.
-    Whoami,
-    /// Returns the use of namespaces on the node that answers. For any role. From protocol version 3 on.
-    Usage {
-        /// The namespace, or `None` for all that have quotas or record their requests.
-        namespace: Option<NamespaceName>,
-    },
-    /// Like [`Request::Admin`], but changes only one certain namespace. If another one has its name now, it ends with
-    /// [`Error::NamespaceNotFound`](crate::Error::NamespaceNotFound). From protocol version 3 on.
-    IdentifiedAdmin {
-        /// The namespace that the client means.
-        id: NamespaceId,
-        /// The change.
-        admin: Admin,
-    },
-    /// Returns the disk space of namespaces on the node that answers. For any role. From protocol version 4 on.
-    Storage {
-        /// The namespace, or `None` for all that have a quota of space.
-        namespace: Option<NamespaceName>,
-    },
-    /// Returns the reasons for which the node that answers turns requests away. For any role. From protocol version 4 on.
-    Problems,
-    /// Returns all nodes as the one that answers sees them. For any role. From protocol version 4 on.
-    Nodes,
-    /// Returns the time of the last complete snapshot. For any role. From protocol version 4 on.
-    LastSnapshot,
-    /// Returns the number of conflicts in each namespace of the node that answers. For any role. From protocol version 4 on.
-    ConflictCounts,
-    /// Returns the recent requests of a namespace on the node that answers. For any role. From protocol version 4 on.
-    RecentRequests {
-        /// The namespace.
-        namespace: NamespaceName,
-    },
+    /// Administration. For the role admin, and in part for users with permissions in a namespace.
+    Admin(Admin, RequestOptions),
+    /// So many numbers that increase in the whole cluster, up to [`limits::TIMESTAMPS`](crate::limits::TIMESTAMPS).
+    Timestamps(u32),
+    /// A question about a node or the cluster.
+    Query(Query),
+}
+
+tagged! {
+    /// The options of a request. They travel as one value from the client to the engine.
+    ///
+    /// An option is mandatory if a node that ignored it would break a promise.
+    pub struct RequestOptions {
+        /// The only namespace that may answer. If a later one has its name, an operation on data ends with
+        /// [`Error::Compacted`], and administration with [`Error::NamespaceNotFound`].
+        mandatory 1 => namespace_id: Option<NamespaceId>,
+        /// The limits for the stamp of an eventual write. Strong namespaces order writes by their log.
+        mandatory 2 => stamp_window: StampWindow = StampWindow::ANY,
+        /// The freshness of a read.
+        mandatory 3 => freshness: Freshness,
+        /// The members that must sync an eventual write, if the namespace asks for fewer.
+        mandatory 4 => copies: u32,
+        /// Lets an eventual member decide the condition at the beginning of a batch by its own copy.
+        mandatory 5 => compares_locally: bool,
+        /// Whether the session has used counters, sets or maps. An eventual delete then waits for its additions.
+        mandatory 6 => session_uses_types: bool,
+    }
 }
 
 impl Request {
     /// Returns the operation on a namespace, if the request has one.
     #[must_use]
     pub fn data(&self) -> Option<&DataRequest> {
+        if let Request::Data(data) = self { Some(data) } else { None }
+    }
+
+    /// Returns the options, if a request of this kind has any.
+    pub fn options_mut(&mut self) -> Option<&mut RequestOptions> {
         match self {
-            Request::Data(data)
-            | Request::Identified(IdentifiedRequest { data, .. })
-            | Request::TimedWrite(TimedWrite { data, .. })
-            | Request::RepeatedWrite(RepeatedWrite { write: TimedWrite { data, .. }, .. }) => Some(data),
-            _ => None,
+            Request::Data(DataRequest { options, .. }) | Request::Admin(_, options) => Some(options),
+            Request::Timestamps(_) | Request::Query(_) => None,
         }
     }
 
-    /// Like [`Request::data`], without a copy.
+    /// Returns whether the request can change data or the catalog.
     #[must_use]
-    pub fn into_data(self) -> Option<DataRequest> {
+    pub fn is_write(&self) -> bool {
         match self {
-            Request::Data(data)
-            | Request::Identified(IdentifiedRequest { data, .. })
-            | Request::TimedWrite(TimedWrite { data, .. })
-            | Request::RepeatedWrite(RepeatedWrite { write: TimedWrite { data, .. }, .. }) => Some(data),
-            _ => None,
-        }
-    }
-
-    /// Returns the lowest protocol version that has this request.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        match self {
-            _ if self.data().is_some_and(|data| data.tuning != Tuning::default() || data.op.version() > 3) => 4,
-            Request::Topology | Request::Status => 1,
-            Request::Data(data) => data.op.version(),
-            Request::Admin(admin) => admin.version(),
-            Request::Timestamps { .. }
-            | Request::Upgrade
-            | Request::TimedWrite(_)
-            | Request::Certificates
-            | Request::EtcdUrls { .. }
-            | Request::Peers => 2,
-            Request::RepeatedWrite(_)
-            | Request::Term { .. }
-            | Request::Identified(_)
-            | Request::IdentifiedAdmin { .. }
-            | Request::Whoami
-            | Request::Usage { .. } => 3,
-            Request::Storage { .. }
-            | Request::Problems
-            | Request::Nodes
-            | Request::LastSnapshot
-            | Request::ConflictCounts
-            | Request::RecentRequests { .. } => 4,
-        }
-    }
-
-    /// Returns its name for error messages.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            Request::Topology => "the topology",
-            _ if let Some(feature) = self.data().and_then(DataRequest::feature_of_level_4) => feature,
-            Request::ConflictCounts => "conflicts",
-            Request::RecentRequests { .. } => "recent requests",
-            _ if self.data().is_some_and(|data| data.op.version() > 2) => "counters, sets and maps",
-            Request::Data(DataRequest { op: Op::Watch(_), .. }) => "watches",
-            Request::Data(DataRequest { op: Op::Lease { .. } | Op::Leases { .. }, .. }) => "leases",
-            Request::Data(DataRequest { op: Op::Past { .. } | Op::Compact { .. }, .. }) => "histories",
-            Request::Data(DataRequest { op: Op::Batch { .. }, .. }) => "TTLs and batches",
-            Request::Data(_) | Request::TimedWrite(_) => "reads and writes",
-            Request::RepeatedWrite(_) => "repeated writes",
-            Request::Term { .. } => "terms",
-            Request::Identified(_) | Request::IdentifiedAdmin { .. } => "requests with the id of their namespace",
-            Request::Status => "the status of a node",
-            Request::Admin(Admin::SetLevel { .. }) | Request::Upgrade => "feature levels",
-            Request::Admin(Admin::SetHistory { .. } | Admin::ShowHistory { .. } | Admin::Compact { .. }) => {
-                "histories"
-            }
-            Request::Storage { .. } | Request::Admin(Admin::SetDiskQuota { .. }) => "quotas of disk space",
-            Request::Admin(Admin::SetDefaultQuota(_) | Admin::ShowDefaultQuotas) => "default quotas",
-            Request::Problems => "the problems of a node",
-            Request::Nodes => "zones",
-            Request::LastSnapshot | Request::Admin(Admin::Snapshot(_)) => "snapshots",
-            Request::Admin(Admin::Recovery(_)) => "recoveries",
-            Request::Admin(admin) if admin.is_placement() => "moves of replicas",
-            Request::Admin(admin) if admin.version() > 3 => "pins and other safeguards",
-            Request::Admin(admin) if admin.version() > 2 => "permissions and quotas",
-            Request::Whoami | Request::Usage { .. } => "permissions and quotas",
-            Request::Admin(_) => "administration",
-            Request::Timestamps { .. } => "timestamps",
-            Request::Certificates => "the end of certificates",
-            Request::EtcdUrls { .. } => "the addresses for etcd clients",
-            Request::Peers => "the connections between nodes",
+            Request::Data(data) => data.op.is_write(),
+            Request::Admin(admin, _) => admin.is_write(),
+            Request::Timestamps(_) | Request::Query(_) => false,
         }
     }
 }
 
+impl From<Admin> for Request {
+    fn from(admin: Admin) -> Request {
+        Request::Admin(admin, RequestOptions::default())
+    }
+}
+
+impl From<Query> for Request {
+    fn from(query: Query) -> Request {
+        Request::Query(query)
+    }
+}
+
+/// A question about a node or the cluster. Any client may ask it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// The nodes, namespaces and leaders.
+    Topology,
+    /// The state of the node.
+    Status,
+    /// The feature level, and the builds of all nodes.
+    Upgrade,
+    /// The expiry of the node's certificates.
+    Certificates,
+    /// The node's connections to the other nodes.
+    Peers,
+    /// The user of the client, and its rights.
+    Whoami,
+    /// The URLs at which the node serves etcd's API for a namespace.
+    EtcdUrls(NamespaceName),
+    /// The term of a namespace.
+    Term(NamespaceName),
+    /// The use of one namespace on the node, or of all.
+    Usage(Option<NamespaceName>),
+    /// The disk space of one namespace on the node, or of all.
+    Storage(Option<NamespaceName>),
+    /// The reasons for which the node turns requests away.
+    Problems,
+    /// All nodes, as the node sees them.
+    Nodes,
+    /// The time of the last complete snapshot.
+    LastSnapshot,
+    /// The number of conflicts in each namespace of the node.
+    ConflictCounts,
+    /// The recent requests of a namespace on the node.
+    RecentRequests(NamespaceName),
+}
+
 /// An operation on the data of a namespace.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(from = "WireRequest")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataRequest {
     /// The namespace.
     pub namespace: NamespaceName,
@@ -205,117 +136,60 @@ pub struct DataRequest {
     pub tokens: Vec<Token>,
     /// The consistency of a read.
     pub consistency: Consistency,
-    /// Further guarantees.
-    pub tuning: Tuning,
-}
-
-/// A [`DataRequest`] as it is sent.
-#[derive(Deserialize)]
-struct WireRequest(
-    NamespaceName,
-    Epoch,
-    Op,
-    Option<Try>,
-    #[serde(deserialize_with = "list::<_, _, MANY>")] Vec<Token>,
-    WireConsistency,
-);
-
-/// The last field of a request. Its first variants are those of [`Consistency`], so a tuning needs no further envelope.
-#[derive(Serialize, Deserialize)]
-enum WireConsistency {
-    Linearizable,
-    Local,
-    Tuned(Consistency, Tuning),
-}
-
-impl Serialize for DataRequest {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let last = match self.consistency {
-            _ if self.tuning != Tuning::default() => WireConsistency::Tuned(self.consistency, self.tuning),
-            Consistency::Linearizable => WireConsistency::Linearizable,
-            Consistency::Local => WireConsistency::Local,
-        };
-        (&self.namespace, self.epoch, &self.op, &self.attempt, &self.tokens, last).serialize(serializer)
-    }
-}
-
-impl From<WireRequest> for DataRequest {
-    fn from(WireRequest(namespace, epoch, op, attempt, tokens, last): WireRequest) -> DataRequest {
-        let (consistency, tuning) = match last {
-            WireConsistency::Linearizable => (Consistency::Linearizable, Tuning::default()),
-            WireConsistency::Local => (Consistency::Local, Tuning::default()),
-            WireConsistency::Tuned(consistency, tuning) => (consistency, tuning),
-        };
-        DataRequest { namespace, epoch, op, attempt, tokens, consistency, tuning }
-    }
+    /// The options.
+    pub options: RequestOptions,
 }
 
 impl DataRequest {
     /// Returns a request without a session: a linearizable read, or a write that is sent only once.
     #[must_use]
     pub fn new(namespace: NamespaceName, op: Op) -> DataRequest {
-        let consistency = Consistency::Linearizable;
         DataRequest {
             namespace,
             epoch: Epoch(0),
             op,
             attempt: None,
             tokens: Vec::new(),
-            consistency,
-            tuning: Tuning::default(),
+            consistency: Consistency::Linearizable,
+            options: RequestOptions::default(),
         }
+    }
+
+    /// Checks the operation against the limits, and the options against the operation. `value_max` is the configured
+    /// limit for values.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] with the limit, or [`Error::InvalidRequest`].
+    pub fn validate(&self, value_max: usize) -> Result<(), Error> {
+        self.op.validate(value_max)?;
+        let window = self.options.stamp_window;
+        if window == StampWindow::ANY {
+            return Ok(());
+        }
+
+        let invalid = |why: &str| Err(Error::InvalidRequest { why: why.into() });
+        let writes_keys = matches!(self.op, Op::Write { .. } | Op::Batch { .. }) && self.op.is_write();
+        if !writes_keys || self.op.is_conditional() || self.attempt.is_some() {
+            return invalid("only an unnumbered, unconditional write has a stamp window");
+        }
+        if window.since.is_some() && !self.op.is_repeatable() {
+            return invalid("only a write of one key can be repeated");
+        }
+        Ok(())
     }
 
     /// Returns the name of a feature in the request that needs feature level 4.
     #[must_use]
     pub fn feature_of_level_4(&self) -> Option<&'static str> {
+        let RequestOptions { freshness, copies, compares_locally, .. } = self.options;
+        if freshness != Freshness::Default || copies > 0 || compares_locally {
+            return Some("freshness and copies for single requests");
+        }
         match &self.op {
-            _ if self.tuning != Tuning::default() => Some("freshness and copies for single requests"),
             Op::Conflicts(_) | Op::Dismiss { .. } => Some("conflicts"),
             op => (op.version() > 3).then_some("aborts, counters that are set, and additions with an id"),
         }
     }
-}
-
-/// An operation that depends on an earlier answer, such as the next page of a scan. If the namespace was deleted,
-/// and another one has its name now, it ends with [`Error::Compacted`](crate::Error::Compacted).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IdentifiedRequest {
-    /// The namespace that gave the earlier answer.
-    pub id: NamespaceId,
-    /// The operation.
-    pub data: DataRequest,
-}
-
-/// A write with limits for its stamp.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TimedWrite {
-    /// The write, an [`Op::Write`] without a [`Try`].
-    pub data: DataRequest,
-    /// The limits for its stamp in an eventual namespace. Strong namespaces order writes by their
-    /// log.
-    pub window: StampWindow,
-}
-
-/// The second copy of a write to an eventual namespace. The connection to the node with the first copy
-/// ended before its answer, so the first copy may have run.
-///
-/// If another client has overwritten the first copy, the second one must not undo that:
-///
-/// ```text
-/// client 1                     node 1                   node 2                   client 2
-///   | put(k, old) at 800 ------> | stamp 801 ----------> |
-///   |      (node 1 is killed)                            | <------------------ put(k, new)
-///   |                                                    | stamp 850
-///   | put(k, old) again, since 800 --------------------> | 850 is later than 800: nothing to do
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RepeatedWrite {
-    /// The write. It changes one key, without reading.
-    pub write: TimedWrite,
-    /// A time before the stamp of the first copy. If the key has a record with a later stamp, the write has
-    /// run, or another one has overwritten it. The answer then has the stamp of that record.
-    pub since: Hlc,
 }
 
 /// The limits for the stamp of an eventual write.
@@ -335,20 +209,26 @@ pub struct RepeatedWrite {
 pub struct StampWindow {
     /// The stamp must be later than this.
     pub after: Hlc,
-    /// The stamp must be earlier than this. Otherwise, the write is refused with [`Error::Late`](crate::Error::Late).
+    /// The stamp must be earlier than this. Otherwise, the write is refused with [`Error::Late`].
     pub before: Hlc,
-    /// [`RepeatedWrite::since`], or [`Hlc::MAX`] for the first copy.
-    #[serde(skip, default = "first_copy")]
-    pub since: Hlc,
-}
-
-fn first_copy() -> Hlc {
-    Hlc::MAX
+    /// For the second copy of a write, a time before the stamp of the first copy, which may have run. If the key has a
+    /// record with a later stamp, nothing is written, and the answer has that stamp.
+    ///
+    /// If another client has overwritten the first copy, the second one must not undo that:
+    ///
+    /// ```text
+    /// client 1                     node 1                   node 2                   client 2
+    ///   | put(k, old) at 800 ------> | stamp 801 ----------> |
+    ///   |      (node 1 is killed)                            | <------------------ put(k, new)
+    ///   |                                                    | stamp 850
+    ///   | put(k, old) again, since 800 --------------------> | 850 is later than 800: nothing to do
+    /// ```
+    pub since: Option<Hlc>,
 }
 
 impl StampWindow {
     /// Allows any stamp.
-    pub const ANY: StampWindow = StampWindow { after: Hlc::ZERO, before: Hlc::MAX, since: Hlc::MAX };
+    pub const ANY: StampWindow = StampWindow { after: Hlc::ZERO, before: Hlc::MAX, since: None };
 }
 
 /// The consistency of reads in a strong namespace. Eventual namespaces always read locally.
@@ -411,5 +291,31 @@ impl Token {
                 Err(at) => self.seen.insert(at, (node, hlc)),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Action, Lifetime};
+
+    fn validate(op: Op, since: Option<Hlc>) -> Result<(), &'static str> {
+        let mut request = DataRequest::new(NamespaceName::new("orders").unwrap(), op);
+        request.options.stamp_window = StampWindow { after: Hlc(5), before: Hlc(9), since };
+        request.validate(100).map_err(|error| error.code())
+    }
+
+    fn puts(keys: &[&'static str]) -> Op {
+        let put =
+            |key: &'static str| Action::Put { key: key.into(), value: "v".into(), lifetime: Lifetime::Unlimited };
+        Op::Batch { actions: keys.iter().copied().map(put).collect() }
+    }
+
+    #[test]
+    fn a_stamp_window_needs_a_write_that_fits() {
+        assert_eq!(validate(puts(&["a", "b"]), None), Ok(()));
+        assert_eq!(validate(puts(&["a"]), Some(Hlc(3))), Ok(()));
+        assert_eq!(validate(puts(&["a", "b"]), Some(Hlc(3))), Err("invalid_request"));
+        assert_eq!(validate(Op::Get { key: "k".into() }, None), Err("invalid_request"));
     }
 }

@@ -1,14 +1,14 @@
 //! The answers of nodes.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Age, Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Conflict, Cursor, DefaultQuota, Epoch,
     Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
     NodeFacts, NodeId, NodeStatus, PeerStatus, Placement, RecentClient, RecentRequests, Retention, Safeguards, Stamp,
     Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami, recovery::Inventory,
-    snapshot::SnapshotAnswer,
+    snapshot::SnapshotAnswer, tagged::tagged,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -92,61 +92,41 @@ pub enum Response {
     RecentRequests(RecentRequests),
 }
 
+/// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.
+#[macro_export]
+macro_rules! content {
+    ($kind:ident) => {
+        |response| if let $crate::Response::$kind(content) = response { Some(content) } else { None }
+    };
+}
+
 /// The answer to an operation on a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// The result.
     pub outcome: Outcome,
-    /// The state that the client remembers for its next request.
+    /// The facts that come with it. They travel in the envelope.
+    #[serde(skip)]
     pub meta: Meta,
 }
 
-/// The state that a client remembers from an answer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(from = "WireMeta")]
-pub struct Meta {
-    /// The epoch of the namespace.
-    pub epoch: Epoch,
-    /// The log position (Raft index) that the replica has applied; 0 in eventual mode.
-    pub position: u64,
-    /// The leader, if another node than the one that answered.
-    pub leader: Option<NodeId>,
-    /// In eventual mode, everything that the client has seen now.
-    pub token: Option<Token>,
-    /// How old the answer to a read may be. Clients before protocol version 4 must get the default.
-    pub age: Age,
-}
-
-/// A [`Meta`] as it is sent.
-#[derive(Deserialize)]
-struct WireMeta(Epoch, u64, Option<NodeId>, WireToken<Token>);
-
-/// The last field of an answer. Its first variants are those of an `Option`.
-#[derive(Serialize, Deserialize)]
-enum WireToken<T> {
-    None,
-    Some(T),
-    Aged(Option<T>, Age),
-}
-
-impl Serialize for Meta {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let last = match (self.token.as_ref(), self.age) {
-            (token, Age::Current) => token.map_or(WireToken::None, WireToken::Some),
-            (token, age) => WireToken::Aged(token, age),
-        };
-        (self.epoch, self.position, self.leader, last).serialize(serializer)
-    }
-}
-
-impl From<WireMeta> for Meta {
-    fn from(WireMeta(epoch, position, leader, last): WireMeta) -> Meta {
-        let (token, age) = match last {
-            WireToken::None => (None, Age::Current),
-            WireToken::Some(token) => (Some(token), Age::Current),
-            WireToken::Aged(token, age) => (token, age),
-        };
-        Meta { epoch, position, leader, token, age }
+tagged! {
+    /// The facts that come with an answer. A client remembers most of them for its next request.
+    pub struct Meta {
+        /// The epoch of the namespace.
+        optional 1 => epoch: Epoch,
+        /// The mode in which the operation has run.
+        optional 2 => mode: Mode = Mode::Strong,
+        /// The log position (Raft index) that the replica has applied; 0 in eventual mode.
+        optional 3 => position: u64,
+        /// The leader, if another node than the one that answered.
+        optional 4 => leader: Option<NodeId>,
+        /// In eventual mode, everything that the client has seen now.
+        optional 5 => token: Option<Token>,
+        /// How old the answer to a read may be.
+        optional 6 => age: Age,
+        /// In eventual mode, whether the operation has written or found counters, sets or maps.
+        optional 7 => used_types: bool,
     }
 }
 

@@ -3,6 +3,7 @@
 use duet_client::{ActionResult, Client};
 use duet_proto::{Action, KeyRange, NamespaceName, Op, Outcome, limits, next_key};
 use duet_report::text::Text;
+use duet_routing::Routed;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,7 +37,8 @@ pub(crate) async fn count(client: &Client, asked: Asked) -> Result<Value, Failur
 /// Returns a page of plain values with their expiry, which the lists of the HTTP API lack.
 pub(crate) async fn values(client: &Client, asked: Asked) -> Result<Value, Failure> {
     let actions = vec![Action::Read { range: asked.range(), limit: PAGE, keys_only: false }];
-    let result = match client.namespace(asked.namespace.as_str())?.run(Op::Batch { actions }).await?.outcome {
+    let result = match client.namespace(asked.namespace.as_str())?.routing().run(Op::Batch { actions }).await?.outcome
+    {
         Outcome::Batch(mut done) => done.results.pop(),
         _ => None,
     };

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use duet_client::Client;
-use duet_proto::{NamespaceName, NodeId, Request, Response, limits};
+use duet_proto::{NamespaceName, NodeId, Query, Response, limits};
 use duet_report::past;
+use duet_routing::Routed;
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -26,7 +27,9 @@ pub(crate) struct Asked {
 /// the differences. It sends no requests of its own to the namespace.
 pub(crate) async fn pulse(client: &Client, Asked { namespace, nodes }: Asked) -> Result<Value, Failure> {
     let count = async |node: &NodeId| {
-        let Response::Status(status) = timeout(PULSE, client.ask(*node, Request::Status)).await.ok()?.ok()? else {
+        let Response::Status(status) =
+            timeout(PULSE, client.routing().ask(*node, Query::Status.into())).await.ok()?.ok()?
+        else {
             return None;
         };
         let answered = status.answered.iter().find(|answered| answered.namespace == namespace);

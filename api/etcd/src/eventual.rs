@@ -24,19 +24,19 @@
 //! Each home counts the numbers up, and follows its clock in milliseconds, so that it does not use the last ones again
 //! after a restart.
 
-use duet_front::Route;
-use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
+use duet_front::Route;
 use duet_proto::{
-    Action, ActionResult, Consistency, Constraint, DataRequest, Error, KeyRange, LeaseChange, LeaseId, Lifetime,
-    Mode, NodeId, Op, Operation, Outcome, Response, Token, Watch, WatchCursor, WatchStart, limits,
+    Action, ActionResult, Consistency, DataRequest, Error, KeyRange, LeaseChange, LeaseId, Lifetime, Mode, NodeId,
+    Op, Outcome, Request, Response, Token, Watch, WatchCursor, WatchStart, limits,
     revision::{self as revisions, FIRST},
 };
+use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -273,7 +273,7 @@ impl EtcdNamespace {
     pub(crate) async fn token_of(&self, member: NodeId, tokens: Vec<Token>) -> Option<Token> {
         let request =
             DataRequest { tokens, ..DataRequest::new(self.name().clone(), Op::Batch { actions: Vec::new() }) };
-        match self.monitor(Route::Node(member), Operation::Data(request, Constraint::None), GATHER).await {
+        match self.monitor(Route::Node(member), Request::Data(request), GATHER).await {
             Ok(Response::Data(answer)) => answer.meta.token,
             _ => None,
         }

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use duet_front::{Call, Host, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, Constraint, DataRequest, Entry, Epoch,
-    Error, KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Operation, Outcome,
-    Place, Query, Response, Revisions, Stamp, WatchCursor, revision,
+    Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, DataRequest, Entry, Epoch, Error,
+    KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, Query, Request,
+    Response, Revisions, Stamp, WatchCursor, revision,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -330,8 +330,8 @@ impl EtcdNamespace {
         let origin =
             self.call.as_ref().map_or(Origin::Monitor, |call| Origin::Client(&call.context, call.charge(&op)));
         let request = DataRequest { consistency, ..DataRequest::new(self.name().clone(), op) };
-        let operation = Operation::Data(request, Constraint::None);
-        let call = Call { operation, route: Route::Member(only), timeout: TIMEOUT };
+        let request = Request::Data(request);
+        let call = Call { request, route: Route::Member(only), timeout: TIMEOUT };
         let Response::Data(answer) = self.state.host.call(origin, call).await? else {
             return Err(Error::Internal { node: self.node(), why: "an operation on data has another answer".into() });
         };
@@ -346,24 +346,19 @@ impl EtcdNamespace {
 
     /// Asks a node about its state. Every etcd client may know the members of its namespace and their state.
     pub(crate) async fn query(&self, route: Route, query: Query, timeout: Duration) -> Result<Response, Error> {
-        self.monitor(route, Operation::Query(query), timeout).await
+        self.monitor(route, Request::Query(query), timeout).await
     }
 
     /// Runs an operation that needs no right, because it reveals no data.
-    pub(crate) async fn monitor(
-        &self,
-        route: Route,
-        operation: Operation,
-        timeout: Duration,
-    ) -> Result<Response, Error> {
-        self.state.host.call(Origin::Monitor, Call { operation, route, timeout }).await
+    pub(crate) async fn monitor(&self, route: Route, request: Request, timeout: Duration) -> Result<Response, Error> {
+        self.state.host.call(Origin::Monitor, Call { request, route, timeout }).await
     }
 
     /// Runs an operation of administration for the client.
     pub(crate) async fn administer(&self, admin: Admin) -> Result<Response, Error> {
         let origin =
             self.call.as_ref().map_or(Origin::Monitor, |call| Origin::Client(&call.context, Charge::Request));
-        let call = Call { operation: Operation::Admin(admin, None), route: Route::Local, timeout: TIMEOUT };
+        let call = Call { request: admin.into(), route: Route::Local, timeout: TIMEOUT };
         self.state.host.call(origin, call).await
     }
 
@@ -392,9 +387,7 @@ impl EtcdNamespace {
 
     /// Returns the moment of an answer with this revision, whose request began at a time of [`EtcdNamespace::began`].
     pub(crate) fn read_point(&self, revision: u64, meta: &Meta, began: u64) -> ReadPoint {
-        // Only the members of eventual namespaces tell what a session has seen.
-        let mode = if meta.token.is_some() { Mode::Eventual } else { Mode::Strong };
-        self.read_point_in(mode, revision, meta.epoch, began)
+        self.read_point_in(meta.mode, revision, meta.epoch, began)
     }
 
     /// Returns the moment up to which a watcher with this position knows all changes.

@@ -3,13 +3,13 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use duet_gate::{Charge, ClientContext, Gate};
-use duet_proto::{ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Operation, Response};
+use duet_proto::{ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response};
 use duet_transport::BoxFuture;
 
 /// The node in which a protocol runs. [`Host::call`] is the only function that reaches data, and it checks rights and
 /// quotas itself. The other functions return facts that the node has in memory.
 pub trait Host: fmt::Debug + Send + Sync + 'static {
-    /// Checks a call, and runs it or forwards it. If the future is dropped, the operation may still run.
+    /// Checks a call, and runs it or forwards it. If the future is dropped, the request may still run.
     fn call<'a>(&'a self, origin: Origin<'a>, call: Call) -> BoxFuture<'a, Result<Response, Error>>;
 
     /// Returns the gate, which knows the users and makes the [`ClientContext`] of a connection.
@@ -58,23 +58,23 @@ pub enum Origin<'a> {
     Monitor,
 }
 
-/// An operation, with the node that must run it.
+/// A request, with the node that must run it.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The operation.
-    pub operation: Operation,
+    /// The request.
+    pub request: Request,
     /// The node that runs it.
     pub route: Route,
     /// The time for the answer. A watch may take its time of waiting in addition.
     pub timeout: Duration,
 }
 
-/// The node that runs an operation. Administration always runs on the node that knows the client.
+/// The node that runs a request. Administration always runs on the node that knows the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// This node. If it is no member of the namespace, the error names the members. For clients that know the cluster.
     Local,
-    /// One node, which gets the operation once and unchanged. For clients that know the cluster but reach only this node.
+    /// One node, which gets the request once and unchanged. For clients that know the cluster but reach only this node.
     Node(NodeId),
     /// Any member of the namespace, or a certain one. This node numbers the write, follows switches and retries. For
     /// clients that know nothing of the cluster.

@@ -20,6 +20,7 @@ use duet_proto::{
     Action, Op, Outcome, WayInBug,
     readable::{parse_span, quoted},
 };
+use duet_routing::Routed;
 use percent_encoding::percent_decode_str;
 
 use crate::{
@@ -112,7 +113,8 @@ impl Call {
     /// Adds the session to an answer. After an error, it tells the next write of one that may still run.
     pub(crate) fn add_session(&self, headers: &mut HeaderMap) {
         // A client that has not learned the namespace would write a token that all nodes ignore.
-        let Some((namespace, position)) = self.namespace.get().and_then(|it| Some((it, it.position()?))) else {
+        let Some((namespace, position)) = self.namespace.get().and_then(|it| Some((it, it.routing().position()?)))
+        else {
             return headers.extend(self.headers.get_all(SESSION).iter().map(|token| (SESSION, token.clone())));
         };
         headers.extend(namespace.session_token().to_string().try_into().map(|token| (SESSION, token)));
@@ -128,7 +130,7 @@ impl Call {
         let has_key = idempotency::attempt(self)?.is_some() || self.headers.contains_key(idempotency::KEY);
         match op.is_write() && has_key && !op.is_idempotent() {
             true => Box::pin(idempotency::run(self, op)).await,
-            false => Ok(self.namespace()?.run(op).await?.outcome),
+            false => Ok(self.namespace()?.routing().run(op).await?.outcome),
         }
     }
 
@@ -168,7 +170,8 @@ impl Call {
             copies: self.parsed("copies")?.unwrap_or_default(),
             ..CallOptions::default()
         };
-        let namespace = self.user.client.namespace(self.name())?.with(options).separate_session(&tokens).track_age();
+        let shared = self.user.client.namespace(self.name())?.with(options);
+        let namespace = Namespace::from(shared.routing().separate_session(&tokens).track_age());
         Ok(self.namespace.get_or_init(|| namespace))
     }
 

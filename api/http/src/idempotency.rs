@@ -11,8 +11,9 @@
 //! With the true position, the namespace notices when it may have forgotten an answer. Without it, a late retry runs again.
 
 use axum::http::{HeaderName, HeaderValue};
-use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId, Position};
+use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId};
 use duet_proto::{Op, Outcome, SessionId, Try, TypedAction, WayInBug, frame};
+use duet_routing::{Position, Routed};
 use sha2::{Digest, Sha256};
 
 use crate::{call::Call, problem::Problem};
@@ -44,7 +45,7 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
         return Err(Problem::invalid(format!("the header Idempotency-Key must have 1 to {KEY_BYTES} characters")));
     }
     if WayInBug::HttpRepeatsWrites.is_planted() {
-        return Ok(namespace.run(op).await?.outcome);
+        return Ok(namespace.routing().run(op).await?.outcome);
     }
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
@@ -55,7 +56,7 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     if position(namespace).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
-    Ok(namespace.run_numbered(op, number).await?.outcome)
+    Ok(namespace.routing().run_numbered(op, number).await?.outcome)
 }
 
 /// Runs a write unless the namespace remembers its answer.
@@ -72,7 +73,11 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
             // The refusal of this number tells whether the namespace is still eventual.
             Mode::Eventual => (known.epoch, 0),
         };
-        match namespace.run_numbered(op.clone(), Try { session, sequence, answered_below: 0, seen, epoch }).await {
+        match namespace
+            .routing()
+            .run_numbered(op.clone(), Try { session, sequence, answered_below: 0, seen, epoch })
+            .await
+        {
             Err(ClientError::Cluster(Error::EpochChanged { mode: mode @ Mode::Eventual, .. }))
                 if adds || op.is_conditional() =>
             {
@@ -84,7 +89,7 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
                 return Err(Error::Unsupported { mode, why: why.into() }.into());
             }
             Err(ClientError::Cluster(Error::EpochChanged { mode: Mode::Eventual, .. })) => {
-                return Ok(namespace.repeatable(true).run(op).await?.outcome);
+                return Ok(namespace.repeatable(true).routing().run(op).await?.outcome);
             }
             Err(ClientError::Cluster(Error::EpochChanged { .. } | Error::SessionExpired { .. })) => {}
             result => return Ok(result?.outcome),
@@ -94,11 +99,11 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
 }
 
 async fn position(namespace: &Namespace) -> Result<Position, Problem> {
-    if namespace.position().is_none() {
+    if namespace.routing().position().is_none() {
         // An empty batch needs no right to any key.
         Box::pin(namespace.batch().run()).await?;
     }
-    Ok(namespace.position().ok_or_else(|| Error::Changing {
+    Ok(namespace.routing().position().ok_or_else(|| Error::Changing {
         namespace: namespace.name().clone(),
         why: "this node does not know it yet".into(),
     })?)

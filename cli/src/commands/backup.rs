@@ -15,6 +15,7 @@ use duet_proto::{
     NodeId, Phase, Response, Retention, Role, WayInBug,
 };
 use duet_report::text::some_of;
+use duet_routing::Routed;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -155,7 +156,9 @@ async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Resu
         Err(error) if is_unsupported(&error) => return Ok(Vec::new()),
         me => me?,
     };
-    let Response::Rights(mut tables) = client.admin().step(node, Admin::ShowRights { name: None }).await? else {
+    let Response::Rights(mut tables) =
+        client.admin().routing().run_repeatable(node, Admin::ShowRights { name: None }).await?.response
+    else {
         return Err(unexpected().into());
     };
     tables.retain(|part| part.realm.revision > 0);

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::{Client, ClientError, Namespace};
-use duet_proto::{Error, Level, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
+use duet_proto::{Error, Level, Mode, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
+use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
 use crate::{connection::open, failure::Failure, output::say, text::escape};
@@ -85,9 +86,9 @@ pub(super) async fn has_safeguards(client: &Client) -> Result<bool, ClientError>
 
 /// Returns the revision of a strong namespace, or `None` for an eventual one.
 pub(super) async fn revision(namespace: &Namespace) -> Result<Option<u64>, ClientError> {
-    let answer = namespace.run(Op::Batch { actions: Vec::new() }).await?;
+    let answer = namespace.routing().run(Op::Batch { actions: Vec::new() }).await?;
     Ok(match answer.outcome {
-        Outcome::Batch(result) if answer.meta.token.is_none() => Some(result.revision),
+        Outcome::Batch(result) if answer.meta.mode == Mode::Strong => Some(result.revision),
         _ => None,
     })
 }

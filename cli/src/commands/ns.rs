@@ -4,14 +4,15 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
 use duet_proto::{
-    KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Request,
-    Response, Retention, Safeguards,
+    KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
+    Retention, Safeguards,
 };
 use duet_report::{
     collect::report,
     past::{self, Late},
     status::{MemberRow, Report, word},
 };
+use duet_routing::Routed;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
@@ -108,8 +109,9 @@ async fn find_leaders(client: &Client, list: &mut [NamespaceInfo]) {
     let unknown = list.iter_mut().filter(|info| info.mode == Mode::Strong && info.leader.is_none());
     let mut unknown = BTreeMap::from_iter(unknown.map(|info| (info.id, info)));
     let members = std::collections::BTreeSet::from_iter(unknown.values().flat_map(|info| info.members.clone()));
-    let mut answers =
-        stream::FuturesUnordered::from_iter(members.into_iter().map(|node| client.ask(node, Request::Topology)));
+    let mut answers = stream::FuturesUnordered::from_iter(
+        members.into_iter().map(|node| client.routing().ask(node, Query::Topology.into())),
+    );
     while !unknown.is_empty()
         && let Some(answer) = answers.next().await
     {

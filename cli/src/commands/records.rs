@@ -13,10 +13,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duet_client::{
-    ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Mode, Namespace, ScanLimit,
-    limits,
+    ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Namespace, ScanLimit, limits,
 };
 use duet_proto::{Action, Answer, LeaseId, Op, Outcome};
+use duet_routing::Routed;
 
 use crate::{
     entries::{Row, crossing, next_item},
@@ -180,7 +180,7 @@ impl Records {
         } else {
             Op::Scan { range: range.clone(), limit: ScanLimit::default(), cursor: None }
         };
-        let Answer { outcome, meta } = match from.run(op).await {
+        let Answer { outcome, meta } = match from.routing().run(op).await {
             Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if self.ends => {
                 // No value has an end yet.
                 (self.ends, self.past) = (false, None);
@@ -209,9 +209,8 @@ impl Records {
             }
         }
         if let Some((_, last)) = self.before.take().filter(|(epoch, _)| *epoch != meta.epoch) {
-            // Only the members of eventual namespaces tell what a session has seen.
-            let mode = if meta.token.is_some() { Mode::Eventual } else { Mode::Strong };
-            self.notice = Some(crossing(self.namespace.name(), &Crossed { last, epoch: meta.epoch, mode }));
+            self.notice =
+                Some(crossing(self.namespace.name(), &Crossed { last, epoch: meta.epoch, mode: meta.mode }));
         }
         self.before = last.map(|last| (meta.epoch, last));
         self.rest = more.and_then(|last| range.after(&last));

@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use duet_client::{Client, Namespace};
 use duet_proto::{ActionResult, Outcome, Stamp};
+use duet_routing::Routed;
 
 use self::document::Transaction;
 use super::records::Name;
@@ -55,7 +56,7 @@ async fn commit(
     namespace: &Namespace,
     txn: &Transaction,
 ) -> Result<(bool, Stamp, Vec<Option<(Stamp, Bytes)>>), Failure> {
-    match namespace.run(txn.op()).await?.outcome {
+    match namespace.routing().run(txn.op()).await?.outcome {
         Outcome::Transaction(result) => Ok((result.held, result.stamp, result.reads)),
         Outcome::Batch(mut batch) => {
             let held = batch.results.first() == Some(&ActionResult::If { held: true });

@@ -234,7 +234,8 @@ impl<'a> Value<'a> {
     }
 
     fn batch(&self, actions: impl IntoIterator<Item = TypedAction>, ends: Option<Ends>) -> Batch {
-        let batch = actions.into_iter().fold(self.namespace.batch(), Batch::typed);
+        let mut batch = self.namespace.batch();
+        batch.extend(actions);
         match ends {
             Some(Ends { ttl: Some(ttl), .. }) => batch.expire(self.key.clone(), ttl),
             Some(Ends { window: Some(window), .. }) => batch.expire_once(self.key.clone(), window),
@@ -243,9 +244,10 @@ impl<'a> Value<'a> {
     }
 
     async fn add(&self, element: Element, Addition { amount, id, ends }: &Addition) -> Result<(), Failure> {
-        let batch =
+        let mut batch =
             self.batch([TypedAction::addition(element.clone(), *amount, id.clone().map(Bytes::from))], Some(*ends));
-        let done = batch.typed(TypedAction::Get(element.clone())).run().await?;
+        batch.extend([TypedAction::Get(element.clone())]);
+        let done = batch.run().await?;
         let expires_ms = match done.results.last() {
             Some(ActionResult::Read { attributes, .. }) => {
                 attributes.first().and_then(|(_, known)| known.expiry?.deadline())

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use duet_client::Client;
 use duet_proto::{
-    Mode, NamespaceInfo, NodeId, RecentRequests, Request, Response,
+    Mode, NamespaceInfo, NodeId, Query, RecentRequests, Response,
     readable::{count, counted},
 };
+use duet_routing::Routed;
 use futures::future::join_all;
 
 /// The round trip from one node to another, in microseconds.
@@ -16,8 +17,8 @@ type RoundTrips = BTreeMap<(NodeId, NodeId), u64>;
 /// Returns sentences about a switch to the other mode. It asks `nodes`, because a client may use a node that is no member.
 pub(crate) async fn advice(client: &Client, namespace: &NamespaceInfo, nodes: Vec<NodeId>) -> Vec<String> {
     let ask = |node| async move {
-        let recent = Request::RecentRequests { namespace: namespace.name.clone() };
-        (node, tokio::join!(client.ask(node, recent), client.ask(node, Request::Peers)))
+        let recent = Query::RecentRequests(namespace.name.clone()).into();
+        (node, tokio::join!(client.routing().ask(node, recent), client.routing().ask(node, Query::Peers.into())))
     };
     let (mut requests, mut trips) = (BTreeMap::new(), RoundTrips::new());
     for (node, answers) in join_all(nodes.into_iter().map(ask)).await {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use duet_client::{Client, ClientError, SwitchInfo, Topology};
-use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId, NodeStatus, Phase, Request, Response};
+use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId, NodeStatus, Phase, Query, Request, Response};
+use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream};
 
 use crate::{plan::Plan, status::Report, stoppable::Stoppable};
@@ -63,15 +64,15 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
     let ask = |request: Request| {
         join_all(up.clone().map(move |node| {
             let request = request.clone();
-            async move { (node, client.ask(node, request).await) }
+            async move { (node, client.routing().ask(node, request).await) }
         }))
     };
     let (conflicts, snapshots, links, problems, nodes) = tokio::join!(
-        ask(Request::ConflictCounts),
-        ask(Request::LastSnapshot),
-        ask(Request::Peers),
-        ask(Request::Problems),
-        ask(Request::Nodes)
+        ask(Query::ConflictCounts.into()),
+        ask(Query::LastSnapshot.into()),
+        ask(Query::Peers.into()),
+        ask(Query::Problems.into()),
+        ask(Query::Nodes.into())
     );
     let nodes = nodes
         .into_iter()
@@ -124,7 +125,7 @@ pub async fn answers(
     let answers = status.nodes.into_iter().map(|node| (node.info.id, node.status.map_err(|e| silence(&e))));
     let mut answers: BTreeMap<_, _> = answers.collect();
     let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
-    let catalogs = join_all(up.map(|node| client.ask(node, Request::Topology))).await.into_iter();
+    let catalogs = join_all(up.map(|node| client.routing().ask(node, Query::Topology.into()))).await.into_iter();
     let catalogs = catalogs.filter_map(|answer| match answer {
         Ok(Response::Topology(topology)) => Some(topology),
         _ => None,

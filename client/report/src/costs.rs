@@ -7,6 +7,7 @@ use duet_proto::{
     NamespaceName, Op, Outcome, RecentClient, Retention,
     readable::{counted, quoted, span},
 };
+use duet_routing::Routed;
 
 /// The time for each question. A switch must not wait long for a warning.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -24,7 +25,7 @@ pub async fn costs(client: &Client, name: &NamespaceName) -> Vec<String> {
 
 async fn leases(client: &Client, name: &NamespaceName) -> Option<usize> {
     let namespace = client.namespace(name.as_str()).ok()?.timeout(PATIENCE);
-    match namespace.run(Op::Leases { id: None }).await.ok()?.outcome {
+    match namespace.routing().run(Op::Leases { id: None }).await.ok()?.outcome {
         Outcome::Leases { leases, .. } => Some(leases.len()),
         _ => None,
     }

@@ -10,10 +10,10 @@ use std::{
 
 use duet_client::{Builder, Client, ClientError, Namespace, Options, Tls};
 use duet_proto::{
-    Admin, Answer, Boot, Build, ClusterName, DataRequest, Epoch, Error, Hlc, IdentifiedRequest, Meta, Mode,
-    NamespaceId, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Op, Outcome, Phase, Process, QuorumView,
-    RepeatedWrite, Request, Response, Role, Stamp, StampWindow, TimedWrite, Topology,
-    frame::{self, RequestFrame, ResponseFrame},
+    Admin, Answer, Boot, Build, ClusterName, DataRequest, Epoch, Error, Hlc, Meta, Mode, NamespaceId, NamespaceInfo,
+    NamespaceName, NodeId, NodeInfo, Op, Outcome, Phase, Process, Query, QuorumView, Request, Response, Role, Stamp,
+    StampWindow, Topology, frame,
+    wire::{self, ReplyFormat, RequestFrame},
 };
 use duet_transport::{
     CertificateAuthority, ClientConnection, Config, Endpoint, Identity, Limits, TimeSource, Validity, sim::SimNet,
@@ -89,7 +89,7 @@ pub fn stamp(hlc: u64) -> Stamp {
 }
 
 pub fn meta(position: u64) -> Meta {
-    Meta { age: Default::default(), epoch: Epoch(1), position, leader: None, token: None }
+    Meta { epoch: Epoch(1), position, ..Meta::default() }
 }
 
 pub fn written(position: u64) -> Act {
@@ -97,7 +97,8 @@ pub fn written(position: u64) -> Act {
 }
 
 pub fn data(outcome: Outcome, meta: Meta) -> Act {
-    Act::Answer(Response::Data(Answer { outcome, meta }))
+    let mode = if meta.token.is_some() { Mode::Eventual } else { Mode::Strong };
+    Act::Answer(Response::Data(Answer { outcome, meta: Meta { mode, ..meta } }))
 }
 
 pub fn fails(error: Error) -> Act {
@@ -244,58 +245,34 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
         if incoming.withdrawn {
             let id = frame::id_of(&incoming.body).unwrap();
             let response = Response::Error(Error::TimedOut { after_ms: 0, why: "withdrawn".into() });
-            incoming.reply.send(frame::encode(&ResponseFrame { id, response }));
+            incoming.reply.send(ReplyFormat::new(client.version, id).encode(response));
             continue;
         }
-        let RequestFrame { id, request, .. } = frame::decode(&incoming.body).unwrap();
+        let RequestFrame { reply, request, .. } = wire::decode_request(client.version, &incoming.body).unwrap();
         let act = {
             let mut stage = stage.lock().unwrap();
-            stage.last_id = stage.last_id.max(id);
+            stage.last_id = stage.last_id.max(reply.id);
+            let topology = topology(node, nodes, &stage);
+            let is_deleted = |id| topology.namespaces.iter().all(|info| info.id != id);
             match request {
-                Request::Topology => Act::Answer(Response::Topology(topology(node, nodes, &stage))),
-                Request::TimedWrite(TimedWrite { data, window }) => {
-                    stage.windows.push(window);
-                    let act = (stage.script)(node, &data);
-                    stage.seen.push((node, data));
-                    act
-                }
-                Request::RepeatedWrite(RepeatedWrite { write: TimedWrite { data, window }, since }) => {
-                    stage.windows.push(StampWindow { since, ..window });
-                    let act = (stage.script)(node, &data);
-                    stage.seen.push((node, data));
-                    act
-                }
-                Request::Identified(IdentifiedRequest { id, .. })
-                    if topology(node, nodes, &stage).namespaces.iter().all(|info| info.id != id) =>
-                {
+                Request::Data(data) if data.options.namespace_id.is_some_and(is_deleted) => {
                     fails(Error::Compacted { why: "the namespace was deleted".into(), first: None })
                 }
-                Request::Data(data) | Request::Identified(IdentifiedRequest { data, .. }) => {
+                Request::Data(data) => {
+                    if data.options.stamp_window != StampWindow::ANY {
+                        stage.windows.push(data.options.stamp_window);
+                    }
                     let act = (stage.script)(node, &data);
                     stage.seen.push((node, data));
                     act
                 }
-                Request::Admin(admin) | Request::IdentifiedAdmin { admin, .. } => {
-                    Act::Answer((stage.admin)(node, &admin))
-                }
-                Request::Timestamps { .. } => Act::Answer(Response::Timestamps { first: 7 }),
-                Request::Whoami
-                | Request::Usage { .. }
-                | Request::Storage { .. }
-                | Request::Problems
-                | Request::Nodes
-                | Request::LastSnapshot
-                | Request::ConflictCounts
-                | Request::RecentRequests { .. }
-                | Request::Status
-                | Request::Upgrade
-                | Request::Certificates
-                | Request::EtcdUrls { .. }
-                | Request::Peers
-                | Request::Term { .. } => Act::Answer(Response::Done),
+                Request::Admin(admin, _) => Act::Answer((stage.admin)(node, &admin)),
+                Request::Timestamps(_) => Act::Answer(Response::Timestamps { first: 7 }),
+                Request::Query(Query::Topology) => Act::Answer(Response::Topology(topology)),
+                Request::Query(_) => Act::Answer(Response::Done),
             }
         };
-        let answer = |response| frame::encode(&ResponseFrame { id, response });
+        let answer = |response| reply.encode(response);
         match act {
             Act::Answer(response) => incoming.reply.send(answer(response)),
             Act::Silence => silent.push(incoming.reply),

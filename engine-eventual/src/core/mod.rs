@@ -51,8 +51,8 @@ pub(crate) use batch::unsupported;
 use bytes::Bytes;
 pub use clock::Clock;
 use duet_proto::{
-    Answer, Conflict, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, Stamp, StampWindow, Summary,
-    Token, Tuning,
+    Answer, Conflict, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, RequestOptions, Stamp, Summary,
+    Token,
 };
 use duet_store::{Batch, End, Snapshot, StoreError, Table, Update, View, conflicts};
 pub use fence::{Base, Order, Refused};
@@ -83,10 +83,8 @@ pub enum Input {
         op: Op,
         /// The writes that the client has seen.
         token: Option<Token>,
-        /// The range in which the stamp must be.
-        window: StampWindow,
-        /// The guarantees that the client asks for.
-        tuning: Tuning,
+        /// The options of the client.
+        options: RequestOptions,
         /// When the write stops waiting for copies, on the clock of [`Cx::now_ms`].
         deadline_ms: u64,
     },

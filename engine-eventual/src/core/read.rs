@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, Hlc, LeaseId, LeaseInfo,
-    Meta as AnswerMeta, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
+    Meta as AnswerMeta, Mode, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
 use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record, scan_page};
 use duet_typed::{Fault, Observed, Rows, Stored};
@@ -140,7 +140,8 @@ impl Reader {
             Op::Leases { id } => self.list_leases(view, *id, damaged)?,
             _ => return Err(Error::InvalidRequest { why: "a write was sent as a read".into() }),
         };
-        Ok(Answer { outcome, meta: AnswerMeta { epoch, token: Some(seen), ..AnswerMeta::default() } })
+        let meta = AnswerMeta { epoch, mode: Mode::Eventual, token: Some(seen), ..AnswerMeta::default() };
+        Ok(Answer { outcome, meta })
     }
 
     /// Returns the leases of all values that end.

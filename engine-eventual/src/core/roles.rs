@@ -58,8 +58,8 @@ impl Roles {
     /// Handles one input of a step.
     pub(super) fn take(&mut self, step: &mut Step<'_>, input: Input) -> Result<(), StoreError> {
         match input {
-            Input::Write { ticket, op, token, window, tuning, deadline_ms } => {
-                self.writer(step).write(ticket, op, token, window, tuning, deadline_ms)?
+            Input::Write { ticket, op, token, options, deadline_ms } => {
+                self.writer(step).write(ticket, op, token, &options, deadline_ms)?
             }
             Input::Late(ticket, late, deadline_ms) => self.writer(step).write_late(ticket, *late, deadline_ms)?,
             Input::Peer(from, envelope) => self.peer(step, from, envelope)?,

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
-    Meta as AnswerMeta, Mutation, Op, Outcome, Revisions, Stamp, StampWindow, Token, Tuning, origin, planted_bug,
-    row,
+    Meta as AnswerMeta, Mode, Mutation, Op, Outcome, RequestOptions, Revisions, Stamp, StampWindow, Token, origin,
+    planted_bug, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
@@ -114,8 +114,7 @@ impl Writer<'_, '_> {
         ticket: Ticket,
         op: Op,
         token: Option<Token>,
-        window: StampWindow,
-        tuning: Tuning,
+        options: &RequestOptions,
         deadline_ms: u64,
     ) -> Result<(), StoreError> {
         // The fence is checked in the same step that stamps writes, so that no write can get
@@ -125,13 +124,14 @@ impl Writer<'_, '_> {
             return Ok(());
         }
         let seen = token.iter().flat_map(|t| t.seen.iter()).map(|(_, hlc)| *hlc).max().unwrap_or(Hlc::ZERO);
-        let mut copies = if tuning.copies > self.step.state.meta.members.copies { tuning.copies } else { 0 };
+        let mut copies = if options.copies > self.step.state.meta.members.copies { options.copies } else { 0 };
         planted_bug!(self.step.state.config, AskedCopiesIgnored, copies = 0);
-        let since = if copies > 1 { Hlc::MAX } else { window.since };
+        let window = options.stamp_window;
+        let since = window.since.filter(|_| copies <= 1);
         let window = StampWindow { after: window.after.max(seen), since, ..window };
         let earlier = self.own.unpushed.len();
         let outcome = match admit(self.step) {
-            Ok(()) if tuning.compares_locally => batch::run_if(self, op.actions(), window)?,
+            Ok(()) if options.compares_locally => batch::run_if(self, op.actions(), window)?,
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),
         };
@@ -147,7 +147,12 @@ impl Writer<'_, '_> {
                 }
                 let answer = Answer {
                     outcome,
-                    meta: AnswerMeta { epoch: stamp.epoch, token: Some(token), ..AnswerMeta::default() },
+                    meta: AnswerMeta {
+                        epoch: stamp.epoch,
+                        mode: Mode::Eventual,
+                        token: Some(token),
+                        ..AnswerMeta::default()
+                    },
                 };
                 if self.own.unpushed.len() == earlier && repeated.is_empty() {
                     // Nothing was written, so there is nothing to wait for.
@@ -201,8 +206,8 @@ impl Writer<'_, '_> {
 
     /// Runs a write.
     fn run(&mut self, op: Op, window: StampWindow) -> Result<Ran, StoreError> {
-        if window.since < Hlc::MAX
-            && let Some(answer) = overwritten(self.step, &op, window.since)?
+        if let Some(since) = window.since
+            && let Some(answer) = overwritten(self.step, &op, since)?
         {
             return Ok(Ok(answer));
         }

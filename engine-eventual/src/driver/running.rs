@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answer, Error, FlowMeter, NodeId, Stamp, planted_bug, readable};
+use duet_proto::{Answer, DataRequest, Error, FlowMeter, NodeId, Stamp, planted_bug, readable};
 use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -285,8 +285,9 @@ impl Running {
                 Queued::Write(ticket, write) => {
                     let deadline_ms = self.begin_write(ticket, context);
                     inputs.extend(deadline_ms.map(|deadline_ms| match write {
-                        Write::Client(op, token, window, tuning) => {
-                            Input::Write { ticket, op, token, window, tuning, deadline_ms }
+                        Write::Client(request) => {
+                            let DataRequest { op, mut tokens, options, .. } = *request;
+                            Input::Write { ticket, op, token: tokens.pop(), options, deadline_ms }
                         }
                         Write::Late(late) => Input::Late(ticket, late, deadline_ms),
                     }));
@@ -466,7 +467,7 @@ fn on_grid(at: Instant, origin: Instant, tick: Duration) -> Instant {
 
 fn size_of_write(write: &Write) -> usize {
     match write {
-        Write::Client(op, ..) => 64 * (1 + op.actions().len()) + op.written_bytes(),
+        Write::Client(request) => 64 * (1 + request.op.actions().len()) + request.op.written_bytes(),
         Write::Late(late) => late.records.iter().map(|(key, record)| 64 + key.len() + record.body.size()).sum(),
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_engine_eventual::{Clock, Input, Replica, Ticket};
 use duet_proto::{
-    Action, Answer, BatchResult, Body, Change, Error, Hlc, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp,
-    StampWindow, Token,
+    Action, Answer, BatchResult, Body, Change, Error, Hlc, Lifetime, Mutation, NodeId, Op, Outcome, Record,
+    RequestOptions, Stamp, StampWindow, Token,
 };
 use duet_store::{Family, layout};
 use rand::Rng;
@@ -76,8 +76,8 @@ impl World {
             if node.replica.is_some() {
                 let seen = token.iter().flat_map(|token| &token.seen).map(|(_, hlc)| *hlc).max().unwrap_or_default();
                 let since = Hlc::from_millis(node.clock.now_ms()).max(window.after).max(seen);
-                self.sessions[at].sent = Some((op.clone(), StampWindow { since, ..window }));
-                node.inbox.push(Input::Write { ticket, op, token, window, tuning: Default::default(), deadline_ms });
+                self.sessions[at].sent = Some((op.clone(), StampWindow { since: Some(since), ..window }));
+                node.inbox.push(Input::Write { ticket, op, token, options: within(window), deadline_ms });
                 (self.sessions[at].busy, self.sessions[at].began) = (Some((ticket, id, key)), self.now);
             }
         }
@@ -99,19 +99,13 @@ impl World {
         let newer = row.and_then(|row| Record::decode(&key, row).ok()).map(|record| record.stamp);
         // A member that needs other copies always writes.
         let alone = self.plan.copies == 1 && self.members.copies <= 1;
-        let newer = newer.filter(|stamp| alone && stamp.epoch == EPOCH && stamp.hlc > window.since);
+        let newer = newer
+            .filter(|stamp| alone && stamp.epoch == EPOCH && window.since.is_some_and(|since| stamp.hlc > since));
         let value = match &op {
             Op::Write { mutation: Mutation { change: Change::Put(value), .. } } => Some(value.clone()),
             _ => None,
         };
-        node.inbox.push(Input::Write {
-            ticket,
-            op,
-            token,
-            window,
-            tuning: Default::default(),
-            deadline_ms: self.now + 400,
-        });
+        node.inbox.push(Input::Write { ticket, op, token, options: within(window), deadline_ms: self.now + 400 });
         let session = &mut self.sessions[at];
         session.undoes = newer.zip(value).map(|(newer, value)| (id, Body::Value(value), newer));
         session.busy = Some((ticket, id, key));
@@ -131,8 +125,7 @@ impl World {
             ticket,
             op,
             token: session.token.clone(),
-            window,
-            tuning: Default::default(),
+            options: within(window),
             deadline_ms: arrives + 400,
         };
         self.requests.insert((arrives, self.tickets), (id, write));
@@ -226,4 +219,8 @@ impl World {
         }
         Ok(())
     }
+}
+
+fn within(stamp_window: StampWindow) -> RequestOptions {
+    RequestOptions { stamp_window, ..RequestOptions::default() }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_engine_eventual::{Config, Input, Members, Message, Start, Ticket};
-use duet_proto::{Error, Expect, KeyRange, Mode, Mutation, NodeId, Op, Outcome, ScanLimit, StampWindow, Token};
+use duet_proto::{Error, Expect, KeyRange, Mode, Mutation, NodeId, Op, Outcome, ScanLimit, Token};
 use duet_store::{Family, Store, layout};
 
 use crate::{
@@ -215,17 +215,8 @@ fn a_write_waits_for_its_copies_and_reports_their_number() {
 fn conditional_writes_are_refused_with_a_reason() {
     let mut world = World::scripted(1, 1, plain);
     let op = Op::CompareAndSet { expect: Expect::Absent, mutation: put("a", "1") };
-    world.give(
-        1,
-        Input::Write {
-            ticket: Ticket(1),
-            op,
-            token: None,
-            window: StampWindow::ANY,
-            tuning: Default::default(),
-            deadline_ms: 1000,
-        },
-    );
+    world
+        .give(1, Input::Write { ticket: Ticket(1), op, token: None, options: Default::default(), deadline_ms: 1000 });
     world.rounds(10);
     let answer = world.answers.pop().unwrap();
     assert!(matches!(answer, Err(Error::Unsupported { mode: Mode::Eventual, .. })), "{answer:?}");

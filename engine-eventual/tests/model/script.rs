@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_engine_eventual::{Config, Input, Members, Replica, Start, Ticket};
-use duet_proto::{Mutation, NodeId, Op, Record, StampWindow};
+use duet_proto::{Mutation, NodeId, Op, Record};
 
 use crate::{
     faults::Plan,
@@ -52,8 +52,7 @@ impl World {
                 ticket,
                 op: Op::Write { mutation },
                 token: None,
-                window: StampWindow::ANY,
-                tuning: Default::default(),
+                options: Default::default(),
                 deadline_ms,
             },
         );

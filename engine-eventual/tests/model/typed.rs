@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_engine_eventual::{Input, Ticket};
 use duet_proto::{
-    Action, Answer, Element, Error, Hlc, ItemScan, KeyRange, Mutation, NodeId, Op, Outcome, StampWindow, TypedAction,
-    frame,
+    Action, Answer, Element, Error, Hlc, ItemScan, KeyRange, Mutation, NodeId, Op, Outcome, TypedAction, frame,
     row::{self, Count, Life, Part, Row, Slot},
 };
 use duet_typed::{
@@ -56,14 +55,7 @@ impl World {
             self.typed.open.insert(ticket, request);
             if op.is_write() {
                 let deadline_ms = self.now + 400;
-                node.inbox.push(Input::Write {
-                    ticket,
-                    op,
-                    token: None,
-                    window: StampWindow::ANY,
-                    tuning: Default::default(),
-                    deadline_ms,
-                });
+                node.inbox.push(Input::Write { ticket, op, token: None, options: Default::default(), deadline_ms });
             } else {
                 self.typed.answered(ticket, replica.read(&*node.durable, &op, None))?;
             }
@@ -114,10 +106,7 @@ fn an_addition_gets_a_stamp_that_no_cut_hides() {
     let member = Element::member("tags", "a");
     let op = Op::Batch { actions: vec![Action::Typed(TypedAction::Put(member.clone(), Bytes::new()))] };
     let (ticket, deadline_ms) = (Ticket(u64::MAX), world.now + 400);
-    world.give(
-        1,
-        Input::Write { ticket, op, token: None, window: StampWindow::ANY, tuning: Default::default(), deadline_ms },
-    );
+    world.give(1, Input::Write { ticket, op, token: None, options: Default::default(), deadline_ms });
     world.rounds(5);
     let rows = Stored::new(&*world.nodes[&NodeId(1)].durable, NAMESPACE);
     let found = duet_typed::get(&rows, &member).unwrap();

@@ -25,7 +25,7 @@ use duet_engine_eventual::{Metrics as EventualMetrics, NodeGossip};
 use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
     Error, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus,
-    Operation, QuorumHealth,
+    QuorumHealth, Request,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_transport::Stats;
@@ -164,14 +164,14 @@ impl Metrics {
     /// Begins to count a request. It is also counted for its namespace if that `exists`.
     pub(crate) fn count_request(
         &self,
-        operation: &Operation,
+        request: &Request,
         arrived: Instant,
         exists: impl FnOnce(&NamespaceName) -> bool,
     ) -> CountedRequest<'_> {
-        let is_watch = operation.data().is_some_and(|data| data.op.watch().is_some());
+        let is_watch = request.data().is_some_and(|data| data.op.watch().is_some());
         let under_way = if is_watch { &self.watches } else { &self.in_flight };
         under_way.inc();
-        let asked = self.requests.asked(operation, exists);
+        let asked = self.requests.asked(request, exists);
         CountedRequest { requests: &self.requests, under_way, asked, arrived }
     }
 

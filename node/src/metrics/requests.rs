@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answered, Constraint, Error, NamespaceName, Op, Operation, Query};
+use duet_proto::{Answered, Error, NamespaceName, Op, Query, Request, StampWindow};
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::{
@@ -60,14 +60,14 @@ impl Kind {
         Kind::Malformed,
     ];
 
-    fn of(operation: &Operation) -> Kind {
-        match operation {
-            Operation::Query(Query::Topology) => Kind::Topology,
-            Operation::Query(_) => Kind::Status,
-            Operation::Timestamps(_) => Kind::Timestamps,
-            Operation::Admin(..) => Kind::Admin,
-            Operation::Data(_, Constraint::Stamp(_)) => Kind::Write,
-            Operation::Data(data, _) => match data.op {
+    fn of(request: &Request) -> Kind {
+        match request {
+            Request::Query(Query::Topology) => Kind::Topology,
+            Request::Query(_) => Kind::Status,
+            Request::Timestamps(_) => Kind::Timestamps,
+            Request::Admin(..) => Kind::Admin,
+            Request::Data(data) if data.options.stamp_window != StampWindow::ANY => Kind::Write,
+            Request::Data(data) => match data.op {
                 Op::Get { .. } => Kind::Get,
                 Op::Scan { .. } | Op::Past { .. } | Op::Items(_) => Kind::Scan,
                 Op::Write { .. } => Kind::Write,
@@ -174,11 +174,11 @@ impl Figures {
 
 impl Requests {
     /// A request has come. One to a namespace is counted there too if that `exists`, for which is asked once.
-    pub(crate) fn asked(&self, operation: &Operation, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
+    pub(crate) fn asked(&self, request: &Request, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
         // The node holds a watch until there is a change, which says nothing about its speed.
-        let data = operation.data().filter(|data| data.op.watch().is_none());
+        let data = request.data().filter(|data| data.op.watch().is_none());
         let namespace = data.and_then(|data| self.namespace(&data.namespace, exists));
-        Asked { kind: Kind::of(operation), namespace }
+        Asked { kind: Kind::of(request), namespace }
     }
 
     /// Counts a request that cannot be read.
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
     use crate::documented::asks;
 
-    fn get(namespace: &str) -> Operation {
+    fn get(namespace: &str) -> Request {
         asks(namespace, Op::Get { key: "k".into() })
     }
 

@@ -78,7 +78,7 @@ fn holds(text: &str, lines: &[&str]) {
 fn the_metrics_contain_counters_and_state() {
     let metrics = Metrics::new("1.2.3", "abc", 7, "c");
     metrics.requests.answered(
-        &metrics.requests.asked(&Operation::Query(duet_proto::Query::Topology), |_| false),
+        &metrics.requests.asked(&Request::Query(duet_proto::Query::Topology), |_| false),
         None,
         MS,
     );

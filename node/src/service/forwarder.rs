@@ -1,14 +1,14 @@
-//! Sends checked operations to the members of their namespace.
+//! Sends checked requests to the members of their namespace.
 //!
 //! An etcd client knows neither members nor epochs, and cannot retry a write safely. The node does that for it, with the
-//! retry rules of the client library, so that these rules exist once. If the library chooses this node, the operation
+//! rules of `duet-routing`. If they choose this node, the request
 //! reaches the router by a function call.
 
 use std::{sync::Arc, time::Duration};
 
-use duet_client::{BoxFuture, Client, ClientError, LocalNode};
-use duet_proto::{Constraint, Error, NodeId, Operation, Query, Request, Response, Zone, recovery::Generation};
-use duet_transport::{Network, Tls};
+use duet_proto::{DataRequest, Error, NamespaceName, NodeId, Query, Request, Response, Zone, recovery::Generation};
+use duet_routing::{CallOptions, ClientError, Cluster, ClusterConfig, LocalNode, NamespaceHandle};
+use duet_transport::{BoxFuture, Network, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -22,12 +22,12 @@ const AFTER_FAILED_READ: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     node: NodeId,
-    client: Client,
+    cluster: Arc<Cluster>,
     failed_read: Mutex<Option<Instant>>,
 }
 
 impl Forwarder {
-    /// Returns the forwarder of a node. It opens no socket until an operation must go to another node.
+    /// Returns the forwarder of a node. It opens no socket until a request must go to another node.
     pub(crate) fn new(
         node: WeakNode,
         tls: Tls,
@@ -36,22 +36,25 @@ impl Forwarder {
         zone: Option<Zone>,
     ) -> Result<Forwarder, ClientError> {
         let id = node.id();
-        // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
-        let builder =
-            Client::builder().within(id, Arc::new(InProcess(node))).tls(tls).network(network).session(false);
-        let builder = zone.into_iter().fold(builder, |builder, zone| builder.zone(zone));
-        let client = seed.into_iter().fold(builder, |builder, seed| builder.seed(seed)).build()?;
-        Ok(Forwarder { node: id, client, failed_read: Mutex::default() })
+        let cluster = Cluster::new(ClusterConfig {
+            local: Some((id, Arc::new(InProcess(node)))),
+            tls: Some(tls),
+            network,
+            seed,
+            zone,
+            ..ClusterConfig::default()
+        })?;
+        Ok(Forwarder { node: id, cluster: Arc::new(cluster), failed_read: Mutex::default() })
     }
 
     /// Uses another certificate for new connections.
     pub(crate) fn renew(&self, tls: Tls) -> Result<(), Error> {
-        self.client.renew(tls).map_err(|error| self.cause(error))
+        self.cluster.renew(tls).map_err(|error| self.cause(error))
     }
 
     /// Sends nothing more to the lost nodes of a generation.
     pub(crate) fn fence(&self, generation: &Generation) {
-        self.client.fence(generation);
+        self.cluster.fence(generation);
     }
 
     /// Notes that a replica on this node has not answered a direct read.
@@ -64,42 +67,44 @@ impl Forwarder {
         self.failed_read.lock().is_some_and(|failed| failed.elapsed() < AFTER_FAILED_READ)
     }
 
-    /// Runs an operation on a member of its namespace, or `only` on one node.
+    /// Runs a request on a member of its namespace, or `only` on one node.
     pub(super) async fn send(
         &self,
         only: Option<NodeId>,
-        operation: &Operation,
+        request: &Request,
         timeout: Duration,
     ) -> Result<Response, Error> {
-        let namespace = |name: &str| {
-            let namespace = self.client.namespace(name).map_err(|error| self.cause(error))?.timeout(timeout);
-            Ok::<_, Error>(if let Some(node) = only { namespace.on(node) } else { namespace })
-        };
-        let response = match operation {
-            Operation::Data(data, Constraint::None) => {
-                let namespace = namespace(data.namespace.as_str())?.consistency(data.consistency);
-                namespace.run(data.op.clone()).await.map(Response::Data)
+        // A request sees what this node has, as in etcd. A session of all clients together would slow each down.
+        let call = CallOptions { timeout: Some(timeout), node: only, session: false, ..CallOptions::default() };
+        let response = match request {
+            // A request with a session comes from a client that routes by itself.
+            Request::Data(DataRequest { namespace, epoch: _, op, attempt: None, tokens, consistency, options })
+                if tokens.is_empty() =>
+            {
+                let namespace = self.namespace(namespace, CallOptions { consistency: *consistency, ..call });
+                namespace.run_with(op.clone(), options).await.map(Response::Data)
             }
-            Operation::Query(Query::Term(name)) => namespace(name.as_str())?.term().await.map(Response::Term),
+            Request::Query(Query::Term(name)) => self.namespace(name, call).term().await.map(Response::Term),
             _ => return Err(Error::InvalidRequest { why: "this request must name the node that runs it".into() }),
         };
         response.map_err(|error| self.cause(error))
     }
 
-    /// Sends an operation to a node, once and unchanged.
-    pub(super) async fn relay(
-        &self,
-        to: NodeId,
-        operation: &Operation,
-        timeout: Duration,
-    ) -> Result<Response, Error> {
-        match self.client.pass_on(to, operation.clone().into(), timeout).await? {
+    /// Sends a request to a node, once and unchanged.
+    pub(super) async fn relay(&self, to: NodeId, request: &Request, timeout: Duration) -> Result<Response, Error> {
+        match self.cluster.relay(to, request, timeout).await? {
             Response::Error(error) => Err(error),
             response => Ok(response),
         }
     }
 
-    /// Returns an error of the client library as an error of this node. It still says whether a write may have run.
+    fn namespace(&self, name: &NamespaceName, options: CallOptions) -> NamespaceHandle {
+        let mut namespace = NamespaceHandle::new(&self.cluster, name);
+        namespace.options = options;
+        namespace
+    }
+
+    /// Returns an error of the routing as an error of this node. It still says whether a write may have run.
     fn cause(&self, error: ClientError) -> Error {
         match error {
             ClientError::Cluster(error) => error,
@@ -117,7 +122,7 @@ struct InProcess(WeakNode);
 impl LocalNode for InProcess {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
         let node = self.0.upgrade();
-        let answer = async move { node?.service().run_forwarded(&request.try_into()?, timeout).await };
+        let answer = async move { node?.service().run_forwarded(&request, timeout).await };
         Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
     }
 

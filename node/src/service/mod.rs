@@ -17,8 +17,8 @@ use bytes::Bytes;
 use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
-    Admin, Answer, Class, Consistency, Constraint, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op,
-    Operation, Outcome, Query, Response, Role, Topology, WatchStart, limits, readable::span,
+    Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
+    Query, Request, Response, Role, Topology, WatchStart, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use futures::future::BoxFuture;
@@ -51,9 +51,9 @@ struct Deadline {
 }
 
 impl Deadline {
-    /// Returns the time at which the service stops waiting for the answer to an operation.
-    fn end(self, operation: &Operation) -> Instant {
-        self.at + GRACE + hold(operation).unwrap_or_default()
+    /// Returns the time at which the service stops waiting for the answer to a request.
+    fn end(self, request: &Request) -> Instant {
+        self.at + GRACE + hold(request).unwrap_or_default()
     }
 }
 
@@ -65,15 +65,15 @@ impl<'a> Service<'a> {
     /// Checks the rights and quotas of a call. Then runs it on this node, or forwards it.
     ///
     /// # Errors
-    /// The refusals of the gate, and the errors of the operation.
+    /// The refusals of the gate, and the errors of the request.
     pub async fn call(self, origin: Origin<'_>, call: &Call) -> Result<Response, Error> {
-        let (operation, route) = (&call.operation, self.route(call));
+        let (request, route) = (&call.request, self.route(call));
         let deadline = self.deadline(call.timeout, route);
         // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
-        let counted = if route == Route::Local { Some(self.admit(operation, deadline)?) } else { None };
+        let counted = if route == Route::Local { Some(self.admit(request, deadline)?) } else { None };
         let result = match origin {
-            Origin::Client(client, charge) => self.call_for_client(client, charge, operation, route, deadline).await,
-            Origin::Monitor => Box::pin(self.call_for_monitor(operation, route, deadline)).await,
+            Origin::Client(client, charge) => self.call_for_client(client, charge, request, route, deadline).await,
+            Origin::Monitor => Box::pin(self.call_for_monitor(request, route, deadline)).await,
         };
         if let Some(counted) = counted {
             counted.end(result.as_ref().err());
@@ -81,19 +81,19 @@ impl<'a> Service<'a> {
         result
     }
 
-    /// Runs an operation for which the forwarder has chosen this node. Its call has passed the gate.
-    async fn run_forwarded(self, operation: &Operation, timeout: Duration) -> Result<Response, Error> {
+    /// Runs a request for which the forwarder has chosen this node. Its call has passed the gate.
+    async fn run_forwarded(self, request: &Request, timeout: Duration) -> Result<Response, Error> {
         let deadline = self.deadline(timeout, Route::Local);
-        let counted = self.admit(operation, deadline)?;
-        let result = self.run_here(operation, deadline).await;
+        let counted = self.admit(request, deadline)?;
+        let result = self.run_here(request, deadline).await;
         counted.end(result.as_ref().err());
         result
     }
 
-    /// Counts an operation that runs on this node, and refuses it if the node is stopping or sick.
-    fn admit(self, operation: &Operation, deadline: Deadline) -> Result<CountedRequest<'a>, Error> {
-        let counted = self.node.count_request(operation, deadline.at - deadline.timeout);
-        match self.node.admit(operation) {
+    /// Counts a request that runs on this node, and refuses it if the node is stopping or sick.
+    fn admit(self, request: &Request, deadline: Deadline) -> Result<CountedRequest<'a>, Error> {
+        let counted = self.node.count_request(request, deadline.at - deadline.timeout);
+        match self.node.admit(request) {
             Ok(()) => Ok(counted),
             Err(refusal) => {
                 counted.end(Some(&refusal));
@@ -104,12 +104,12 @@ impl<'a> Service<'a> {
 
     /// Returns the route that a call takes.
     fn route(self, call: &Call) -> Route {
-        let route = match (&call.operation, call.route) {
+        let route = match (&call.request, call.route) {
             // Each node knows the catalog, and only this one knows the client.
-            (Operation::Admin(..) | Operation::Timestamps(_) | Operation::Query(Query::Whoami), _) => Route::Local,
-            (Operation::Data(..) | Operation::Query(Query::Term(_)), route) => route,
-            (Operation::Query(_), Route::Member(node)) => node.map_or(Route::Local, Route::Node),
-            (Operation::Query(_), route) => route,
+            (Request::Admin(..) | Request::Timestamps(_) | Request::Query(Query::Whoami), _) => Route::Local,
+            (Request::Data(..) | Request::Query(Query::Term(_)), route) => route,
+            (Request::Query(_), Route::Member(node)) => node.map_or(Route::Local, Route::Node),
+            (Request::Query(_), route) => route,
         };
         if route == Route::Node(self.node.config().node) { Route::Local } else { route }
     }
@@ -123,19 +123,19 @@ impl<'a> Service<'a> {
         self,
         client: &ClientContext,
         charge: Charge,
-        operation: &Operation,
+        request: &Request,
         route: Route,
         deadline: Deadline,
     ) -> Result<Response, Error> {
-        let Operation::Data(data, _) = operation else {
+        let Request::Data(data) = request else {
             // Rare steps are boxed, because the future of each request has room for the largest step.
-            let response = Box::pin(self.handle_control(client, operation, route, deadline)).await?;
+            let response = Box::pin(self.handle_control(client, request, route, deadline)).await?;
             return Ok(filter_visible(client, response));
         };
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
         let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
         // A future in a variable would be copied when it is awaited.
-        let run = || self.run(operation, route, deadline);
+        let run = || self.run(request, route, deadline);
         let result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
             None => run().await,
@@ -144,17 +144,17 @@ impl<'a> Service<'a> {
         result
     }
 
-    /// Checks and runs an operation that is not for data.
+    /// Checks and runs a request that is not for data.
     async fn handle_control(
         self,
         client: &ClientContext,
-        operation: &Operation,
+        request: &Request,
         route: Route,
         deadline: Deadline,
     ) -> Result<Response, Error> {
         let router = self.node.router();
-        match operation {
-            Operation::Admin(admin, id) => {
+        match request {
+            Request::Admin(admin, options) => {
                 client.permit(admin, deadline.at).await?;
                 let mut admin = admin.clone();
                 match &mut admin {
@@ -165,26 +165,26 @@ impl<'a> Service<'a> {
                     }
                     _ => {}
                 }
-                let done = router.admin_identified(client.requester(), admin, *id, deadline.at);
-                return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(operation, deadline))?;
+                let done = router.admin_identified(client.requester(), admin, options.namespace_id, deadline.at);
+                return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(request, deadline))?;
             }
-            Operation::Query(Query::Whoami) => {
+            Request::Query(Query::Whoami) => {
                 router.gate().catch_up().await;
                 let whoami = duet_gate::whoami(&*router.gate().policy(), client.requester());
                 return Ok(Response::Whoami(Box::new(whoami)));
             }
-            Operation::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
+            Request::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
                 client.see(name)?
             }
             _ => {}
         }
-        self.run(operation, route, deadline).await
+        self.run(request, route, deadline).await
     }
 
     /// Returns the revision of a namespace, or 0 if it is eventual.
     async fn revision(self, name: &NamespaceName, deadline: Deadline) -> Result<u64, Error> {
         let read = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
-        match self.run(&Operation::Data(read, Constraint::None), Route::Member(None), deadline).await? {
+        match self.run(&Request::Data(read), Route::Member(None), deadline).await? {
             Response::Data(Answer { outcome: Outcome::Batch(result), .. }) => Ok(result.revision),
             _ => Err(self.internal("a batch has another answer")),
         }
@@ -201,7 +201,7 @@ impl<'a> Service<'a> {
         }
         let read = DataRequest::new(name.clone(), Op::Get { key: Bytes::from_static(&[0]) });
         let timeout = QUORUM_WAIT.min(deadline.timeout / 2);
-        let (read, route) = (Operation::Data(read, Constraint::None), Route::Member(None));
+        let (read, route) = (Request::Data(read), Route::Member(None));
         match self.run(&read, route, self.deadline(timeout, route)).await {
             Ok(_) => Ok(()),
             Err(error @ (Error::NoQuorum { .. } | Error::NamespaceNotFound { .. })) => Err(error),
@@ -213,55 +213,48 @@ impl<'a> Service<'a> {
         }
     }
 
-    async fn call_for_monitor(
-        self,
-        operation: &Operation,
-        route: Route,
-        deadline: Deadline,
-    ) -> Result<Response, Error> {
-        if !reveals_no_data(operation) {
+    async fn call_for_monitor(self, request: &Request, route: Route, deadline: Deadline) -> Result<Response, Error> {
+        if !reveals_no_data(request) {
             return Err(Error::Unauthorized { needed: Role::Admin, has: Role::Client });
         }
-        let mut response = self.run(operation, route, deadline).await?;
+        let mut response = self.run(request, route, deadline).await?;
         if let Response::Data(Answer { outcome: Outcome::Watched(page), .. }) = &mut response {
             page.events.clear();
         }
         Ok(response)
     }
 
-    /// Runs or forwards an operation that has passed the gate.
-    async fn run(self, operation: &Operation, route: Route, deadline: Deadline) -> Result<Response, Error> {
+    /// Runs or forwards a request that has passed the gate.
+    async fn run(self, request: &Request, route: Route, deadline: Deadline) -> Result<Response, Error> {
         let left = || deadline.at.saturating_duration_since(Instant::now());
         match route {
-            Route::Local => self.run_here(operation, deadline).await,
+            Route::Local => self.run_here(request, deadline).await,
             Route::Node(node) => {
-                let relayed = Box::pin(self.node.forwarder()?.relay(node, operation, left()));
-                let answer = timeout_at(deadline.end(operation), relayed).await;
-                answer.unwrap_or_else(|_| Err(late(operation, deadline)))
+                let relayed = Box::pin(self.node.forwarder()?.relay(node, request, left()));
+                let answer = timeout_at(deadline.end(request), relayed).await;
+                answer.unwrap_or_else(|_| Err(late(request, deadline)))
             }
-            Route::Member(None) if let Some(answer) = self.read_directly(operation, deadline).await => answer,
+            Route::Member(None) if let Some(answer) = self.read_directly(request, deadline).await => answer,
             // The forwarder has a timer of its own.
-            Route::Member(only) => Box::pin(self.node.forwarder()?.send(only, operation, left())).await,
+            Route::Member(only) => Box::pin(self.node.forwarder()?.send(only, request, left())).await,
         }
     }
 
-    async fn run_here(self, operation: &Operation, deadline: Deadline) -> Result<Response, Error> {
+    async fn run_here(self, request: &Request, deadline: Deadline) -> Result<Response, Error> {
         // Pinned here, so that the timeout does not copy it.
         let running = pin!(async {
-            match operation {
-                Operation::Data(data, constraint) => {
-                    self.node.router().call_with(data, *constraint, deadline.at).await.map(Response::Data)
-                }
-                _ => Box::pin(self.answer(operation, deadline)).await,
+            match request {
+                Request::Data(data) => self.node.router().call(data, deadline.at).await.map(Response::Data),
+                _ => Box::pin(self.answer(request, deadline)).await,
             }
         });
-        timeout_at(deadline.end(operation), running).await.unwrap_or_else(|_| Err(late(operation, deadline)))
+        timeout_at(deadline.end(request), running).await.unwrap_or_else(|_| Err(late(request, deadline)))
     }
 
     /// Answers a linearizable read from this node's replica, or returns `None` if the forwarder must choose a member. Each
     /// member gives the same answer, so such a read needs the forwarder only after a failure.
-    async fn read_directly(self, operation: &Operation, deadline: Deadline) -> Option<Result<Response, Error>> {
-        let Operation::Data(data @ DataRequest { op: Op::Batch { .. }, .. }, Constraint::None) = operation else {
+    async fn read_directly(self, request: &Request, deadline: Deadline) -> Option<Result<Response, Error>> {
+        let Request::Data(data @ DataRequest { op: Op::Batch { .. }, .. }) = request else {
             return None;
         };
         if data.op.is_write() || data.consistency != Consistency::Linearizable {
@@ -274,8 +267,8 @@ impl<'a> Service<'a> {
         if !is_member || forwarder.takes_all_reads() {
             return None;
         }
-        let counted = self.admit(operation, deadline).ok()?;
-        let answer = timeout(DIRECT_READ, pin!(router.call_with(data, Constraint::None, deadline.at))).await;
+        let counted = self.admit(request, deadline).ok()?;
+        let answer = timeout(DIRECT_READ, pin!(router.call(data, deadline.at))).await;
         if let Ok(result) = answer {
             counted.end(result.as_ref().err());
             if result.as_ref().err().is_none_or(|error| error.class() == Class::Caller) {
@@ -286,30 +279,30 @@ impl<'a> Service<'a> {
         None
     }
 
-    /// Answers an operation that needs neither a namespace's data nor the client's name.
-    async fn answer(self, operation: &Operation, deadline: Deadline) -> Result<Response, Error> {
+    /// Answers a request that needs neither a namespace's data nor the client's name.
+    async fn answer(self, request: &Request, deadline: Deadline) -> Result<Response, Error> {
         let (node, router) = (self.node, self.node.router());
-        Ok(match operation {
-            Operation::Timestamps(count) => {
+        Ok(match request {
+            Request::Timestamps(count) => {
                 Response::Timestamps { first: router.timestamps(*count, deadline.at).await? }
             }
-            Operation::Query(Query::Topology) => Response::Topology(router.topology()),
-            Operation::Query(Query::Status) => Response::Status(Box::new(node.status().await)),
-            Operation::Query(Query::Upgrade) => Response::Upgrade(Box::new(router.upgrade())),
-            Operation::Query(Query::Certificates) => Response::Certificates(node.certificates().ends()),
-            Operation::Query(Query::Peers) => Response::Peers(node.endpoint().peers().status()),
-            Operation::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
-            Operation::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
-            Operation::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
-            Operation::Query(Query::LastSnapshot) => Response::LastSnapshot(router.metrics().last_snapshot_ms),
-            Operation::Query(Query::ConflictCounts) => Response::ConflictCounts(router.conflict_counts()),
-            Operation::Query(Query::RecentRequests(name)) => {
+            Request::Query(Query::Topology) => Response::Topology(router.topology()),
+            Request::Query(Query::Status) => Response::Status(Box::new(node.status().await)),
+            Request::Query(Query::Upgrade) => Response::Upgrade(Box::new(router.upgrade())),
+            Request::Query(Query::Certificates) => Response::Certificates(node.certificates().ends()),
+            Request::Query(Query::Peers) => Response::Peers(node.endpoint().peers().status()),
+            Request::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
+            Request::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
+            Request::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
+            Request::Query(Query::LastSnapshot) => Response::LastSnapshot(router.metrics().last_snapshot_ms),
+            Request::Query(Query::ConflictCounts) => Response::ConflictCounts(router.conflict_counts()),
+            Request::Query(Query::RecentRequests(name)) => {
                 Response::RecentRequests(router.gate().recent_requests(name))
             }
-            Operation::Query(Query::Nodes) => Response::Nodes(router.nodes()),
-            Operation::Query(Query::Problems) => Response::Problems(node.problems()),
-            Operation::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
-            Operation::Query(Query::Whoami) | Operation::Admin(..) | Operation::Data(..) => {
+            Request::Query(Query::Nodes) => Response::Nodes(router.nodes()),
+            Request::Query(Query::Problems) => Response::Problems(node.problems()),
+            Request::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
+            Request::Query(Query::Whoami) | Request::Admin(..) | Request::Data(..) => {
                 return Err(self.internal("the request has no client"));
             }
         })
@@ -324,9 +317,9 @@ impl<'a> Service<'a> {
         deadline: Deadline,
     ) -> Result<Vec<LeaseInfo>, Error> {
         let request = DataRequest::new(data.namespace.clone(), Op::Leases { id });
-        let operation = Operation::Data(DataRequest { epoch: data.epoch, ..request }, Constraint::None);
+        let request = Request::Data(DataRequest { epoch: data.epoch, ..request });
         let route = if let Route::Member(_) = route { Route::Member(None) } else { route };
-        match self.run(&operation, route, deadline).await? {
+        match self.run(&request, route, deadline).await? {
             Response::Data(Answer { outcome: Outcome::Leases { leases, .. }, .. }) => Ok(leases),
             _ => Err(self.internal("a request for a lease has another answer")),
         }
@@ -337,27 +330,27 @@ impl<'a> Service<'a> {
     }
 }
 
-/// Returns how long a watch may wait for changes, and `None` for other operations.
-pub(crate) fn hold(operation: &Operation) -> Option<Duration> {
-    Some(Duration::from_millis(operation.data()?.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
+/// Returns how long a watch may wait for changes, and `None` for other requests.
+pub(crate) fn hold(request: &Request) -> Option<Duration> {
+    Some(Duration::from_millis(request.data()?.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
 }
 
-fn late(operation: &Operation, deadline: Deadline) -> Error {
+fn late(request: &Request, deadline: Deadline) -> Error {
     let after_ms = deadline.timeout.as_millis() as u64;
-    match operation.is_write() {
+    match request.is_write() {
         true => Error::OutcomeUnknown { why: format!("no confirmation within {}", span(after_ms)) },
         false => Error::TimedOut { after_ms, why: "the namespace did not answer".into() },
     }
 }
 
-/// Returns whether an operation changes nothing, and its answer has neither keys nor users.
-fn reveals_no_data(operation: &Operation) -> bool {
-    match operation {
-        Operation::Query(query) => *query != Query::Whoami,
-        Operation::Data(DataRequest { op: Op::Batch { actions }, .. }, _) => actions.is_empty(),
+/// Returns whether a request changes nothing, and its answer has neither keys nor users.
+fn reveals_no_data(request: &Request) -> bool {
+    match request {
+        Request::Query(query) => *query != Query::Whoami,
+        Request::Data(DataRequest { op: Op::Batch { actions }, .. }) => actions.is_empty(),
         // It asks for the current position. A change that comes just then is removed from the answer.
-        Operation::Data(DataRequest { op: Op::Watch(watch), .. }, _) => watch.start == WatchStart::Now,
-        Operation::Data(..) | Operation::Admin(..) | Operation::Timestamps(_) => false,
+        Request::Data(DataRequest { op: Op::Watch(watch), .. }) => watch.start == WatchStart::Now,
+        Request::Data(..) | Request::Admin(..) | Request::Timestamps(_) => false,
     }
 }
 

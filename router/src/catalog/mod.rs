@@ -8,6 +8,8 @@
 //!
 //! The module `service` carries plans out and makes the replicas of a node match the view.
 
+#[cfg(test)]
+mod golden;
 pub(crate) mod plan;
 mod records;
 mod trailing;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use duet_engine_eventual::Frontier;
 use duet_engine_strong::machine::image::Image;
 use duet_proto::{
-    Boot, Consistency, Constraint, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit,
-    Token, frame, planted_bug, snapshot::Capture,
+    Boot, Consistency, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit, Token,
+    frame, planted_bug, snapshot::Capture,
 };
 use duet_store::StoreError;
 use parking_lot::Mutex;
@@ -96,7 +96,7 @@ pub(super) async fn open(
     };
     let consistency = if local { Consistency::Local } else { Consistency::Linearizable };
     let epoch = inner
-        .dispatch(&DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, Constraint::None, deadline)
+        .dispatch(&DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
         .await?
         .meta
         .epoch;

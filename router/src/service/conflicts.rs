@@ -122,7 +122,7 @@ pub(super) async fn answer(inner: &RouterState, record: &NamespaceRecord, op: &O
     let unknown = || Error::Compacted { why: "the list has no such conflict".into(), first: None };
     let outcome = outcome.await.map_err(|error| error.at(inner.config.me))?.ok_or_else(unknown)?;
     let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-    Ok(Answer { outcome, meta: Meta { epoch: record.epoch, leader, ..Meta::default() } })
+    Ok(Answer { outcome, meta: Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() } })
 }
 
 fn page(inner: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {

@@ -12,8 +12,8 @@ use std::{sync::Arc, time::Duration};
 
 use duet_engine_strong::Recall;
 use duet_proto::{
-    Answer, Consistency, Constraint, DataRequest, Epoch, EpochId, Error, Level, Meta, Mode, NamespaceId,
-    NamespaceName, Op, StampWindow, Token, Try, planted_bug,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Level, Meta, Mode, NamespaceId, NamespaceName, Op,
+    Token, Try, planted_bug,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -42,20 +42,15 @@ enum Fit {
 impl RouterState {
     /// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
     /// next epoch.
-    pub(crate) async fn dispatch(
-        &self,
-        request: &DataRequest,
-        constraint: Constraint,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        match self.attempt(request, constraint, deadline).await {
+    pub(crate) async fn dispatch(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        match self.attempt(request, deadline).await {
             Err(Error::Changing { .. }) => {}
             answer => return answer,
         }
         let begun = Instant::now();
         // This is rare and contains another attempt. The box keeps the future of all other requests
         // small.
-        let answer = Box::pin(self.hold(request, constraint, deadline)).await;
+        let answer = Box::pin(self.hold(request, deadline)).await;
         if request.op.is_write() {
             self.count(|metrics| metrics.waited(begun.elapsed()));
         }
@@ -63,7 +58,7 @@ impl RouterState {
     }
 
     /// Repeats a request until the change of its namespace is complete.
-    async fn hold(&self, request: &DataRequest, constraint: Constraint, deadline: Instant) -> Result<Answer, Error> {
+    async fn hold(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
         let begun = Instant::now();
         loop {
             // Subscribe before the attempt, so that no change after it is missed.
@@ -71,7 +66,7 @@ impl RouterState {
             tokio::pin!(view_changed, replicas_changed);
             view_changed.as_mut().enable();
             replicas_changed.as_mut().enable();
-            let error = match self.attempt(request, constraint, deadline).await {
+            let error = match self.attempt(request, deadline).await {
                 Err(error @ Error::Changing { .. }) => error,
                 answer => return answer,
             };
@@ -98,13 +93,8 @@ impl RouterState {
     }
 
     /// Sends a request once. After [`Error::Changing`] it is worth another attempt.
-    async fn attempt(
-        &self,
-        request: &DataRequest,
-        constraint: Constraint,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        let (view, record) = self.find(request, constraint.id(), deadline).await?;
+    async fn attempt(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        let (view, record) = self.find(request, deadline).await?;
         let name = &request.namespace;
         if let NamespaceState::Deleting { .. } = record.state {
             return Err(Error::NamespaceNotFound { name: name.clone() });
@@ -131,10 +121,10 @@ impl RouterState {
         if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
             return Box::pin(conflicts::answer(self, &record, &request.op)).await;
         }
-        if request.tuning.copies as usize > record.members.len() {
+        if request.options.copies as usize > record.members.len() {
             let why = format!(
                 "the write asks for {} copies, but {name} has only {} members",
-                request.tuning.copies,
+                request.options.copies,
                 record.members.len()
             );
             return Err(Error::InvalidRequest { why });
@@ -160,11 +150,16 @@ impl RouterState {
             None => None,
         };
         // The engine gets a copy, because a switch may require another attempt.
-        let (namespace, op, tokens) = (name.clone(), request.op.clone(), Vec::from_iter(token));
-        let copy = Box::new(DataRequest { namespace, op, tokens, ..*request });
+        let copy = Box::new(DataRequest {
+            namespace: name.clone(),
+            op: request.op.clone(),
+            tokens: Vec::from_iter(token),
+            options: request.options.clone(),
+            ..*request
+        });
         let answer = match has_freshness {
             true => Box::pin(freshness::read(self, &record, copy, deadline)).await,
-            false => self.call_engine(&record, copy, constraint.window(), deadline).await,
+            false => self.call_engine(&record, copy, deadline).await,
         };
         match answer {
             // The next epoch uses the same records, so the read may have seen its writes. Only
@@ -174,7 +169,7 @@ impl RouterState {
                 Err(changing(name, "this node has already ended the epoch"))
             }
             Ok(mut answer) if view.cluster_level().level >= Level::FINAL_DELETES => {
-                sessions::note_types(&request.op, &mut answer);
+                answer.meta.used_types = sessions::uses_types(&request.op, &answer);
                 Ok(answer)
             }
             answer => answer,
@@ -192,7 +187,7 @@ impl RouterState {
     ) -> Result<(), Error> {
         let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
         let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
-        self.call_engine(record, request.into(), StampWindow::ANY, deadline).await.map(drop)
+        self.call_engine(record, request.into(), deadline).await.map(drop)
     }
 
     /// Sends a request to the local replica of the current epoch. Without the box, each future on the way would store it twice.
@@ -200,13 +195,12 @@ impl RouterState {
         &self,
         record: &NamespaceRecord,
         request: Box<DataRequest>,
-        window: StampWindow,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let name = request.namespace.clone();
         let answer = match record.mode {
             Mode::Strong => self.strong.call(record.id, record.epoch, request, deadline).await,
-            Mode::Eventual => self.eventual.call_within(record.id, record.epoch, request, window, deadline).await,
+            Mode::Eventual => self.eventual.call(record.id, record.epoch, request, deadline).await,
         };
         match answer {
             Err(Error::NotHere { .. }) => Err(changing(&name, "this node is creating its replica")),
@@ -228,9 +222,9 @@ impl RouterState {
     async fn find(
         &self,
         request: &DataRequest,
-        id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<(Arc<View>, Arc<NamespaceRecord>), Error> {
+        let id = request.options.namespace_id;
         let token = request.tokens.iter().map(|token| token.epoch).max().unwrap_or(request.epoch);
         let attempt = request.attempt.map_or(request.epoch, |attempt| attempt.epoch);
         let epoch = request.epoch.max(token).max(attempt);
@@ -331,7 +325,7 @@ impl RouterState {
         let recalled = self.strong.recall(record.id, table, attempt).map_err(|error| error.at(self.config.me))?;
         match recalled {
             Recall::Ran(result) => {
-                let meta = Meta { epoch: record.epoch, ..Meta::default() };
+                let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
                 Ok(Some(result.map(|outcome| Answer { outcome, meta })))
             }
             Recall::Never => Ok(None),
@@ -364,7 +358,6 @@ fn current_token(record: &NamespaceRecord, tokens: &[Token]) -> Result<Option<To
         return Err(Error::InvalidRequest { why: "a session token must list each node once, sorted by id".into() });
     }
     let mut current = tokens.iter().find(|token| token.epoch >= record.epoch).cloned();
-    current.iter_mut().for_each(sessions::remove_mark);
     if let Some(token) = current.as_mut().filter(|token| token.epoch == record.epoch) {
         // A session must not wait for writes that were given up.
         token.seen.retain(|(node, _)| !record.has_departed(*node));
@@ -386,7 +379,7 @@ fn check_covered(record: &NamespaceRecord, token: &Token) -> Result<(), Error> {
     let Some(end) = record.end_of(token.epoch) else {
         return not_covered(format!("epoch {} ended too long ago to compare with it", token.epoch));
     };
-    match token.seen.iter().find(|(node, hlc)| *node != sessions::TYPES && end.get(*node) < *hlc) {
+    match token.seen.iter().find(|(node, hlc)| end.get(*node) < *hlc) {
         None => Ok(()),
         Some((node, hlc)) => {
             let have = end.get(*node);

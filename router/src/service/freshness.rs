@@ -16,7 +16,7 @@ use std::{
 use duet_engine_eventual::Frontier;
 use duet_proto::{
     Age, Answer, Class, Consistency, DataRequest, Epoch, Error, Freshness, Mode, NamespaceId, NamespaceName, Op,
-    StampWindow, Token, planted_bug,
+    Token, planted_bug,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -100,7 +100,7 @@ impl Trackers {
 
 /// Returns whether a request must pass [`read`]. An eventual replica tells the age of other reads itself.
 pub(super) fn applies(mode: Mode, request: &DataRequest) -> bool {
-    (request.tuning.freshness != Freshness::Default
+    (request.options.freshness != Freshness::Default
         || mode == Mode::Strong && request.consistency == Consistency::Local)
         && !request.op.is_write()
 }
@@ -114,7 +114,7 @@ pub(super) async fn read(
 ) -> Result<Answer, Error> {
     let tracker = inner.freshness.all.lock().entry(record.id).or_default().clone();
     let replica = Replica { inner, record, tracker: &tracker };
-    match request.tuning.freshness {
+    match request.options.freshness {
         Freshness::Default => replica.read_locally(request, deadline).await,
         Freshness::Within(mut bound) => {
             inner.freshness.demand(record.id, &tracker, bound / 4);
@@ -177,13 +177,13 @@ impl Replica<'_> {
     }
     async fn read_locally(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
         let (Replica { inner, record, .. }, mut age) = (self, self.confirmed_age());
-        let is_bounded = matches!(request.tuning.freshness, Freshness::Within(_));
+        let is_bounded = matches!(request.options.freshness, Freshness::Within(_));
         if record.mode == Mode::Strong && !is_bounded && age > Age::AtMost(LONGEST) {
             // The replica has all writes that were acknowledged before its last one was proposed.
             age = age.min(self.age_of_last_write());
         }
         request.consistency = Consistency::Local;
-        let mut answer = inner.call_engine(record, request, StampWindow::ANY, deadline).await?;
+        let mut answer = inner.call_engine(record, request, deadline).await?;
         answer.meta.age = if record.mode == Mode::Strong || is_bounded { age } else { age.min(answer.meta.age) };
         Ok(answer)
     }
@@ -198,7 +198,7 @@ impl Replica<'_> {
                 request.tokens = vec![Token { epoch: record.epoch, seen: needed.iter().collect() }];
             }
             request.consistency = Consistency::Linearizable;
-            inner.call_engine(record, request, StampWindow::ANY, deadline).await
+            inner.call_engine(record, request, deadline).await
         };
         let mut answer = read.await;
         let mut state = tracker.state.lock();

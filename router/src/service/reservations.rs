@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::Add};
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Amount, Change, Consistency, DataRequest, Element, Error, KeyRange, Kind, Mutation,
-    NamespaceId, NamespaceName, Op, Outcome, Quota, QuotaLimit, StampWindow, TypedAction, parts, planted_bug,
+    NamespaceId, NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction, parts, planted_bug,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -223,7 +223,7 @@ impl RouterState {
             consistency: Consistency::Linearizable,
             ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
         };
-        Ok(match self.call_engine(record, request.into(), StampWindow::ANY, deadline).await?.outcome {
+        Ok(match self.call_engine(record, request.into(), deadline).await?.outcome {
             Outcome::Batch(mut result) => result.results.pop(),
             _ => None,
         })

@@ -6,9 +6,9 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, Build, ClusterName, Constraint, DataRequest, DiskId, Error, Level, NamespaceId,
-    NamespaceInfo, NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response,
-    RoundTrips, Site, Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
+    Admin, Answer, Boot, Build, ClusterName, DataRequest, DiskId, Error, Level, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response, RoundTrips, Site,
+    Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock, Start};
 use tokio::{
@@ -123,20 +123,7 @@ impl Router {
     /// members if this node is not one. Requests that are too large or change the catalog are
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        self.call_with(request, Constraint::None, deadline).await
-    }
-
-    /// Like [`Router::call`], under a constraint of the client.
-    ///
-    /// # Errors
-    /// Those of [`Router::call`], and those of the [`Constraint`].
-    pub async fn call_with(
-        &self,
-        request: &DataRequest,
-        constraint: Constraint,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        request.op.validate(self.inner.config.value_max)?;
+        request.validate(self.inner.config.value_max)?;
         if request.op.version() > 1 {
             self.inner.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
         }
@@ -156,7 +143,7 @@ impl Router {
         if self.inner.config.site.tie_breaker {
             tie_breaker::redirect(&self.inner, request)?;
         }
-        self.inner.dispatch(request, constraint, deadline).await
+        self.inner.dispatch(request, deadline).await
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the

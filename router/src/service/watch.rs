@@ -19,8 +19,8 @@ use bytes::Bytes;
 use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NamespaceId,
-    NamespaceName, NodeId, Op, Outcome, Place, StampWindow, Token, Watch, WatchCursor, WatchEvent, WatchPage,
-    WatchStart, limits, planted_bug, portion::PAGE_BYTES,
+    NamespaceName, NodeId, Op, Outcome, Place, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits,
+    planted_bug, portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -73,7 +73,7 @@ impl RouterState {
         let run = Run { inner: self, request, record, watch, feed: self.strong.feed(record.id) };
         let page = run.answer(token, deadline).await?;
         let leader = self.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-        let meta = Meta { epoch: record.epoch, leader, ..Meta::default() };
+        let meta = Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() };
         Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
     }
 
@@ -168,7 +168,7 @@ impl Run<'_> {
     async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
         let request =
             DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
-        self.inner.call_engine(self.record, request.into(), StampWindow::ANY, deadline).await
+        self.inner.call_engine(self.record, request.into(), deadline).await
     }
 
     fn unexpected(&self) -> Error {

@@ -318,11 +318,9 @@ impl Cluster {
 
     /// Reads a key of the namespace with this id.
     pub(crate) async fn get_of(&self, at: u32, info: &NamespaceInfo, key: &str) -> Result<Answer, Error> {
-        let read = request(info.name.as_str(), Op::Get { key: key.to_owned().into() });
-        self.nodes[&at]
-            .router
-            .call_with(&read, duet_proto::Constraint::Namespace(info.id), Instant::now() + PATIENCE)
-            .await
+        let mut read = request(info.name.as_str(), Op::Get { key: key.to_owned().into() });
+        read.options.namespace_id = Some(info.id);
+        self.nodes[&at].router.call(&read, Instant::now() + PATIENCE).await
     }
 
     /// Returns a request of a client session.
@@ -375,7 +373,7 @@ impl Cluster {
 /// Returns a request of a new client.
 pub(crate) fn request(namespace: &str, op: Op) -> DataRequest {
     DataRequest {
-        tuning: Default::default(),
+        options: Default::default(),
         namespace: name(namespace),
         epoch: Epoch::default(),
         op,

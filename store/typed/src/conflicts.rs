@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Conflict, ConflictCause, ConflictWrite, Item, Kind, Record, Stamp,
+    Conflict, ConflictCause, ConflictWrite, Item, Kind, Record, Stamp, new_conflict,
     row::{self, Count, Row, Slot},
 };
 
@@ -19,7 +19,7 @@ pub fn overwritten(
 ) -> Option<Conflict> {
     let writer = |record: &Record| (record.stamp.epoch, record.stamp.node);
     (row::is_plain(key) && writer(loser) != writer(winner) && loser.live() != winner.live())
-        .then(|| Conflict::new(key.clone(), cause, loser.into(), winner.into(), now_ms))
+        .then(|| new_conflict(key.clone(), cause, loser.into(), winner.into(), now_ms))
 }
 
 /// Returns a conflict if a record gives its key a second type. `has_seen` tells the versions that its sender knew.
@@ -55,7 +55,7 @@ pub fn second_type(
         return Ok(None);
     }
     let (earlier, later) = if one.stamp < other.stamp { (one, other) } else { (other, one) };
-    Ok(Some(Conflict::new(key, ConflictCause::TwoTypes, earlier, later, now_ms)))
+    Ok(Some(new_conflict(key, ConflictCause::TwoTypes, earlier, later, now_ms)))
 }
 
 /// Returns the part that a row gives to its element: a value, or the sum of one writer.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Conflict, ConflictCause, ConflictWrite, KeyRange, Record, Stamp, Token,
+    Conflict, ConflictCause, ConflictWrite, KeyRange, Record, Stamp, Token, new_conflict,
     row::{self, Row, Slot},
 };
 
@@ -36,7 +36,7 @@ pub fn judge_late(
         let winner = contribution(&row, &winner).map_or_else(|| ConflictWrite::from(&winner), ConflictWrite::from);
         let loser = contribution(key, late).filter(|loser| Some(&loser.value) != winner.value.as_ref());
         let conflict = loser
-            .map(|loser| Conflict::new(loser.element.key.clone(), ConflictCause::Late, loser.into(), winner, now_ms));
+            .map(|loser| new_conflict(loser.element.key.clone(), ConflictCause::Late, loser.into(), winner, now_ms));
         return Ok(LateVerdict { wins: false, conflict });
     }
     let has_seen = |stamp: Stamp| {

@@ -6,9 +6,8 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, Error, Mutation, NamespaceName, NodeStatus, Op, Outcome, Request,
-    Response, Stamp,
-    frame::{self, RequestFrame, ResponseFrame},
+    Answer, Consistency, DataRequest, Epoch, Error, Mutation, NamespaceName, NodeStatus, Op, Outcome, Query, Request,
+    Response, Stamp, wire,
 };
 use duet_transport::{Connection, Connector, Tls, Udp};
 use tokio::{sync::mpsc, time::timeout};
@@ -58,7 +57,7 @@ impl Direct {
     pub fn send(&mut self, request: Request, patience: Duration) -> Result<u64> {
         self.last += 1;
         let timeout_ms = u32::try_from(patience.as_millis())?;
-        self.connection.send(frame::encode(&RequestFrame { id: self.last, timeout_ms, request }))?;
+        self.connection.send(wire::encode_request(self.connection.version(), self.last, timeout_ms, &request)?)?;
         Ok(self.last)
     }
 
@@ -70,9 +69,9 @@ impl Direct {
         loop {
             match timeout(PATIENCE, self.answers.recv()).await {
                 Ok(Some(body)) => {
-                    let frame: ResponseFrame = frame::decode(&body)?;
-                    if frame.id == id {
-                        return Ok(frame.response);
+                    let (answered, response) = wire::decode_response(self.connection.version(), &body)?;
+                    if answered == id {
+                        return Ok(response);
                     }
                 }
                 Ok(None) => bail!("the connection ended: {}", self.connection.closed().await),
@@ -88,7 +87,7 @@ impl Direct {
     pub async fn data(&mut self, namespace: &str, op: Op, consistency: Consistency) -> Result<Answered> {
         let namespace = NamespaceName::new(namespace)?;
         let request = DataRequest {
-            tuning: Default::default(),
+            options: Default::default(),
             namespace,
             epoch: Epoch::default(),
             op,
@@ -132,7 +131,7 @@ impl Direct {
             let op = Op::Write { mutation: Mutation::put(key, value) };
             let consistency = Consistency::Local;
             let request = DataRequest {
-                tuning: Default::default(),
+                options: Default::default(),
                 namespace: namespace.clone(),
                 epoch: Epoch::default(),
                 op,
@@ -151,7 +150,7 @@ impl Direct {
 
     async fn poured(&mut self) -> Result<()> {
         match timeout(PATIENCE, self.answers.recv()).await {
-            Ok(Some(body)) => match frame::decode::<ResponseFrame>(&body)?.response {
+            Ok(Some(body)) => match wire::decode_response(self.connection.version(), &body)?.1 {
                 Response::Data(Answer { outcome: Outcome::Written(_), .. }) => Ok(()),
                 other => bail!("not written: {other:?}"),
             },
@@ -183,7 +182,7 @@ impl Direct {
     /// # Errors
     /// If it does not answer.
     pub async fn status(&mut self) -> Result<NodeStatus> {
-        match self.ask(Request::Status, PATIENCE / 4).await? {
+        match self.ask(Query::Status.into(), PATIENCE / 4).await? {
             Response::Status(status) => Ok(*status),
             other => bail!("not a status: {other:?}"),
         }

@@ -77,7 +77,7 @@ async fn a_paused_leader() -> Result<()> {
             // any other message.
             let op = Op::Get { key: marked.into() };
             let read = DataRequest {
-                tuning: Default::default(),
+                options: Default::default(),
                 namespace: NamespaceName::new(NAMESPACE)?,
                 epoch: Epoch::default(),
                 op,

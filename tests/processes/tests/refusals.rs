@@ -12,7 +12,7 @@ use duet_client::NewNamespace;
 use duet_processes::{Cluster, Direct, Layout, Ledger, PATIENCE, binary, leader};
 use duet_proto::{
     Admin, ClusterName, Consistency, DataRequest, Epoch, Error, KeyRange, Level, Mutation, NamespaceName, NodeId, Op,
-    Request, Resource, Response, Role, ScanLimit, frame, frame::RequestFrame, limits,
+    Request, Resource, Response, Role, ScanLimit, frame, limits, wire,
 };
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
 use rand::{Rng, RngCore, SeedableRng};
@@ -110,7 +110,7 @@ async fn names_and_roles() -> Result<()> {
             Admin::AddNode { address: "127.0.0.1:1".into() },
             Admin::RemoveNode { node: NodeId(1) },
         ] {
-            let answer = app.ask(Request::Admin(verb.clone()), PATIENCE / 4).await?;
+            let answer = app.ask(verb.clone().into(), PATIENCE / 4).await?;
             let expected = Error::Unauthorized { needed: Role::Admin, has: Role::Client };
             ensure!(answer == Response::Error(expected), "{verb:?}: {answer:?}");
         }
@@ -229,7 +229,7 @@ async fn malformed_frames() -> Result<()> {
         let op = Op::Write { mutation: Mutation::put("k", "value") };
         let consistency = Consistency::Linearizable;
         let request = Request::Data(DataRequest {
-            tuning: Default::default(),
+            options: Default::default(),
             namespace: name,
             epoch: Epoch::default(),
             op,
@@ -237,7 +237,7 @@ async fn malformed_frames() -> Result<()> {
             tokens: Vec::new(),
             consistency,
         });
-        let good = frame::encode(&RequestFrame { id: 7, timeout_ms: 1000, request }).to_vec();
+        let good = wire::encode_request(frame::VERSION, 7, 1000, &request)?.to_vec();
         let mut direct = cluster.direct(1).await?;
         for round in 0..500 {
             let mut bytes = good.clone();

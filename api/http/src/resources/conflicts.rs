@@ -9,7 +9,8 @@ use axum::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use duet_client::{ConflictCause, ConflictId, ConflictWrite, Element, KeyRange};
-use duet_proto::{ConflictScan, Op, Outcome, Request, Response};
+use duet_proto::{ConflictScan, Op, Outcome, Query, Response};
+use duet_routing::Routed;
 use futures::future::join_all;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -124,14 +125,16 @@ async fn is_unchanged(call: &Call, known: Vec<ConflictId>) -> Result<bool, Probl
         None => client.topology().await?,
     };
     let Some(info) = topology.namespaces.iter().find(|info| info.name == *namespace.name()) else { return Ok(false) };
-    let asked =
-        join_all(info.members.iter().map(|node| timeout(COUNTING, client.ask(*node, Request::ConflictCounts))));
+    let asked = join_all(
+        info.members.iter().map(|node| timeout(COUNTING, client.routing().ask(*node, Query::ConflictCounts.into()))),
+    );
     let (counts, expected) = (asked.await, (info.name.clone(), known.len() as u64));
     if !counts.iter().all(|answer| matches!(answer, Ok(Ok(Response::ConflictCounts(all))) if all.contains(&expected)))
     {
         return Ok(false);
     }
-    let others = namespace.session(false).run(Op::Conflicts(Box::new(ConflictScan { range, known }))).await?;
+    let others =
+        namespace.session(false).routing().run(Op::Conflicts(Box::new(ConflictScan { range, known }))).await?;
     Ok(matches!(others.outcome, Outcome::Conflicts { conflicts, .. } if conflicts.is_empty()))
 }
 

@@ -9,6 +9,7 @@ use axum::http::{
 use bytes::Bytes;
 use duet_client::{ActionResult, Change, Error, Expect, Expiry, KeyRange, Mode, Stamp};
 use duet_proto::{Action, Compare, Lifetime, Mutation, Op, Outcome};
+use duet_routing::Routed;
 
 use crate::{
     answer::{Answer, done, etag, first, versioned, written},
@@ -80,7 +81,7 @@ async fn keeping_lifetime(call: &Call, key: Bytes, value: Bytes) -> Result<Vec<A
     let read =
         call.batch(vec![Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true }]).await?;
     let put = |lifetime| Action::Put { key: key.clone(), value: value.clone(), lifetime };
-    if namespace.position().is_some_and(|position| position.mode == Mode::Strong) {
+    if namespace.routing().position().is_some_and(|position| position.mode == Mode::Strong) {
         let update = Action::Update { key: key.clone(), value: Some(value.clone()), lifetime: None };
         return Ok(branch(key.clone(), Expect::Present, vec![update], put(Lifetime::Unlimited)));
     }

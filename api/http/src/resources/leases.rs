@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use duet_client::{Error, LeaseId};
 use duet_proto::{LeaseChange, Op, Outcome};
+use duet_routing::Routed;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -31,8 +32,8 @@ pub(crate) struct Holder {
 
 pub(crate) async fn grant(call: &Call) -> Answer {
     let Ttl(Some(ttl_ms)) = call.required("ttl")? else { return Err(Problem::invalid("a lease needs a time")) };
-    let id = call.namespace()?.new_lease_id();
-    call.namespace()?.change_lease(id, LeaseChange::Grant { ttl_ms }).await?;
+    let id = call.namespace()?.routing().new_lease_id();
+    call.namespace()?.routing().change_lease(id, LeaseChange::Grant { ttl_ms }).await?;
     document(Lease { id: id.to_string(), ttl_ms, keys: Vec::new() })
 }
 
@@ -46,12 +47,12 @@ pub(crate) async fn show(call: &Call) -> Answer {
 }
 
 pub(crate) async fn renew(call: &Call) -> Answer {
-    call.namespace()?.change_lease(id(call)?, LeaseChange::Renew).await?;
+    call.namespace()?.routing().change_lease(id(call)?, LeaseChange::Renew).await?;
     done()
 }
 
 pub(crate) async fn revoke(call: &Call) -> Answer {
-    call.namespace()?.change_lease(id(call)?, LeaseChange::Revoke).await?;
+    call.namespace()?.routing().change_lease(id(call)?, LeaseChange::Revoke).await?;
     done()
 }
 

@@ -8,6 +8,7 @@ use axum::{
     response::IntoResponse,
 };
 use duet_client::{Changes, Error, Event, Mode, Namespace, WatchCursor};
+use duet_routing::Routed;
 use tokio::time::timeout;
 
 use crate::{
@@ -82,7 +83,7 @@ impl Events {
         let data = row.and_then(|row| serde_json::to_string(&row).ok());
         let mut text = format!("event: {name}\ndata: {}\n", data.as_deref().unwrap_or("{}"));
         if let Some(cursor) = cursor {
-            if self.namespace.position().is_some_and(|position| position.mode == Mode::Eventual) {
+            if self.namespace.routing().position().is_some_and(|position| position.mode == Mode::Eventual) {
                 text += &format!("session: {}\n", self.namespace.session_token());
             }
             text += &format!("id: {}\n", self.sent.insert(cursor));

@@ -27,6 +27,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_client::Client;
 use duet_proto::{Action, LeaseChange, Level, Mutation, NamespaceName, Op, limits};
+use duet_routing::Routed;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::{
@@ -167,7 +168,7 @@ pub(crate) async fn import_file(client: &Client, verb: &Import, trust: Trust) ->
     let done = writer.run(read_ahead(plan, &progress)).await?;
     // Leases without keys continue, too.
     for (id, ttl_ms) in snapshot.iter().filter(|_| target.has_leases).flat_map(|snapshot| snapshot.leases.clone()) {
-        target.namespace.run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+        target.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
     }
     Ok(done)
 }

@@ -6,9 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_client::{Batch, ClientError, Namespace};
-use duet_proto::{Action, Element, Kind, LeaseChange, LeaseId, Lifetime, Op, TypedAction, limits, number};
-use duet_proto::{Error, QuotaLimit};
+use duet_client::{ClientError, Namespace};
+use duet_proto::{
+    Action, Element, Error, Kind, LeaseChange, LeaseId, Lifetime, Op, QuotaLimit, TypedAction, limits, number,
+};
+use duet_routing::Routed;
 use futures::{StreamExt, stream::FuturesUnordered};
 use indicatif::ProgressBar;
 use tokio::{
@@ -104,7 +106,8 @@ impl Target {
             (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
             (Name::Element(element), left) => {
                 let key = element.key.clone();
-                let batch = self.elements.actions(element, value).into_iter().fold(namespace.batch(), Batch::typed);
+                let mut batch = namespace.batch();
+                batch.extend(self.elements.actions(element, value));
                 // A restore also removes a lifetime that was set after the backup.
                 let batch = if left.is_some() || self.is_restore { batch.expire(key, left) } else { batch };
                 batch.run().await?.stamp
@@ -117,10 +120,14 @@ impl Target {
     async fn write_leased(&self, key: Bytes, value: Bytes, id: LeaseId, ttl_ms: u64) -> Result<(), ClientError> {
         let mut lifetime = Lifetime::Renewable { lease: id, ttl_ms: ttl_ms.min(limits::LIFETIME_MS) };
         if self.has_leases {
-            self.namespace.run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+            self.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
             lifetime = Lifetime::Lease(id);
         }
-        self.namespace.run(Op::Batch { actions: vec![Action::Put { key, value, lifetime }] }).await.map(drop)
+        self.namespace
+            .routing()
+            .run(Op::Batch { actions: vec![Action::Put { key, value, lifetime }] })
+            .await
+            .map(drop)
     }
 }
 

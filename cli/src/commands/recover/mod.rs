@@ -13,10 +13,11 @@ use std::{
 
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Class, Error, NodeId, Request, Response,
+    Admin, Class, Error, NodeId, Query, Response,
     recovery::{Copies, Generation, RecoveryRequest},
 };
 use duet_report::{past::nodes, text::some_of};
+use duet_routing::Routed;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -92,7 +93,8 @@ async fn check(client: &Client, lost: &BTreeSet<NodeId>) -> Result<Survey, Failu
             answer => break answer?,
         }
     };
-    for (node, answer) in lost.iter().zip(join_all(lost.iter().map(|node| client.ask(*node, Request::Upgrade))).await)
+    for (node, answer) in
+        lost.iter().zip(join_all(lost.iter().map(|node| client.routing().ask(*node, Query::Upgrade.into()))).await)
     {
         if answer.is_ok() {
             return refuse(format!("node {node} still answers, so it is not lost; nothing was done"));
@@ -152,7 +154,12 @@ async fn survey(client: &Client, nodes: &BTreeSet<NodeId>) -> Result<Survey, Fai
 }
 
 async fn ask(client: &Client, node: NodeId, request: RecoveryRequest) -> Result<Response, ClientError> {
-    client.admin().step(Some(node), Admin::Recovery(request.into())).await
+    client
+        .admin()
+        .routing()
+        .run_repeatable(Some(node), Admin::Recovery(request.into()))
+        .await
+        .map(|answer| answer.response)
 }
 
 /// A recovery that the operator has confirmed.

@@ -15,6 +15,7 @@ use duet_proto::{
     snapshot::{Contents, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::past::nodes;
+use duet_routing::Routed;
 use duet_snapshot::Frame;
 use serde::Serialize;
 
@@ -173,7 +174,7 @@ pub(super) async fn ask(
     node: Option<NodeId>,
     request: SnapshotRequest,
 ) -> Result<SnapshotAnswer, ClientError> {
-    match admin.step(node, duet_proto::Admin::Snapshot(request.into())).await? {
+    match admin.routing().run_repeatable(node, duet_proto::Admin::Snapshot(request.into())).await?.response {
         Response::Snapshot(answer) => Ok(*answer),
         _ => Err(unexpected()),
     }

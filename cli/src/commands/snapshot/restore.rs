@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
-    DataRequest, Error, IdentifiedRequest, NamespaceId, NamespaceName, NodeId, Op, Request, RightsTable,
+    DataRequest, Error, NamespaceId, NamespaceName, NodeId, Op, Request, RightsTable,
     snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::text::some_of;
+use duet_routing::Routed;
 use duet_snapshot::Frame;
 use futures::future::join_all;
 use tokio::task::JoinSet;
@@ -210,14 +211,13 @@ impl Restorer<'_> {
 
     /// Lets each node read the catalog up to the last namespace, so that none serves a replaced one after this command.
     async fn announce(&self, last: &Publication) {
-        let request = Request::Identified(IdentifiedRequest {
-            id: last.id,
-            data: DataRequest::new(last.name.clone(), Op::Batch { actions: Vec::new() }),
-        });
+        let mut read = DataRequest::new(last.name.clone(), Op::Batch { actions: Vec::new() });
+        read.options.namespace_id = Some(last.id);
+        let request = Request::Data(read);
         let nodes = BTreeSet::from_iter(
             self.client.topology().await.iter().flat_map(|topology| &topology.nodes).map(|node| node.id),
         );
-        join_all(nodes.into_iter().map(|node| self.client.ask(node, request.clone()))).await;
+        join_all(nodes.into_iter().map(|node| self.client.routing().ask(node, request.clone()))).await;
     }
 
     /// Says which saved users are back, and which are not.

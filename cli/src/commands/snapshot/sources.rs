@@ -11,6 +11,7 @@ use duet_proto::{
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::past::nodes;
+use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{Source, ask, unexpected};
@@ -39,7 +40,7 @@ pub(in crate::commands) async fn current_among(client: &Client, nodes: &[NodeId]
 }
 
 async fn confirm(client: &Client, node: NodeId) -> Result<NodeId, ClientError> {
-    client.admin().step(Some(node), Admin::ListNamespaces).await.map(|_| node)
+    client.admin().routing().run_repeatable(Some(node), Admin::ListNamespaces).await.map(|_| node)
 }
 
 /// Returns one of several errors. The answer of a node says more than the silence of another one.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{ConflictId, limits};
+use duet_proto::{ConflictId, limits, truncate_conflict};
 use duet_store::conflicts::Listed;
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +56,7 @@ impl List {
             let (id, version, key, bytes, entry) = match entry {
                 Listed::Dismissed(id, found_ms) => (id, Version { is_open: false, found_ms }, Bytes::new(), 0, entry),
                 Listed::Open(conflict) => {
-                    let it = conflict.truncated(room / 4);
+                    let it = truncate_conflict(*conflict, room / 4);
                     (
                         it.id,
                         Version { is_open: true, found_ms: it.found_ms },
@@ -100,7 +100,13 @@ mod tests {
     fn conflict(number: u64, size: usize) -> Conflict {
         let (lost, won) =
             (Record::value(Stamp::default(), vec![7; size].into()), Record::tombstone(Stamp::default()));
-        Conflict::new(number.to_string().into(), ConflictCause::Concurrent, (&lost).into(), (&won).into(), number)
+        duet_proto::new_conflict(
+            number.to_string().into(),
+            ConflictCause::Concurrent,
+            (&lost).into(),
+            (&won).into(),
+            number,
+        )
     }
 
     fn open(numbers: std::ops::Range<u64>, size: usize) -> Vec<Listed> {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use duet_client::{Client, Namespace, NewNamespace};
 use duet_processes::{Cluster, Layout, PATIENCE, leader};
-use duet_proto::{Error, Request, Response, Role};
+use duet_proto::{Error, Query, Response, Role};
 
 use super::stop_cleanly;
 
@@ -122,6 +122,6 @@ async fn what_a_client_may_not_do() -> Result<()> {
     let mut direct = cluster.direct(1).await?;
     direct.connection().send(Bytes::from_static(&[77, 0xff, 0xff, 0xff]))?;
     assert!(matches!(direct.answer(77).await?, Response::Error(Error::Malformed { .. })));
-    assert!(matches!(direct.ask(Request::Topology, PATIENCE).await?, Response::Topology(_)));
+    assert!(matches!(direct.ask(Query::Topology.into(), PATIENCE).await?, Response::Topology(_)));
     stop_cleanly(&mut cluster, 1)
 }

@@ -2,6 +2,7 @@
 
 use duet_client::{ClientError, Error, KeyRange};
 use duet_proto::{Op, Outcome, Watch, WatchStart};
+use duet_routing::Routed;
 use etcd_client::{
     Compare, CompareOp, ConnectOptions, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp, WatchOptions,
 };
@@ -109,13 +110,13 @@ fn teams_use_their_own_namespaces_through_duets_protocol() -> Result<()> {
                 hold_ms: 0,
             }))
         };
-        let Outcome::Watched(page) = guest.run(watch(WatchStart::Now)).await?.outcome else {
+        let Outcome::Watched(page) = guest.routing().run(watch(WatchStart::Now)).await?.outcome else {
             anyhow::bail!("no page")
         };
         site.succeed("app-b", "put team-b.shop /aa changed")?;
         for scanned in ["!", "/a/2", "z"] {
             let cursor = duet_proto::WatchCursor { scanned: Some(scanned.into()), ..page.next.clone() };
-            let answer = format!("{:?}", guest.run(watch(WatchStart::After(cursor))).await?);
+            let answer = format!("{:?}", guest.routing().run(watch(WatchStart::After(cursor))).await?);
             ensure!(!answer.contains("/aa"), "a cursor has widened the range: {answer}");
         }
         let mut open = guest.watch(KeyRange::prefix("/a/")).start().await?;

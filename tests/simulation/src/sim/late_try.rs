@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use duet_client::NewNamespace;
 use duet_proto::{
-    Consistency, DataRequest, Epoch, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId, StampWindow,
-    TimedWrite, Try,
+    Consistency, DataRequest, Epoch, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId, StampWindow, Try,
 };
+use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -50,7 +50,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 epoch: Epoch::FIRST,
             };
             let late = DataRequest {
-                tuning: Default::default(),
+                options: Default::default(),
                 namespace: carts.name().clone(),
                 epoch: Epoch::FIRST,
                 op: Op::Write { mutation: Mutation::put("k", "late") },
@@ -59,7 +59,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 consistency: Consistency::Linearizable,
             };
             // The client that had sent it has gone, so its refusal does not matter.
-            let _ = client.ask(NodeId(node), Request::Data(late)).await;
+            let _ = client.routing().ask(NodeId(node), Request::Data(late)).await;
         }
         let found = carts.get("k").await.map_err(text)?.map(|found| found.value);
         if found.as_deref() != Some(b"new") {
@@ -83,8 +83,8 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let carts = carts.timeout(RECOVERY);
         let latest = carts.put("k", "new").await.map_err(text)?;
         for node in 1..=plan.nodes {
-            let data = DataRequest {
-                tuning: Default::default(),
+            let mut data = DataRequest {
+                options: Default::default(),
                 namespace: carts.name().clone(),
                 epoch: Epoch::FIRST,
                 op: Op::Write { mutation: Mutation::put("k", "abandoned") },
@@ -92,9 +92,9 @@ pub fn run_abandoned(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 tokens: Vec::new(),
                 consistency: Consistency::Linearizable,
             };
-            let window = StampWindow { before: latest.hlc, ..StampWindow::ANY };
+            data.options.stamp_window = StampWindow { before: latest.hlc, ..StampWindow::ANY };
             // The client that had sent it has gone, so its refusal does not matter.
-            let _ = client.ask(NodeId(node), Request::TimedWrite(TimedWrite { data, window })).await;
+            let _ = client.routing().ask(NodeId(node), Request::Data(data)).await;
         }
         for node in 1..=plan.nodes {
             let found = carts.on(NodeId(node)).get("k").await.map_err(text)?.map(|found| found.value);

@@ -70,9 +70,9 @@ pub fn run_late_merge(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         here.put("early", "here").await.map_err(text)?;
         sleep(Duration::from_secs(1)).await;
         let late = (0..600).fold(away.batch(), |batch, number| batch.put(format!("late/{number}"), "away"));
-        late.add("sold", 100)
-            .typed(order.clone())
-            .put("early", "away")
+        let mut late = late.add("sold", 100);
+        late.extend([order.clone()]);
+        late.put("early", "away")
             .put("later", "away")
             .put("two", "away")
             .delete("deleted")
@@ -80,14 +80,9 @@ pub fn run_late_merge(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             .await
             .map_err(text)?;
         shop.switch(Mode::Strong, &[NodeId(3)]).await?;
-        here.batch()
-            .add("sold", 1)
-            .typed(order)
-            .put("later", "here")
-            .add_member("two", "here")
-            .run()
-            .await
-            .map_err(text)?;
+        let mut batch = here.batch().add("sold", 1);
+        batch.extend([order]);
+        batch.put("later", "here").add_member("two", "here").run().await.map_err(text)?;
         if seed.is_multiple_of(2) {
             shop.switch(Mode::Eventual, &[]).await?;
         }

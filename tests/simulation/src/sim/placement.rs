@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::{Admin, Balance, Client, NewNamespace, NodeShare};
 use duet_proto::{Mode, NodeId, Phase, Role};
+use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
 use super::{Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until, world::address};
@@ -89,8 +90,10 @@ pub fn run_removals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let learners = Vec::from_iter((1..=7).filter(|node| !voting.contains(node)));
         run.world.crash(learners[0]);
         run.world.boot(learners[0]).await?;
-        until(async || run.client.ask(NodeId(learners[0]), duet_proto::Request::Topology).await.map_err(text))
-            .await?;
+        until(async || {
+            run.client.routing().ask(NodeId(learners[0]), duet_proto::Query::Topology.into()).await.map_err(text)
+        })
+        .await?;
         run.create("kept", NewNamespace { members: vec![NodeId(learners[0])], ..NewNamespace::strong() }).await?;
         for (at, node) in voting.into_iter().chain([learners[1]]).enumerate() {
             if at == 4 {

@@ -8,9 +8,9 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_node::Node;
 use duet_proto::{
-    Action, ActionResult, Answer, Class, Constraint, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime,
-    Mode, Mutation, NamespaceName, NodeId, Op, Operation, Outcome, Query, Requester, Response, Role, TypedAction,
-    Watch, WatchStart, Who,
+    Action, ActionResult, Answer, Class, DataRequest, Element, Error, KeyRange, Kind, Level, Lifetime, Mode,
+    Mutation, NamespaceName, NodeId, Op, Outcome, Query, Request, Requester, Response, Role, TypedAction, Watch,
+    WatchStart, Who,
 };
 use tokio::time::{Instant, sleep};
 
@@ -92,7 +92,7 @@ async fn verdicts(node: &Node, route: Route) -> Result<(), String> {
     if !matches!(outside, Err(Error::Denied(_))) {
         return Err(format!("a call without a right is not refused: a put has {outside:?}"));
     }
-    let topology = Call { operation: Operation::Query(Query::Topology), route, timeout: RECOVERY };
+    let topology = Call { request: Request::Query(Query::Topology), route, timeout: RECOVERY };
     match node.service().call(Origin::Client(&stranger, Charge::Request), &topology).await {
         Ok(Response::Topology(seen)) if seen.namespaces.iter().all(|info| info.name != name()) => {}
         other => return Err(format!("a stranger sees the namespace: {other:?}")),
@@ -191,8 +191,8 @@ fn user(node: &Node, name: &str) -> Arc<ClientContext> {
 }
 
 async fn call(node: &Node, origin: Origin<'_>, route: Route, op: Op) -> Result<Outcome, Error> {
-    let operation = Operation::Data(DataRequest::new(name(), op), Constraint::None);
-    match node.service().call(origin, &Call { operation, route, timeout: RECOVERY }).await? {
+    let request = Request::Data(DataRequest::new(name(), op));
+    match node.service().call(origin, &Call { request, route, timeout: RECOVERY }).await? {
         Response::Data(Answer { outcome, .. }) => Ok(outcome),
         other => Err(Error::InvalidRequest { why: format!("the answer is {other:?}") }),
     }

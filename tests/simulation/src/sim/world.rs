@@ -272,7 +272,7 @@ impl World {
         let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         let users = Arc::new(Users::new(Access::default()));
-        self.http.lock().insert(id, Api::new(&node, users, machine.tls.clone(), ApiUsers::default(), Some(!seed)));
+        self.http.lock().insert(id, Api::new(&node, users, ApiUsers::default(), Some(!seed)));
         machine.node = Some(node);
         Ok(())
     }

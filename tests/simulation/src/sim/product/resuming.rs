@@ -15,6 +15,7 @@ use duet_client::{ActionResult, ClientError, KeyRange, Namespace};
 use duet_proto::{
     KeyChange, Op, Outcome, Place, Watch, WatchCursor as Cursor, WatchEvent, WatchPage, WatchStart, limits,
 };
+use duet_routing::Routed;
 use futures::TryStreamExt;
 use rand::Rng;
 use tokio::time::sleep;
@@ -121,7 +122,7 @@ async fn continue_after(namespace: &Namespace, revision: u64, entries: &mut Entr
 async fn ask(namespace: &Namespace, start: WatchStart) -> Result<WatchPage, ClientError> {
     let watch =
         Watch { range: KeyRange::prefix(PREFIX), start, previous: false, bytes: limits::SCAN_BYTES, hold_ms: 0 };
-    match namespace.run(Op::Watch(Box::new(watch))).await?.outcome {
+    match namespace.routing().run(Op::Watch(Box::new(watch))).await?.outcome {
         Outcome::Watched(page) => Ok(*page),
         other => Err(ClientError::Unexpected { from: "a member".into(), what: format!("{other:?}") }),
     }

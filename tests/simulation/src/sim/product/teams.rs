@@ -17,6 +17,7 @@ use duet_client::{
     audit::{AuditEvent, Chain},
 };
 use duet_proto::{NodeId, Role};
+use duet_routing::Routed;
 use futures::{TryStreamExt, future::join_all};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -60,7 +61,7 @@ impl Teams {
             retry(async || admin.set_closed(None, true).await).await?;
             // A node that is cut off decides by its last view.
             until(async || {
-                let knows = async |node| operator.ask(NodeId(node), duet_proto::Request::Whoami).await;
+                let knows = async |node| operator.routing().ask(NodeId(node), duet_proto::Query::Whoami.into()).await;
                 let all = join_all((1..=plan.base.nodes).map(knows)).await;
                 let is_closed = all.iter().all(|me| matches!(me, Ok(duet_proto::Response::Whoami(me)) if me.closed));
                 is_closed.then_some(()).ok_or("the cluster is not closed".into())

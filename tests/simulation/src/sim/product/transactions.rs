@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{Change, Class, ClientError, Entry, Expect, KeyRange, Namespace, ScanLimit};
 use duet_proto::{Error, Mode, Op, Outcome, Stamp};
+use duet_routing::Routed;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
@@ -148,7 +149,7 @@ impl Worker {
 
     /// Runs a read. The answer of an eventual epoch may be old, and counts as a refusal.
     async fn read_strong(&self, op: Op) -> Result<Outcome, ClientError> {
-        let answer = self.namespace.run(op).await?;
+        let answer = self.namespace.routing().run(op).await?;
         answer.meta.token.is_none().then_some(answer.outcome).ok_or_else(unusable)
     }
 

@@ -15,6 +15,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{Changes, ClientError, Element, Error, Event, Item, KeyRange, Namespace};
 use duet_proto::Outcome;
+use duet_routing::Routed;
 use duet_typed::ledger::{Checked, Ledger};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
@@ -133,7 +134,7 @@ async fn work(
 ) -> Result<(), String> {
     while !stop.load(Ordering::Relaxed) {
         let (request, op) = ledger.lock().draw(&mut rng);
-        let answer = match namespace.run(op).await.map(|answer| answer.outcome) {
+        let answer = match namespace.routing().run(op).await.map(|answer| answer.outcome) {
             Ok(Outcome::Batch(result)) => Ok(result),
             Ok(other) => return Err(format!("{other:?} to a batch")),
             Err(ClientError::Cluster(error @ (Error::WrongType { .. } | Error::InvalidRequest { .. }))) => {

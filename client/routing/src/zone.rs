@@ -6,7 +6,7 @@ use duet_proto::{NodeFacts, NodeId, Zone};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{client::Shared, state::NamespaceState};
+use crate::{Cluster, state::NamespaceState};
 
 /// After a member nearby has not answered a request, the namespace stays with another member for this long.
 const AVOID: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ impl OwnZone {
     /// Returns a connected member in this zone. If there is none, connects to them for later requests.
     pub(crate) fn member(
         &self,
-        shared: &Shared,
+        cluster: &Cluster,
         state: &mut NamespaceState,
         is_retry: bool,
         now: Instant,
@@ -46,11 +46,11 @@ impl OwnZone {
             return None;
         }
         let mut near = Vec::from_iter(state.members.iter().copied().filter(|member| nodes.contains(member)));
-        let first = shared.rotation.checked_rem(near.len())?;
+        let first = cluster.rotation.checked_rem(near.len())?;
         near.rotate_left(first);
-        let ready = near.iter().copied().find(|member| shared.pool.ready(*member).is_some());
+        let ready = near.iter().copied().find(|member| cluster.pool.ready(*member).is_some());
         if ready.is_none() {
-            near.into_iter().for_each(|member| shared.pool.connect_in_advance(member));
+            near.into_iter().for_each(|member| cluster.pool.connect_in_advance(member));
         }
         ready
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Consistency, Freshness, NodeId, limits};
+use duet_proto::{Consistency, DataRequest, Freshness, NodeId, limits};
 
 use crate::ClientError;
 
@@ -18,9 +18,7 @@ use crate::ClientError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The time for one request, including all retries. Default 5 s, at least 1 ms.
-    /// [`Namespace::timeout`] sets another one for some requests.
-    ///
-    /// [`Namespace::timeout`]: crate::Namespace::timeout
+    /// `Namespace::timeout` sets another one for some requests.
     pub timeout: Duration,
     /// The time after which the next endpoint is tried as well. Default 250 ms.
     pub dial_patience: Duration,
@@ -28,7 +26,7 @@ pub struct Options {
     pub patience: Duration,
     /// The time for asking the other members after one has answered `NoQuorum`. Default 250 ms.
     pub no_quorum_grace: Duration,
-    /// The time for which [`Client::status`](crate::Client::status) waits for a node. Default 1 s.
+    /// The time for which `Client::status` waits for a node. Default 1 s.
     pub status_patience: Duration,
     /// The first pause between two rounds of retries. Each further pause is twice as long, and half
     /// of it is random. Default 10 ms.
@@ -45,7 +43,7 @@ pub struct Options {
     /// The largest value that this client sends, in bytes. The cluster may have a lower limit.
     /// Default and maximum: [`limits::VALUE_MAX`].
     pub value_bytes: usize,
-    /// The options of each request, unless a [`Namespace`](crate::Namespace) has others.
+    /// The options of each request, unless a `Namespace` has others.
     pub call: CallOptions,
 }
 
@@ -90,7 +88,7 @@ impl Options {
     }
 }
 
-/// The options of single requests. Each [`Namespace`](crate::Namespace) has its own. Later versions
+/// The options of single requests. Each `Namespace` has its own. Later versions
 /// may add fields, so end a list of fields with `..CallOptions::default()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallOptions {
@@ -123,6 +121,19 @@ pub struct CallOptions {
     /// The members that must sync an eventual write before its answer, if the namespace asks for fewer. A strong write
     /// always waits for a majority. Needs feature level 4. Default: 0.
     pub copies: u32,
+}
+
+impl CallOptions {
+    /// Puts the options that a node must know into a request.
+    pub(crate) fn apply_to(&self, request: &mut DataRequest) {
+        request.consistency = self.consistency;
+        let options = &mut request.options;
+        if request.op.is_write() {
+            options.copies = options.copies.max(self.copies);
+        } else if request.op.watch().is_none() && self.freshness != Freshness::Default {
+            options.freshness = self.freshness;
+        }
+    }
 }
 
 impl Default for CallOptions {

@@ -3,12 +3,13 @@
 
 use std::{
     collections::BTreeMap,
+    future::poll_fn,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use duet_proto::{NodeId, NodeInfo};
-use duet_transport::{ConnectError, Connection, Connector, Refusal, Tls, TlsError};
+use duet_proto::{Error, NodeId, NodeInfo, Request, Response};
+use duet_transport::{ConnectError, Connection, Connector, Refusal};
 use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
@@ -18,8 +19,8 @@ use tokio::{
 
 use crate::{
     connection::NodeConnection,
+    local::LocalNode,
     retry::{Candidate, Health, Target},
-    within::LocalNode,
 };
 
 /// How long a node stays suspect after it could not be reached, or after its connection broke.
@@ -49,7 +50,8 @@ pub(crate) enum PoolConnection {
 /// The connections of a client. Its lock is never held across an `await`.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    pub(crate) connector: Connector,
+    /// `None` if all requests pass the local node.
+    pub(crate) connector: Option<Connector>,
     local: Option<(NodeId, Arc<dyn LocalNode>)>,
     targets: Mutex<Targets>,
 }
@@ -105,7 +107,7 @@ impl TargetState {
 
 impl Pool {
     pub(crate) fn new(
-        connector: Connector,
+        connector: Option<Connector>,
         endpoints: &[String],
         local: Option<(NodeId, Arc<dyn LocalNode>)>,
     ) -> Pool {
@@ -196,6 +198,7 @@ impl Pool {
                 state.connection = ConnectionState::Ready(connection.clone());
                 return Some(PoolConnection::Ready(connection));
             }
+            self.connector.as_ref()?;
             let (waiter, result) = oneshot::channel();
             let is_running = state.connect_task.as_ref().is_some_and(|task| !task.is_finished());
             if let ConnectionState::Connecting(waiters) = &mut state.connection
@@ -214,8 +217,9 @@ impl Pool {
 
     /// Opens a connection. This runs in a task of its own, as other requests may wait for it, too.
     async fn connect(self: Arc<Self>, target: Target, address: Arc<str>) {
+        let Some(connector) = &self.connector else { return };
         let expected = if let Target::Node(node) = target { Some(node) } else { None };
-        let result = match self.connector.connect(&address, expected).await {
+        let result = match connector.connect(&address, expected).await {
             Ok(connection) => match connection.server().node_id() {
                 Some(node) => {
                     let goodbye = connection.goodbye();
@@ -234,7 +238,7 @@ impl Pool {
                 // If another node of the cluster has this address now, the next attempt finds it
                 // there.
                 let moved = if let ConnectError::WrongServer { found, .. } = &error
-                    && found.cluster == *self.connector.cluster()
+                    && found.cluster == *connector.cluster()
                     && let Some(node) = found.node_id()
                 {
                     self.learn_address(node, &address)
@@ -254,9 +258,36 @@ impl Pool {
         }
     }
 
-    /// Uses other certificates for new connections.
-    pub(crate) fn renew(&self, tls: Tls) -> Result<(), TlsError> {
-        self.connector.renew(tls)
+    /// Returns whether the pool has the address of a node.
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        self.with(|targets| targets.contains_key(&Target::Node(node)))
+    }
+
+    /// Sends a request to a node without any retry.
+    pub(crate) async fn send_once(
+        self: &Arc<Self>,
+        node: NodeId,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, Error> {
+        let unavailable = |why: String| Error::Unavailable { node, why };
+        let connection = match self.connection(Target::Node(node)).ok_or(Error::NodeNotFound { node })? {
+            PoolConnection::Ready(connection) => connection,
+            PoolConnection::Connecting(result) => {
+                let connected = result.await.map_err(|error| unavailable(error.to_string()))?;
+                connected.map_err(|failure| unavailable(failure.why))?
+            }
+        };
+
+        let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
+        let Ok(mut sent) = connection.send(request, timeout_ms, None) else {
+            return Err(unavailable("its connection is full or closed".into()));
+        };
+        poll_fn(|cx| sent.poll(cx)).await.map_err(|_| {
+            self.lost(&connection);
+            let why = "the connection ended before the answer came".to_owned();
+            if request.is_write() { Error::OutcomeUnknown { why } } else { unavailable(why) }
+        })
     }
 
     /// Replaces an old connection, if it is still in use. Without a new one, the next request opens
@@ -339,7 +370,7 @@ async fn keep_young(pool: Weak<Pool>, mut connection: Weak<NodeConnection>, mut 
 async fn connect_again(pool: &Weak<Pool>, connection: &Weak<NodeConnection>) -> Option<Connection> {
     loop {
         let (pool, old) = (pool.upgrade()?, connection.upgrade().filter(|old| !old.is_closed())?);
-        if let Ok(connection) = pool.connector.connect(&old.address, Some(old.node)).await {
+        if let Ok(connection) = pool.connector.as_ref()?.connect(&old.address, Some(old.node)).await {
             return Some(connection);
         }
         drop((pool, old));

@@ -20,8 +20,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, DataRequest, Epoch, Error, Freshness, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response, Token,
-    frame::RequestFrame, readable::span,
+    Age, DataRequest, Epoch, Error, Freshness, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response,
+    StampWindow, readable::span,
 };
 use duet_transport::{NO_ANSWER, NotSent, Room};
 use tokio::{
@@ -30,8 +30,7 @@ use tokio::{
 };
 
 use crate::{
-    ClientError,
-    client::Shared,
+    ClientError, Cluster,
     connection::{ConnectionLost, NodeConnection, PendingRequest, Reply},
     data::Precondition,
     plan::{RequestPlan, written_keys},
@@ -93,9 +92,19 @@ pub(crate) struct RequestPolicy<'a> {
 }
 
 /// An answer and the connection on which it arrived.
-pub(crate) struct NodeAnswer {
-    pub(crate) response: Response,
+pub struct NodeAnswer {
+    /// The answer. It is no error.
+    pub response: Response,
     pub(crate) from: Arc<NodeConnection>,
+}
+
+impl NodeAnswer {
+    /// Returns the error for an answer of the wrong kind.
+    #[must_use]
+    pub fn unexpected(&self) -> ClientError {
+        let what = format!("{:?}", self.response).chars().take(80).collect();
+        ClientError::Unexpected { from: self.from.address.to_string(), what }
+    }
 }
 
 /// One way in which the request may get its answer.
@@ -161,9 +170,9 @@ type Finished = Option<Result<NodeAnswer, ClientError>>;
 
 /// A request under way.
 pub(crate) struct RequestRun<'a> {
-    shared: &'a Shared,
+    cluster: &'a Cluster,
     pub(crate) policy: RequestPolicy<'a>,
-    frame: RequestFrame,
+    request: Request,
     /// Only requests for data have one.
     plan: Option<RequestPlan<'a>>,
     /// An eventual write must get a stamp above this time.
@@ -197,10 +206,10 @@ pub(crate) struct RequestRun<'a> {
 }
 
 impl<'a> RequestRun<'a> {
-    pub(crate) fn new(shared: &'a Shared, policy: RequestPolicy<'a>, request: Request) -> RequestRun<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, policy: RequestPolicy<'a>, request: Request) -> RequestRun<'a> {
         RequestRun {
-            shared,
-            frame: RequestFrame { id: 0, timeout_ms: 0, request },
+            cluster,
+            request,
             plan: None,
             stamp_after: Hlc::ZERO,
             first_copy: None,
@@ -224,12 +233,12 @@ impl<'a> RequestRun<'a> {
     }
 
     pub(crate) fn for_data(
-        shared: &'a Shared,
+        cluster: &'a Cluster,
         policy: RequestPolicy<'a>,
         plan: RequestPlan<'a>,
         request: DataRequest,
     ) -> RequestRun<'a> {
-        let mut run = RequestRun::new(shared, policy, Request::Data(request));
+        let mut run = RequestRun::new(cluster, policy, Request::Data(request));
         run.plan = Some(plan);
         run.apply_plan();
         run
@@ -238,7 +247,7 @@ impl<'a> RequestRun<'a> {
     /// Runs until there is an answer, an error that ends the request, or no more time.
     pub(crate) async fn run(&mut self) -> Result<NodeAnswer, ClientError> {
         if let Some(node) = self.policy.only_node
-            && self.shared.topology().is_some_and(|known| known.nodes.iter().all(|info| info.id != node))
+            && self.cluster.last_topology().is_some_and(|known| known.nodes.iter().all(|info| info.id != node))
         {
             // The node may be newer than this client.
             self.learn_topology().await;
@@ -306,7 +315,7 @@ impl<'a> RequestRun<'a> {
         }
         let for_leader = self.policy.prefers_leader;
         let near = |state: &mut NamespaceState| {
-            self.shared.zone.as_ref()?.member(self.shared, state, !self.tried.is_empty(), now)
+            self.cluster.zone.as_ref()?.member(self.cluster, state, !self.tried.is_empty(), now)
         };
         let best =
             |state: &mut NamespaceState| if for_leader { state.leader } else { near(state).or(state.last_answered) };
@@ -315,13 +324,13 @@ impl<'a> RequestRun<'a> {
         // The usual case: the best member is known, and connected, and answers.
         if self.tried.is_empty()
             && self.policy.only_node.is_none()
-            && let Some(connection) = favourite.and_then(|node| self.shared.pool.ready(node))
+            && let Some(connection) = favourite.and_then(|node| self.cluster.pool.ready(node))
         {
             self.tried.push(Target::Node(connection.node));
             return self.send(connection, None, now);
         }
         let members = self.members();
-        let mut candidates = self.shared.pool.candidates(&members, favourite, &self.tried);
+        let mut candidates = self.cluster.pool.candidates(&members, favourite, &self.tried);
         if let Some(node) = self.policy.only_node {
             candidates.retain(|candidate| candidate.target == Target::Node(node));
         }
@@ -331,18 +340,18 @@ impl<'a> RequestRun<'a> {
         }
         let home = self.policy.home.map(Target::Node).filter(|_| self.round == 0);
         let home = home.filter(|home| candidates.iter().any(|known| known.target == *home && !known.tried));
-        let target = home.or_else(|| choose_target(&candidates, self.shared.rotation));
+        let target = home.or_else(|| choose_target(&candidates, self.cluster.rotation));
         let copies = self.attempts.iter().filter(|attempt| !matches!(attempt, Attempt::Connecting(..))).count();
         let Some(target) = target.filter(|_| copies < MAX_COPIES) else { return self.next_round(now) };
         self.tried.push(target);
         if let Some(node) = favourite.filter(|node| for_leader && target != Target::Node(*node)) {
-            self.shared.pool.connect_in_advance(node);
+            self.cluster.pool.connect_in_advance(node);
         }
-        match self.shared.pool.connection(target) {
+        match self.cluster.pool.connection(target) {
             Some(PoolConnection::Ready(connection)) => return self.send(connection, None, now),
             Some(PoolConnection::Connecting(result)) => {
                 self.attempts.push(Attempt::Connecting(target, result));
-                let patience = self.shared.options.dial_patience;
+                let patience = self.cluster.options.dial_patience;
                 let patience = if self.policy.first_contact { patience.min(ENDPOINT_STAGGER) } else { patience };
                 self.next_attempt = Some(now + patience);
             }
@@ -384,7 +393,7 @@ impl<'a> RequestRun<'a> {
     }
 
     fn pause(&mut self, now: Instant) {
-        self.next_attempt = Some(now + self.shared.backoff(self.round));
+        self.next_attempt = Some(now + self.cluster.backoff(self.round));
         self.round += 1;
     }
 
@@ -397,27 +406,9 @@ impl<'a> RequestRun<'a> {
         // The node's own timeout error says more than ours, so it gets the time to arrive.
         let left = self.give_up.saturating_duration_since(now);
         let margin = (left / 10).min(Duration::from_millis(50));
-        self.frame.timeout_ms = u32::try_from((left - margin).as_millis()).unwrap_or(u32::MAX).max(1);
+        let timeout_ms = u32::try_from((left - margin).as_millis()).unwrap_or(u32::MAX).max(1);
         let epoch = self.set_epoch();
-        let sent = match self.eventual_write() {
-            Some((namespace, keys)) => {
-                let since = self.earlier_copy();
-                // Other writes never have a second copy.
-                if self.policy.repeatable && since.is_none() {
-                    self.first_copy =
-                        self.data_request().and_then(|data| connection.before_stamps(data, self.stamp_after));
-                }
-                connection
-                    .send_write(&mut self.frame, room, self.stamp_after, since)
-                    .map(|(pending, limit)| SentRequest::Write(SentWrite::new(pending, namespace, keys, limit)))
-            }
-            None => match self.policy.precondition.id {
-                Some(id) => connection.send_identified(&mut self.frame, room, id),
-                None => connection.send(&mut self.frame, room),
-            }
-            .map(SentRequest::Plain),
-        };
-        match sent {
+        match self.send_copy(&connection, timeout_ms, room) {
             Ok(request) => {
                 self.attempts.push(Attempt::Sent { connection, request, since: now, epoch });
                 self.next_attempt = Some(now + self.patience());
@@ -425,18 +416,49 @@ impl<'a> RequestRun<'a> {
             Err(NotSent::Full) => {
                 let full = connection.clone();
                 self.attempts.push(Attempt::Queued(connection, Box::pin(async move { full.room().await })));
-                self.next_attempt = Some(now + self.shared.options.patience);
+                self.next_attempt = Some(now + self.cluster.options.patience);
             }
             Err(NotSent::Closed) => {
-                self.shared.pool.lost(&connection);
+                self.cluster.pool.lost(&connection);
                 // If a new connection has replaced an old one, the node itself is healthy.
-                if self.shared.pool.ready(connection.node).is_some() {
+                if self.cluster.pool.ready(connection.node).is_some() {
                     self.tried.retain(|target| *target != Target::Node(connection.node));
                 }
                 self.next_attempt = Some(now);
             }
         }
         None
+    }
+
+    /// Sends one copy, with the options that depend on its connection.
+    fn send_copy(
+        &mut self,
+        connection: &NodeConnection,
+        timeout_ms: u32,
+        room: Option<Room>,
+    ) -> Result<SentRequest<'a>, NotSent> {
+        if let Some(id) = self.policy.precondition.id
+            && let Some(options) = self.request.options_mut()
+        {
+            options.namespace_id = connection.has_version_3().then_some(id);
+        }
+        let since = self.earlier_copy();
+        let (Some((namespace, keys)), Request::Data(data)) = (self.eventual_write(), &mut self.request) else {
+            return connection.send(&self.request, timeout_ms, room).map(SentRequest::Plain);
+        };
+
+        // Other writes never have a second copy.
+        if self.policy.repeatable && since.is_none() {
+            self.first_copy = connection.before_stamps(data, self.stamp_after);
+        }
+        let limit = connection.limit_stamp(data, timeout_ms, self.stamp_after, since);
+        let pending = connection.send(&self.request, timeout_ms, room);
+
+        // The next copy may go to a strong epoch, or to a node that knows no windows.
+        if let Some(options) = self.request.options_mut() {
+            options.stamp_window = StampWindow::ANY;
+        }
+        Ok(SentRequest::Write(SentWrite::new(pending?, namespace, keys, limit)))
     }
 
     fn waits_for_answer(&self) -> bool {
@@ -468,7 +490,7 @@ impl<'a> RequestRun<'a> {
             let bytes = self.data_request().map_or(0, |request| request.op.written_bytes());
             2 * namespace.with(|state| state.write_time) + Duration::from_micros(4 * bytes as u64)
         });
-        self.shared.options.patience.max(expected.min(MAX_WRITE_TIME)) + self.policy.hold
+        self.cluster.options.patience.max(expected.min(MAX_WRITE_TIME)) + self.policy.hold
     }
 
     /// Marks the members that have held the request for too long as suspect. The next attempt asks
@@ -510,7 +532,7 @@ impl<'a> RequestRun<'a> {
                 None
             }
             Event::Replied(connection, Err(ConnectionLost), _) => {
-                self.shared.pool.lost(&connection);
+                self.cluster.pool.lost(&connection);
                 self.ask_again(&connection);
                 self.uncertain |= self.policy.write;
                 if self.policy.write && !self.policy.safe {
@@ -554,7 +576,7 @@ impl<'a> RequestRun<'a> {
 
     fn is_fallback(&self, response: &Response) -> bool {
         matches!(response, Response::Data(answer) if answer.meta.age != Age::Current)
-            && self.data_request().is_some_and(|request| request.tuning.freshness == Freshness::IfPossible)
+            && self.data_request().is_some_and(|request| request.options.freshness == Freshness::IfPossible)
     }
 
     /// Returns the answer of a member without a quorum in the place of an error.
@@ -564,7 +586,7 @@ impl<'a> RequestRun<'a> {
 
     fn ask_others_briefly(&mut self, now: Instant) {
         self.no_quorum = true;
-        self.give_up = self.give_up.min(now + self.shared.options.no_quorum_grace);
+        self.give_up = self.give_up.min(now + self.cluster.options.no_quorum_grace);
         self.next_attempt = Some(now);
     }
 
@@ -586,7 +608,7 @@ impl<'a> RequestRun<'a> {
     /// Lets the node of a connection that has ended be asked again, if the fault was only the connection's.
     /// Returns whether it can be.
     fn ask_again(&mut self, ended: &Arc<NodeConnection>) -> bool {
-        let replaced = self.shared.pool.ready(ended.node).is_some_and(|current| !Arc::ptr_eq(&current, ended));
+        let replaced = self.cluster.pool.ready(ended.node).is_some_and(|current| !Arc::ptr_eq(&current, ended));
         let home = self.policy.home == Some(ended.node) && !self.home_again;
         self.home_again |= home;
         if replaced || home {
@@ -686,7 +708,7 @@ impl<'a> RequestRun<'a> {
         let Error::NotHere { members } = error else { return };
         self.redirects += 1;
         for (node, address) in members {
-            self.shared.pool.learn_address(*node, address);
+            self.cluster.pool.learn_address(*node, address);
         }
         if let Some(namespace) = self.policy.namespace {
             namespace.with(|state| state.learn_members(members.iter().map(|(node, _)| *node).collect()));
@@ -695,7 +717,7 @@ impl<'a> RequestRun<'a> {
 
     async fn learn_topology(&mut self) {
         // Boxed: the topology is fetched by a request like this one.
-        Box::pin(self.shared.refresh(self.give_up)).await;
+        Box::pin(self.cluster.refresh(self.give_up)).await;
         self.restart_if_replaced();
     }
 
@@ -706,7 +728,7 @@ impl<'a> RequestRun<'a> {
             self.learn_topology().await;
             self.tried.clear();
         }
-        self.next_attempt = Some(Instant::now() + self.shared.short_pause(self.delays));
+        self.next_attempt = Some(Instant::now() + self.cluster.short_pause(self.delays));
         self.delays += 1;
     }
 
@@ -738,7 +760,7 @@ impl<'a> RequestRun<'a> {
             mode,
             uncertain: self.is_uncertain() && !self.policy.repeatable,
             conditional: request
-                .is_some_and(|request| request.op.is_conditional() && !request.tuning.compares_locally),
+                .is_some_and(|request| request.op.is_conditional() && !request.options.compares_locally),
         };
         self.ran_before |= !write.numbered && self.is_uncertain();
         match after_switch(write) {
@@ -755,12 +777,7 @@ impl<'a> RequestRun<'a> {
     // The plan of a request for data.
 
     pub(crate) fn data_request(&self) -> Option<&DataRequest> {
-        if let Request::Data(request) = &self.frame.request { Some(request) } else { None }
-    }
-
-    /// Returns the tokens that the request shows to the members.
-    pub(crate) fn shown_tokens(&self) -> &[Token] {
-        self.data_request().map_or(&[], |request| &request.tokens)
+        self.request.data()
     }
 
     /// Returns the namespace and keys of an eventual write in a session. It must not undo a later
@@ -778,9 +795,9 @@ impl<'a> RequestRun<'a> {
 
     /// Sets the rules that depend on the plan.
     fn apply_plan(&mut self) {
-        if let (Some(plan), Request::Data(request)) = (&self.plan, &self.frame.request) {
+        if let (Some(plan), Request::Data(request)) = (&self.plan, &self.request) {
             // A node in this process forwards what it must more cheaply than this client could.
-            self.policy.prefers_leader = self.shared.local.is_none() && plan.prefers_leader(request);
+            self.policy.prefers_leader = self.cluster.local.is_none() && plan.prefers_leader(request);
             // Only a strong namespace remembers its writes.
             self.policy.safe = !self.policy.write || request.attempt.is_some() || self.policy.repeatable;
         }
@@ -788,7 +805,7 @@ impl<'a> RequestRun<'a> {
 
     /// Sends the request again with a new plan: no copy of it has run.
     fn restart_with_new_plan(&mut self) {
-        if let (Some(plan), Request::Data(request)) = (&mut self.plan, &mut self.frame.request) {
+        if let (Some(plan), Request::Data(request)) = (&mut self.plan, &mut self.request) {
             plan.renew(request);
         }
         self.restart();
@@ -796,7 +813,7 @@ impl<'a> RequestRun<'a> {
 
     /// Sends the request again, after the client has learned the position of the namespace.
     pub(crate) fn restart_at_new_position(&mut self) {
-        if let (Some(plan), Request::Data(request)) = (&mut self.plan, &mut self.frame.request) {
+        if let (Some(plan), Request::Data(request)) = (&mut self.plan, &mut self.request) {
             plan.renew_position(request);
         }
         self.restart();
@@ -835,7 +852,7 @@ impl<'a> RequestRun<'a> {
     /// Sets the epoch for the next copy, and returns it. A read always uses the latest epoch. A
     /// write uses the epoch of its plan, as more than this number depends on it.
     fn set_epoch(&mut self) -> Epoch {
-        let Request::Data(request) = &mut self.frame.request else { return Epoch::default() };
+        let Request::Data(request) = &mut self.request else { return Epoch::default() };
         if let (false, Some(namespace)) = (self.policy.write, self.policy.namespace) {
             request.epoch = request.epoch.max(namespace.with(|state| state.epoch));
         }
@@ -866,7 +883,7 @@ impl<'a> RequestRun<'a> {
             return false;
         }
         let members = self.members();
-        let candidates = self.shared.pool.candidates(&members, None, &self.tried);
+        let candidates = self.cluster.pool.candidates(&members, None, &self.tried);
         candidates.iter().any(|candidate| !candidate.tried && (candidate.member || members.is_empty()))
     }
 
@@ -929,7 +946,7 @@ impl<'a> RequestRun<'a> {
         let mut tried: Vec<_> = failures.map(|failure| (failure.address.to_string(), failure.why)).collect();
         for attempt in &self.attempts {
             if let Attempt::Connecting(target, _) = attempt {
-                let address = self.shared.pool.address(*target);
+                let address = self.cluster.pool.address(*target);
                 if tried.iter().all(|(known, _)| *known != address) {
                     tried.push((address, NO_ANSWER.into()));
                 }

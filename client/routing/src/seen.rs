@@ -23,34 +23,68 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{Epoch, Token};
+use duet_proto::{
+    Epoch, Meta, Token,
+    wire::released::{add_types_mark, take_types_mark},
+};
 
 /// One token for each epoch, until an answer of a later epoch covers it.
 #[derive(Debug, Default)]
-pub(crate) struct SeenTokens(BTreeMap<Epoch, Token>);
+pub(crate) struct SeenTokens(BTreeMap<Epoch, SeenEpoch>);
+
+#[derive(Debug, Default)]
+struct SeenEpoch {
+    token: Token,
+    /// Whether the session has used counters, sets or maps in this epoch.
+    uses_types: bool,
+}
 
 impl SeenTokens {
     /// Returns the tokens for the next request, in the order of epochs.
     pub(crate) fn show(&self) -> Vec<Token> {
-        self.0.values().cloned().collect()
+        self.0.values().map(|seen| seen.token.clone()).collect()
     }
 
-    /// Adds a token of another session.
-    pub(crate) fn join(&mut self, token: &Token) {
-        self.0.entry(token.epoch).or_insert_with(|| Token { epoch: token.epoch, seen: Vec::new() }).join(token);
+    pub(crate) fn uses_types(&self) -> bool {
+        self.0.values().any(|seen| seen.uses_types)
     }
 
-    /// Learns from an answer in `epoch` to a request that showed `shown`. A strong answer has no
-    /// token, but it covers the tokens that were shown, too.
-    pub(crate) fn answered(&mut self, shown: &[Token], epoch: Epoch, token: Option<&Token>) {
-        for shown in shown.iter().filter(|shown| shown.epoch < epoch) {
-            if self.0.get(&shown.epoch).is_some_and(|held| covers(shown, held)) {
+    /// Returns the tokens for another session, in the form that every release reads.
+    pub(crate) fn export(&self) -> Vec<Token> {
+        let exported = |seen: &SeenEpoch| {
+            let mut token = seen.token.clone();
+            if seen.uses_types {
+                add_types_mark(&mut token);
+            }
+            token
+        };
+        self.0.values().map(exported).collect()
+    }
+
+    /// Adds a token that another session has exported.
+    pub(crate) fn import(&mut self, token: &Token) {
+        let seen = self.join(token);
+        seen.uses_types |= take_types_mark(&mut seen.token);
+    }
+
+    /// Learns from the answer to a request that showed `shown`. A strong answer has no token, but it covers the tokens
+    /// that were shown, too.
+    pub(crate) fn answered(&mut self, shown: &[Token], meta: &Meta) {
+        for shown in shown.iter().filter(|shown| shown.epoch < meta.epoch) {
+            if self.0.get(&shown.epoch).is_some_and(|held| covers(shown, &held.token)) {
                 self.0.remove(&shown.epoch);
             }
         }
-        if let Some(token) = token {
-            self.join(token);
+        if let Some(token) = &meta.token {
+            self.join(token).uses_types |= meta.used_types;
         }
+    }
+
+    fn join(&mut self, token: &Token) -> &mut SeenEpoch {
+        let seen = self.0.entry(token.epoch).or_default();
+        seen.token.epoch = token.epoch;
+        seen.token.join(token);
+        seen
     }
 }
 
@@ -72,7 +106,24 @@ mod tests {
 
     /// Learns from an answer of an eventual epoch.
     fn eventual(seen: &mut SeenTokens, shown: &[Token], answer: &Token) {
-        seen.answered(shown, answer.epoch, Some(answer));
+        seen.answered(shown, &Meta { epoch: answer.epoch, token: Some(answer.clone()), ..Meta::default() });
+    }
+
+    fn strong(epoch: u32) -> Meta {
+        Meta { epoch: Epoch(epoch), ..Meta::default() }
+    }
+
+    #[test]
+    fn the_use_of_types_reaches_another_session_but_no_shown_token() {
+        let plain = token(1, &[(1, 5)]);
+        let mut first = SeenTokens::default();
+        first.answered(&[], &Meta { token: Some(plain.clone()), used_types: true, ..Meta::default() });
+        assert_eq!(first.export(), [token(1, &[(0, 1), (1, 5)])], "as 0.3.0 exports it");
+
+        let mut second = SeenTokens::default();
+        second.import(&first.export()[0]);
+        assert!(second.uses_types());
+        assert_eq!(second.show(), [plain]);
     }
 
     fn tokens() -> impl Strategy<Value = Token> {
@@ -122,8 +173,8 @@ mod tests {
         // Neither a token of another session nor an answer to a request without tokens replaces
         // one.
         let mut seen = SeenTokens::default();
-        seen.join(&token(1, &[(1, 5)]));
-        seen.join(&token(2, &[(2, 1)]));
+        seen.import(&token(1, &[(1, 5)]));
+        seen.import(&token(2, &[(2, 1)]));
         eventual(&mut seen, &[], &token(2, &[(2, 2)]));
         assert_eq!(seen.show(), [token(1, &[(1, 5)]), token(2, &[(2, 2)])]);
     }
@@ -133,15 +184,15 @@ mod tests {
         let mut seen = SeenTokens::default();
         eventual(&mut seen, &[], &token(1, &[(1, 5)]));
         let shown = seen.show();
-        seen.answered(&[], Epoch(2), None);
-        seen.answered(&shown, Epoch(1), None);
+        seen.answered(&[], &strong(2));
+        seen.answered(&shown, &strong(1));
         assert_eq!(seen.show(), shown, "the one was shown no token, the other is of the same epoch");
         // A member that had not heard of the switch took a write in epoch 1: it is a late write.
         eventual(&mut seen, &shown, &token(1, &[(2, 9)]));
-        seen.answered(&shown, Epoch(2), None);
+        seen.answered(&shown, &strong(2));
         let all = seen.show();
         assert_eq!(all, [token(1, &[(1, 5), (2, 9)])], "the base may lack the late write");
-        seen.answered(&all, Epoch(2), None);
+        seen.answered(&all, &strong(2));
         assert_eq!(seen.show(), []);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    mem::replace,
     pin::Pin,
     sync::{
         Arc,
@@ -13,11 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{
-    DataRequest, Error, Hlc, IdentifiedRequest, Level, NamespaceId, NodeId, RepeatedWrite, Request, Response,
-    StampWindow, TimedWrite,
-    frame::{self, RequestFrame, ResponseFrame},
-};
+use duet_proto::{DataRequest, Error, Hlc, NodeId, Request, Response, StampWindow, frame, wire};
 use duet_transport::{Connection, Departure, NotSent, Room};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -26,8 +21,8 @@ use tokio::{
 };
 
 use crate::{
+    local::{LocalCall, LocalNode},
     unsettled::StampLimit,
-    within::{LocalCall, LocalNode},
 };
 
 /// How long a silent node stays suspect. The transport closes a dead connection in less time, so
@@ -104,9 +99,9 @@ impl PendingRequests {
 
     /// Gives an answer to its request, if that still waits. Returns `false` if the answer does not
     /// say to which request it belongs.
-    fn hand_out(&self, body: &[u8]) -> bool {
-        let (id, response) = match frame::decode::<ResponseFrame>(body) {
-            Ok(frame) => (frame.id, frame.response),
+    fn hand_out(&self, version: u32, body: &[u8]) -> bool {
+        let (id, response) = match wire::decode_response(version, body) {
+            Ok(decoded) => decoded,
             Err(error) => match frame::id_of(body) {
                 Some(id) => (id, Response::Error(unreadable(&error))),
                 None => return false,
@@ -173,7 +168,7 @@ impl NodeConnection {
     pub(crate) fn start(connection: Connection, node: NodeId, address: Arc<str>) -> NodeConnection {
         let pending: Arc<PendingRequests> = Arc::default();
         match connection.incoming() {
-            Some(incoming) => drop(tokio::spawn(receive(incoming, EndGuard(pending.clone())))),
+            Some(incoming) => drop(tokio::spawn(receive(incoming, connection.version(), EndGuard(pending.clone())))),
             None => pending.with(|state| state.ended = true),
         }
         NodeConnection::new(Link::Remote(connection), pending, node, address)
@@ -194,12 +189,17 @@ impl NodeConnection {
     ///
     /// # Errors
     /// [`NotSent`] if the request was not sent and never will be.
-    pub(crate) fn send(&self, frame: &mut RequestFrame, room: Option<Room>) -> Result<PendingRequest, NotSent> {
+    pub(crate) fn send(
+        &self,
+        request: &Request,
+        timeout_ms: u32,
+        room: Option<Room>,
+    ) -> Result<PendingRequest, NotSent> {
         let connection = match &self.link {
             Link::Remote(connection) => connection,
             Link::Local(node) => {
-                let timeout = Duration::from_millis(frame.timeout_ms.into());
-                return Ok(PendingRequest::Local(LocalCall::new(node, frame.request.clone(), timeout)));
+                let timeout = Duration::from_millis(timeout_ms.into());
+                return Ok(PendingRequest::Local(LocalCall::new(node, request.clone(), timeout)));
             }
         };
         let (answer, reply) = oneshot::channel();
@@ -211,56 +211,22 @@ impl NodeConnection {
             state.waiting.insert(state.last_id, answer);
             Ok(state.last_id)
         })?;
-        let request = |departure| PendingRequest::Remote { id, pending: self.pending.clone(), departure, reply };
-        if frame.request.version() > connection.version() {
-            self.pending.refuse(id, too_old(&frame.request, connection.version()));
-            return Ok(request(None));
-        }
-        frame.id = id;
-        match connection.send_into(room, frame::encode(frame)) {
-            Ok(departure) => Ok(request(Some(departure))),
+        let pending = |departure| PendingRequest::Remote { id, pending: self.pending.clone(), departure, reply };
+
+        let body = match wire::encode_request(connection.version(), id, timeout_ms, request) {
+            Ok(body) => body,
+            Err(too_old) => {
+                self.pending.refuse(id, too_old);
+                return Ok(pending(None));
+            }
+        };
+        match connection.send_into(room, body) {
+            Ok(departure) => Ok(pending(Some(departure))),
             Err(error) => {
-                drop(request(None));
+                drop(pending(None));
                 Err(error)
             }
         }
-    }
-
-    /// Sends a request that only the namespace with this id may answer. A node that cannot compare the id answers
-    /// for the namespace that has the name.
-    ///
-    /// # Errors
-    /// [`NotSent`] if the request was not sent and never will be.
-    pub(crate) fn send_identified(
-        &self,
-        frame: &mut RequestFrame,
-        room: Option<Room>,
-        id: NamespaceId,
-    ) -> Result<PendingRequest, NotSent> {
-        if !self.has_version_3() {
-            return self.send(frame, room);
-        }
-        if let Request::Admin(admin) = &frame.request {
-            let request = Request::IdentifiedAdmin { id, admin: admin.clone() };
-            return self.send(&mut RequestFrame { request, ..*frame }, room);
-        }
-        self.send_wrapped(frame, room, |data| Request::Identified(IdentifiedRequest { id, data }))
-    }
-
-    /// Sends the operation of a frame as part of another request. The frame stays as it is.
-    fn send_wrapped(
-        &self,
-        frame: &mut RequestFrame,
-        room: Option<Room>,
-        wrap: impl FnOnce(DataRequest) -> Request,
-    ) -> Result<PendingRequest, NotSent> {
-        let Request::Data(data) = replace(&mut frame.request, Request::Topology) else { return Err(NotSent::Closed) };
-        frame.request = wrap(data);
-        let request = self.send(frame, room);
-        if let Some(data) = replace(&mut frame.request, Request::Topology).into_data() {
-            frame.request = Request::Data(data);
-        }
-        request
     }
 
     /// Returns a time before the stamp that the node would give a write now, if it is known.
@@ -268,41 +234,30 @@ impl NodeConnection {
         Some(Hlc::from_millis(self.stamping_ms()?).max(after).max(seen(data)))
     }
 
-    /// Sends an eventual write. The node must stamp it above `after`, and soon: the returned limit
+    /// Sets the stamp window of an eventual write. The node must stamp it above `after`, and soon: the returned limit
     /// says by when. If an earlier copy may have run, `since` is a time before its stamp.
-    ///
-    /// # Errors
-    /// [`NotSent`] if the request was not sent and never will be.
-    pub(crate) fn send_write(
+    pub(crate) fn limit_stamp(
         &self,
-        frame: &mut RequestFrame,
-        room: Option<Room>,
+        data: &mut DataRequest,
+        timeout_ms: u32,
         after: Hlc,
         since: Option<Hlc>,
-    ) -> Result<(PendingRequest, StampLimit), NotSent> {
+    ) -> StampLimit {
         let now = Instant::now();
         let Some(node_ms) = self.stamping_ms() else {
             // A node of the first release knows no limit and stamps the write whenever it arrives.
-            let passes = now + Duration::from_millis(STAMP_TIMEOUT_MS);
-            return self.send(frame, room).map(|request| (request, StampLimit { before: Hlc::ZERO, passes }));
+            return StampLimit { before: Hlc::ZERO, passes: now + Duration::from_millis(STAMP_TIMEOUT_MS) };
         };
-        let Request::Data(data) = &frame.request else { return Err(NotSent::Closed) };
+
         // Large values get more time: one millisecond for each kilobyte, as on a slow network.
         // After the timeout of the request, the node does not begin it any more.
         let size = data.op.written_bytes() as u64;
-        let timeout_ms = (self.clock().stamp_timeout_ms + size / 1000).min(frame.timeout_ms.into());
+        let timeout_ms = (self.clock().stamp_timeout_ms + size / 1000).min(timeout_ms.into());
         let timeout_ms = timeout_ms + 2 * self.rtt().as_millis() as u64 + 1;
         let before = Hlc::from_millis(node_ms.max(after.max(seen(data)).millis()) + timeout_ms);
-        let since = since.filter(|_| self.has_version_3());
-        let request = self.send_wrapped(frame, room, |data| {
-            let write = TimedWrite { data, window: StampWindow { after, before, ..StampWindow::ANY } };
-            match since {
-                Some(since) => Request::RepeatedWrite(RepeatedWrite { write, since }),
-                None => Request::TimedWrite(write),
-            }
-        });
-        let passes = now + Duration::from_millis(timeout_ms);
-        request.map(|request| (request, StampLimit { before, passes }))
+
+        data.options.stamp_window = StampWindow { after, before, since: since.filter(|_| self.has_version_3()) };
+        StampLimit { before, passes: now + Duration::from_millis(timeout_ms) }
     }
 
     /// Learns the node's time from its refusal of a write that arrived too late.
@@ -330,8 +285,8 @@ impl NodeConnection {
         }
     }
 
-    /// Returns whether the node knows [`Request::RepeatedWrite`] and [`Request::Identified`].
-    fn has_version_3(&self) -> bool {
+    /// Returns whether the node knows repeated writes, and compares the ids of namespaces.
+    pub(crate) fn has_version_3(&self) -> bool {
         if let Link::Remote(connection) = &self.link { connection.version() >= 3 } else { true }
     }
 
@@ -397,19 +352,13 @@ impl Drop for EndGuard {
 }
 
 /// Hands out answers until the connection ends.
-async fn receive(mut incoming: mpsc::Receiver<Bytes>, pending: EndGuard) {
+async fn receive(mut incoming: mpsc::Receiver<Bytes>, version: u32, pending: EndGuard) {
     let mut bodies = Vec::with_capacity(ANSWER_BATCH);
     while incoming.recv_many(&mut bodies, ANSWER_BATCH).await > 0 {
-        if !bodies.drain(..).all(|body| pending.0.hand_out(&body)) {
+        if !bodies.drain(..).all(|body| pending.0.hand_out(version, &body)) {
             break;
         }
     }
-}
-
-/// Returns the error for a request that the node's build does not know. Each version of the protocol came with the
-/// feature level of the same number.
-fn too_old(request: &Request, version: u32) -> Error {
-    Error::NeedsUpgrade { what: request.name().into(), needs: Level(request.version()), has: Level(version) }
 }
 
 /// Returns the error for a request whose answer is damaged. The request may have run.

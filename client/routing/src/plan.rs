@@ -1,7 +1,7 @@
 //! The plan of a request: the epoch for which it is meant, and the number of a write in that epoch.
 
 use bytes::Bytes;
-use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, Try, Tuning};
+use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, Try};
 
 use crate::state::SharedNamespace;
 
@@ -36,23 +36,24 @@ impl<'a> RequestPlan<'a> {
         namespace: &'a SharedNamespace,
         session: Option<SessionId>,
         in_session: bool,
-        op: Op,
-        consistency: Consistency,
-    ) -> (RequestPlan<'a>, DataRequest) {
+        request: &mut DataRequest,
+    ) -> RequestPlan<'a> {
         let mut plan =
             RequestPlan { namespace, session, in_session, id: NamespaceId::default(), number: None, is_fixed: false };
-        let mut request = DataRequest { consistency, ..DataRequest::new(namespace.name.clone(), op) };
-        plan.renew(&mut request);
-        (plan, request)
+        plan.renew(request);
+        plan
     }
 
     /// Plans a write for the epoch of a number.
-    pub(crate) fn numbered(namespace: &'a SharedNamespace, op: Op, number: Try) -> (RequestPlan<'a>, DataRequest) {
-        let (plan, request) = RequestPlan::new(namespace, None, true, op, Consistency::Linearizable);
-        (
-            RequestPlan { is_fixed: true, ..plan },
-            DataRequest { epoch: number.epoch, attempt: Some(number), ..request },
-        )
+    pub(crate) fn numbered(
+        namespace: &'a SharedNamespace,
+        number: Try,
+        request: &mut DataRequest,
+    ) -> RequestPlan<'a> {
+        let plan = RequestPlan::new(namespace, None, true, request);
+        request.epoch = number.epoch;
+        request.attempt = Some(number);
+        RequestPlan { is_fixed: true, ..plan }
     }
 
     /// Plans the request as if for the first time.
@@ -64,7 +65,10 @@ impl<'a> RequestPlan<'a> {
         let numbered = self.session.filter(|_| request.op.is_write());
         let number = self.namespace.with(|state| {
             (self.id, request.epoch) = (state.id, state.epoch);
-            request.tokens = if self.in_session { state.seen.show() } else { Vec::new() };
+            if self.in_session {
+                request.tokens = state.seen.show();
+                request.options.session_uses_types = state.seen.uses_types();
+            }
             numbered.filter(|_| state.mode == Some(Mode::Strong)).map(|session| state.number_write(session))
         });
         request.attempt = number;
@@ -88,9 +92,10 @@ impl<'a> RequestPlan<'a> {
     }
 
     pub(crate) fn prefers_leader(&self, request: &DataRequest) -> bool {
-        let linearizable = match request.tuning {
-            Tuning { freshness: Freshness::Default, .. } => request.consistency == Consistency::Linearizable,
-            Tuning { freshness, .. } => !matches!(freshness, Freshness::Within(_)),
+        let linearizable = match request.options.freshness {
+            Freshness::Default => request.consistency == Consistency::Linearizable,
+            Freshness::Within(_) => false,
+            _ => true,
         };
         let strong = self.namespace.with(|state| state.mode == Some(Mode::Strong));
         strong && (request.op.is_write() || linearizable)

@@ -43,7 +43,7 @@ impl SharedNamespace {
         let id = tokens.iter().map(|token| token.namespace).max().unwrap_or_default();
         let mut session = SeparateSession { id, ..SeparateSession::default() };
         for token in tokens.iter().filter(|token| token.namespace == id) {
-            token.tokens.iter().for_each(|token| session.seen.join(token));
+            token.tokens.iter().for_each(|token| session.seen.import(token));
             session.unsettled.inherit(token.unsettled);
         }
         SharedNamespace { name: self.name.clone(), state: self.state.clone(), separate: Some(session.into()) }
@@ -174,7 +174,7 @@ impl NamespaceState {
             self.id = session.namespace;
         }
         if session.namespace == self.id {
-            session.tokens.iter().for_each(|token| self.seen.join(token));
+            session.tokens.iter().for_each(|token| self.seen.import(token));
             self.unsettled.inherit(session.unsettled);
         }
     }
@@ -329,7 +329,7 @@ mod tests {
             leader: None,
         };
         let mut state = NamespaceState::default();
-        state.seen.join(&Token { epoch: Epoch(3), seen: Vec::new() });
+        state.seen.import(&Token { epoch: Epoch(3), seen: Vec::new() });
         state.learn_entry(&info(1, 3));
         assert_eq!(state.seen.show().len(), 1, "resumed before it was known");
         state.reach(Epoch(3), 900);
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn a_member_that_names_no_leader_is_the_leader() {
         let mut state = NamespaceState::default();
-        let meta = |leader| Meta { age: Default::default(), epoch: Epoch(1), position: 5, leader, token: None };
+        let meta = |leader| Meta { epoch: Epoch(1), position: 5, leader, ..Meta::default() };
         state.learn(NodeId(3), &meta(Some(NodeId(2))));
         assert_eq!(state.leader, Some(NodeId(2)));
         state.learn(NodeId(2), &meta(None));

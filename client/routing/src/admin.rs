@@ -1,0 +1,89 @@
+//! The way of a request for administration.
+
+use std::{sync::Arc, time::Duration};
+
+use duet_proto::{Admin, Error, NamespaceName, NodeId};
+
+use crate::{ClientError, Cluster, NodeAnswer, deadline, run::RequestPolicy};
+
+/// A cluster, with the timeout for its administration.
+#[derive(Clone, Debug)]
+pub struct AdminHandle {
+    /// The cluster.
+    pub cluster: Arc<Cluster>,
+    /// The time for each request.
+    pub timeout: Duration,
+}
+
+impl AdminHandle {
+    /// Returns a handle with the usual timeout.
+    #[must_use]
+    pub fn new(cluster: &Arc<Cluster>) -> AdminHandle {
+        AdminHandle { cluster: cluster.clone(), timeout: cluster.options.timeout }
+    }
+
+    /// Runs a request, if possible on the leader of the catalog. A change is repeated only if it cannot have run.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn run(&self, request: Admin) -> Result<NodeAnswer, ClientError> {
+        let write = request.is_write();
+        // Operators learn at once of another change that blocks a switch.
+        let is_switch =
+            matches!(request, Admin::SwitchMode { .. } | Admin::AbortSwitch { .. } | Admin::Forget { .. });
+        let catalog = self.cluster.namespace(&NamespaceName::system());
+        let policy = RequestPolicy {
+            namespace: Some(&catalog),
+            prefers_leader: true,
+            write,
+            safe: !write,
+            waits_for_change: !is_switch,
+            ..self.policy()
+        };
+
+        let answer = match request.namespace() {
+            Some(name) if write && !matches!(request, Admin::CreateNamespace { .. }) => {
+                self.change(policy, name, &request).await?
+            }
+            _ => self.cluster.run(policy, request.into()).await?,
+        };
+        if write {
+            self.cluster.refresh(policy.deadline).await;
+        }
+        Ok(answer)
+    }
+
+    /// Runs a request that is safe to repeat, on one node or on any.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn run_repeatable(&self, only_node: Option<NodeId>, request: Admin) -> Result<NodeAnswer, ClientError> {
+        self.cluster.run(RequestPolicy { only_node, ..self.policy() }, request.into()).await
+    }
+
+    /// Sends a change with the id of its namespace. It can arrive long after its timeout, and must not reach a later
+    /// namespace of the same name then.
+    async fn change(
+        &self,
+        mut policy: RequestPolicy<'_>,
+        name: &NamespaceName,
+        request: &Admin,
+    ) -> Result<NodeAnswer, ClientError> {
+        if self.cluster.namespace_id(name).is_none() {
+            self.cluster.refresh(policy.deadline).await;
+        }
+        loop {
+            policy.precondition.id = self.cluster.namespace_id(name);
+            let answer = self.cluster.run(policy, request.clone().into()).await;
+            // A request that does not find its namespace fetches the topology.
+            let refused = matches!(answer, Err(ClientError::Cluster(Error::NamespaceNotFound { .. })));
+            if !refused || self.cluster.namespace_id(name).is_none_or(|id| Some(id) == policy.precondition.id) {
+                return answer;
+            }
+        }
+    }
+
+    fn policy(&self) -> RequestPolicy<'static> {
+        self.cluster.policy(deadline(self.timeout), self.timeout)
+    }
+}

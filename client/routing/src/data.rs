@@ -1,0 +1,276 @@
+//! One operation on a namespace: the limits of the client, the session, and the answer.
+//!
+//! Rare steps are boxed, because the future of each request has room for its largest step.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duet_proto::{
+    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, NamespaceId, NodeId, Op, Outcome, Place,
+    RequestOptions, Response, Try, TypedAction, WatchStart,
+};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use crate::{
+    ClientError, Cluster, NamespaceHandle,
+    large::{large_write, time_for},
+    past,
+    plan::{RequestPlan, written_keys},
+    run::{NodeAnswer, RequestPolicy, RequestRun},
+};
+
+/// The conditions under which a namespace may run an operation.
+#[derive(Clone, Copy, Debug)]
+pub struct Precondition {
+    pub(crate) id: Option<NamespaceId>,
+    pub(crate) mode: Option<Mode>,
+}
+
+impl Precondition {
+    pub(crate) const NONE: Precondition = Precondition { id: None, mode: None };
+
+    /// Lets no later namespace of the same name answer, unless the node is too old to compare ids.
+    #[must_use]
+    pub fn id(id: Option<NamespaceId>) -> Precondition {
+        Precondition { id, mode: None }
+    }
+
+    /// Lets the operation run only in one mode.
+    #[must_use]
+    pub fn mode(mode: Mode) -> Precondition {
+        Precondition { id: None, mode: Some(mode) }
+    }
+}
+
+/// Runs an operation on a namespace. The request gets the options of the handle in addition to `options`.
+pub(crate) async fn run(
+    namespace: &NamespaceHandle,
+    op: Op,
+    precondition: Precondition,
+    options: Option<&RequestOptions>,
+) -> Result<Answer, ClientError> {
+    if let Some(revision) = namespace.options.revision {
+        return Box::pin(past::read(namespace, &op, precondition, options, revision)).await;
+    }
+    let cluster = &*namespace.cluster;
+    op.validate(cluster.options.value_bytes)?;
+    let mut policy = RequestPolicy { precondition, ..policy_for(namespace, &op) };
+
+    // A watch waits most of the time, and must not keep other requests from running.
+    let _permit = match op.watch() {
+        Some(_) => None,
+        None if let Ok(permit) = cluster.permits.try_acquire() => Some(permit),
+        None => Some(Box::pin(await_permit(cluster, &policy)).await?),
+    };
+    let _room = match large_write(&op) {
+        Some(size) => Some(Box::pin(await_room(cluster, size, &mut policy)).await?),
+        None => None,
+    };
+    if namespace.mode().is_none() {
+        Box::pin(learn_mode(cluster, &mut policy)).await?;
+    }
+
+    let overwritten = if namespace.options.session { written_keys(&op) } else { Vec::new() };
+    let mut stamp_after = Hlc::ZERO;
+    for key in &overwritten {
+        if namespace.state.with(|state| state.mode != Some(Mode::Strong) && state.unsettled.holds(key)) {
+            stamp_after = stamp_after.max(Box::pin(await_earlier_writes(namespace, key, &policy)).await?);
+        }
+    }
+
+    let mut run = {
+        let session = (namespace.options.exactly_once && !op.is_idempotent()).then_some(cluster.session);
+        let mut request = new_request(namespace, op, options);
+        let plan = RequestPlan::new(&namespace.state, session, namespace.options.session, &mut request);
+        RequestRun::for_data(cluster, policy, plan, request)
+    };
+    run.stamp_after = stamp_after;
+
+    let mut round = 0;
+    let answered = loop {
+        match run.run().await {
+            Err(ClientError::Cluster(Error::SessionExpired { floor, .. })) if Instant::now() < policy.deadline => {
+                Box::pin(restart_at_new_position(cluster, &mut run, floor, round)).await;
+                round += 1;
+            }
+            result => break run.or_fallback(result)?,
+        }
+    };
+
+    let Response::Data(mut answer) = answered.response else { return Err(answered.unexpected()) };
+    if run.went_back(&answer.meta) {
+        // The name belongs to another namespace now, and what the client knows of the old one is wrong.
+        Box::pin(cluster.refresh(policy.deadline)).await;
+    }
+    learn(namespace, &run, answered.from.node, &mut answer, &overwritten);
+    Ok(answer)
+}
+
+/// Runs a write with a number that the caller has chosen.
+pub(crate) async fn run_numbered(namespace: &NamespaceHandle, op: Op, number: Try) -> Result<Answer, ClientError> {
+    let cluster = &*namespace.cluster;
+    op.validate(cluster.options.value_bytes)?;
+    let mut policy = RequestPolicy { write: true, ..namespace.policy(Duration::ZERO) };
+    let _room = match large_write(&op) {
+        Some(size) => Some(await_room(cluster, size, &mut policy).await?),
+        None => None,
+    };
+
+    let mut request = new_request(namespace, op, None);
+    let plan = RequestPlan::numbered(&namespace.state, number, &mut request);
+    let mut run = RequestRun::for_data(cluster, policy, plan, request);
+    let result = run.run().await;
+    if let Err(ClientError::Cluster(Error::SessionExpired { floor, .. })) = result {
+        Box::pin(learn_position(cluster, &run, floor)).await;
+    }
+
+    let answered = result?;
+    let Response::Data(mut answer) = answered.response else { return Err(answered.unexpected()) };
+    learn(namespace, &run, answered.from.node, &mut answer, &[]);
+    Ok(answer)
+}
+
+fn new_request(namespace: &NamespaceHandle, op: Op, options: Option<&RequestOptions>) -> DataRequest {
+    let mut request = DataRequest::new(namespace.name().clone(), op);
+    if let Some(options) = options {
+        request.options = options.clone();
+    }
+    namespace.options.apply_to(&mut request);
+    request
+}
+
+fn policy_for<'a>(namespace: &'a NamespaceHandle, op: &Op) -> RequestPolicy<'a> {
+    let hold_ms = op.watch().map_or(0, |watch| watch.hold_ms);
+    let mut policy = namespace.policy(Duration::from_millis(hold_ms.into()));
+    policy.only_node = namespace.options.node;
+
+    if let Some(WatchStart::After(cursor)) = op.watch().map(|watch| &watch.start) {
+        policy.favourite = cursor.local.map(|place| place.node);
+        policy.home = policy.favourite.filter(|_| matches!(cursor.place, Place::Frontier(_)));
+    }
+    if op.is_write() {
+        // A second copy of an addition would count again.
+        let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
+        let may_repeat = namespace.options.repeatable && !op.is_conditional() && !adds;
+        policy.write = true;
+        policy.repeatable = may_repeat || op.is_idempotent();
+    }
+    policy
+}
+
+async fn await_permit<'a>(
+    cluster: &'a Cluster,
+    policy: &RequestPolicy<'_>,
+) -> Result<SemaphorePermit<'a>, ClientError> {
+    let permit = timeout_at(policy.deadline, cluster.permits.acquire()).await;
+    permit.ok().and_then(Result::ok).ok_or_else(|| {
+        let limit = cluster.options.in_flight;
+        let why = format!("this client already has {limit} requests in progress (the limit `in_flight`)");
+        ClientError::TimedOut { after: policy.timeout, why }
+    })
+}
+
+/// Waits until there is room for a large write, and gives the members more time for it.
+async fn await_room<'a>(
+    cluster: &'a Cluster,
+    size: usize,
+    policy: &mut RequestPolicy<'_>,
+) -> Result<SemaphorePermit<'a>, ClientError> {
+    policy.hold += time_for(size);
+    cluster.large_writes.enter(size, policy.deadline).await.ok_or_else(|| {
+        let why =
+            format!("this client already writes {} bytes (the limit `write_bytes`)", cluster.options.write_bytes);
+        ClientError::TimedOut { after: policy.timeout, why }
+    })
+}
+
+async fn learn_mode(cluster: &Cluster, policy: &mut RequestPolicy<'_>) -> Result<(), ClientError> {
+    if cluster.is_connected() {
+        cluster.refresh(policy.deadline).await;
+    } else {
+        cluster.first_contact(policy.deadline, policy.timeout).await?;
+    }
+    policy.first_contact = !cluster.is_connected();
+    Ok(())
+}
+
+/// Returns the time above which the next eventual write of a key must be stamped.
+async fn await_earlier_writes(
+    namespace: &NamespaceHandle,
+    key: &Bytes,
+    policy: &RequestPolicy<'_>,
+) -> Result<Hlc, ClientError> {
+    namespace.state.settled(key, policy.deadline).await.ok_or_else(|| {
+        let why = "an earlier write of this key may still be under way".into();
+        ClientError::TimedOut { after: policy.timeout, why }
+    })
+}
+
+/// Lets the client and the session learn from the answer of a node.
+fn learn(
+    namespace: &NamespaceHandle,
+    run: &RequestRun<'_>,
+    from: NodeId,
+    answer: &mut Answer,
+    overwritten: &[Bytes],
+) {
+    let Some(request) = run.data_request() else { return };
+    let Answer { outcome, meta } = answer;
+
+    // Earlier releases do not tell the age.
+    let is_local = meta.token.is_some() || request.consistency == Consistency::Local;
+    let may_be_old = is_local && !run.policy.write && request.options.freshness == Freshness::Default;
+    if may_be_old && meta.age == Age::Current {
+        meta.age = Age::Unknown;
+    }
+    namespace.note_age(meta.age);
+
+    namespace.state.with(|state| {
+        state.learn(from, meta);
+        if namespace.options.session {
+            state.seen.answered(&request.tokens, meta);
+        }
+        let stamp = match outcome {
+            Outcome::Written(stamp) => *stamp,
+            Outcome::Batch(result) => result.stamp,
+            _ => return,
+        };
+        for key in overwritten {
+            state.unsettled.overwritten(key, stamp.hlc);
+        }
+    });
+}
+
+async fn restart_at_new_position(cluster: &Cluster, run: &mut RequestRun<'_>, floor: u64, round: u32) {
+    learn_position(cluster, run, floor).await;
+    if round > 0 {
+        sleep_until(run.policy.deadline.min(Instant::now() + cluster.backoff(round))).await;
+    }
+    run.restart_at_new_position();
+}
+
+/// Learns the current log position of a namespace. A write was refused, and certainly did not run, because this client
+/// knew only an old position.
+async fn learn_position(cluster: &Cluster, run: &RequestRun<'_>, floor: u64) {
+    let Some(namespace) = run.policy.namespace else { return };
+    let Some(refused) = run.data_request() else { return };
+
+    // The client may have permissions for its own keys only. An empty batch needs none, but older nodes lack it.
+    let op = match refused.op.version() {
+        1 => Op::Get { key: refused.op.keys().next().cloned().unwrap_or_else(|| "-".into()) },
+        _ => Op::Batch { actions: Vec::new() },
+    };
+    let mut probe = DataRequest { consistency: Consistency::Local, ..DataRequest::new(namespace.name.clone(), op) };
+    let plan = RequestPlan::new(namespace, None, false, &mut probe);
+    let policy = RequestPolicy { write: false, ..run.policy };
+    let answered = RequestRun::for_data(cluster, policy, plan, probe).run().await;
+    if let Ok(NodeAnswer { response: Response::Data(answer), from }) = answered {
+        namespace.with(|state| state.learn(from.node, &answer.meta));
+    }
+
+    // The error's floor belongs to the epoch of the refused request.
+    namespace.with(|state| state.reach(refused.epoch, floor));
+}

@@ -1,0 +1,149 @@
+//! The released commands for administration.
+
+use serde::{Deserialize, Serialize};
+
+use super::convert;
+use crate::{
+    Admin, DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone,
+    recovery::RecoveryRequest, snapshot::SnapshotRequest,
+};
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum OldAdmin {
+    CreateNamespace { name: NamespaceName, mode: Mode, replicas: Option<u32>, members: Vec<NodeId>, copies: u32 },
+    ListNamespaces,
+    ShowNamespace { name: NamespaceName },
+    DeleteNamespace { name: NamespaceName },
+    SetMembers { name: NamespaceName, members: Vec<NodeId> },
+    AddNode { address: String },
+    RemoveNode { node: NodeId },
+    SetCopies { name: NamespaceName, copies: u32 },
+    SwitchMode { name: NamespaceName, to: Mode, without: Vec<NodeId> },
+    AbortSwitch { name: NamespaceName },
+    Forget { name: NamespaceName, node: NodeId },
+    ShowSwitch { name: NamespaceName },
+    ListLate { name: NamespaceName, limit: u32 },
+    SetLevel { hold: bool },
+    SetHistory { name: NamespaceName, history: Option<Retention> },
+    Compact { name: NamespaceName, revision: u64 },
+    ShowHistory { name: NamespaceName },
+    ChangeRights { name: Option<NamespaceName>, change: Box<RightsChange> },
+    ShowRights { name: Option<NamespaceName> },
+    ListUngranted { name: Option<NamespaceName> },
+    SetQuota { name: NamespaceName, quota: Box<Quota> },
+    SetRecording { name: NamespaceName, recording: Recording },
+    ShowTerms { name: NamespaceName },
+    Recount { name: NamespaceName },
+    SetPinned { name: NamespaceName, pinned: bool },
+    SetRestoring { name: NamespaceName, restoring: bool },
+    RaiseRevision { name: NamespaceName, above: u64 },
+    ShowSafeguards { name: NamespaceName },
+    ListComparing { name: NamespaceName },
+    NoteBackup { namespaces: u64 },
+    SetDiskQuota { name: NamespaceName, bytes: Option<u64> },
+    SetDefaultQuota(Box<DefaultQuota>),
+    ShowDefaultQuotas,
+    ShowBalance,
+    HoldBalance { hold: bool },
+    ShowPlacement { name: NamespaceName },
+    SetAutomatic { name: NamespaceName, automatic: bool },
+    SetLeaderZone { name: NamespaceName, zone: Option<Zone> },
+    DrainNode { node: NodeId, drain: bool },
+    ReplaceNode { node: NodeId, address: Option<String> },
+    Snapshot(Box<SnapshotRequest>),
+    Recovery(Box<RecoveryRequest>),
+}
+
+macro_rules! convert_command {
+    ($command:expr, $from:ident => $to:ident, $arms:tt) => {
+        convert!($command, $from => $to, $arms, [
+            CreateNamespace { name, mode, replicas, members, copies },
+            ListNamespaces {},
+            ShowNamespace { name },
+            DeleteNamespace { name },
+            SetMembers { name, members },
+            AddNode { address },
+            RemoveNode { node },
+            SetCopies { name, copies },
+            SwitchMode { name, to, without },
+            AbortSwitch { name },
+            Forget { name, node },
+            ShowSwitch { name },
+            ListLate { name, limit },
+            SetLevel { hold },
+            SetHistory { name, history },
+            Compact { name, revision },
+            ShowHistory { name },
+            ChangeRights { name, change },
+            ShowRights { name },
+            ListUngranted { name },
+            SetQuota { name, quota },
+            SetRecording { name, recording },
+            ShowTerms { name },
+            Recount { name },
+            SetPinned { name, pinned },
+            SetRestoring { name, restoring },
+            RaiseRevision { name, above },
+            ShowSafeguards { name },
+            ListComparing { name },
+            NoteBackup { namespaces },
+            SetDiskQuota { name, bytes },
+            SetDefaultQuota(value),
+            ShowDefaultQuotas {},
+            ShowBalance {},
+            HoldBalance { hold },
+            ShowPlacement { name },
+            SetAutomatic { name, automatic },
+            SetLeaderZone { name, zone },
+            DrainNode { node, drain },
+            ReplaceNode { node, address },
+            Snapshot(value),
+            Recovery(value),
+        ])
+    };
+}
+
+impl OldAdmin {
+    /// Returns the released form of a command, if it has one.
+    pub(super) fn of(command: Admin) -> Option<OldAdmin> {
+        Some(convert_command!(command, Admin => OldAdmin, {}))
+    }
+
+    pub(super) fn into_current(self) -> Admin {
+        convert_command!(self, OldAdmin => Admin, {})
+    }
+
+    /// Returns the first version with this command, and the name of its feature.
+    pub(super) fn needs(&self) -> (u32, &'static str) {
+        use OldAdmin::*;
+        match self {
+            SetLevel { .. } => (2, "feature levels"),
+            SetHistory { .. } | ShowHistory { .. } | Compact { .. } => (2, "histories"),
+            ChangeRights { .. }
+            | ShowRights { .. }
+            | ListUngranted { .. }
+            | SetQuota { .. }
+            | SetRecording { .. }
+            | ShowTerms { .. }
+            | Recount { .. } => (3, "permissions and quotas"),
+            SetPinned { .. }
+            | SetRestoring { .. }
+            | RaiseRevision { .. }
+            | ShowSafeguards { .. }
+            | ListComparing { .. }
+            | NoteBackup { .. } => (4, "pins and other safeguards"),
+            SetDiskQuota { .. } => (4, "quotas of disk space"),
+            SetDefaultQuota(_) | ShowDefaultQuotas => (4, "default quotas"),
+            ShowBalance
+            | HoldBalance { .. }
+            | ShowPlacement { .. }
+            | SetAutomatic { .. }
+            | SetLeaderZone { .. }
+            | DrainNode { .. }
+            | ReplaceNode { .. } => (4, "moves of replicas"),
+            Snapshot(_) => (4, "snapshots"),
+            Recovery(_) => (4, "recoveries"),
+            _ => (1, "administration"),
+        }
+    }
+}

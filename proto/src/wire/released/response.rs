@@ -1,0 +1,156 @@
+//! The released answers.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{add_types_mark, convert, take_types_mark};
+use crate::{
+    Age, Amount, Answer, Balance, CertificateEnd, DefaultQuota, Epoch, Error, LateWrite, Meta, Mode,
+    NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeFacts, NodeId, NodeInfo, NodeStatus,
+    Outcome, PeerStatus, Placement, RecentClient, RecentRequests, Response, Retention, Safeguards, Storage,
+    SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame, recovery::Inventory,
+    snapshot::SnapshotAnswer, wire::ReplyFormat,
+};
+
+#[derive(Serialize, Deserialize)]
+enum OldResponse {
+    Topology(Topology),
+    Data(Outcome, OldMeta),
+    Status(Box<NodeStatus>),
+    Namespaces(Vec<NamespaceInfo>),
+    Namespace(NamespaceInfo),
+    Node(NodeInfo),
+    Done,
+    Error(Error),
+    Switch(Box<SwitchInfo>),
+    Late(Vec<LateWrite>),
+    Timestamps { first: u64 },
+    Upgrade(Box<UpgradeInfo>),
+    Certificates(Vec<CertificateEnd>),
+    History(Option<Retention>),
+    Urls(Vec<String>),
+    Peers(Vec<PeerStatus>),
+    Term(u64),
+    Rights(Vec<NamedRightsTable>),
+    Whoami(Box<Whoami>),
+    Ungranted(Vec<Ungranted>),
+    Policy(Box<NamespacePolicy>),
+    Usage(Vec<Usage>),
+    Recount(Box<[Amount; 2]>),
+    Safeguards(Safeguards),
+    Clients(Vec<RecentClient>),
+    Storage(Vec<Storage>),
+    Problems(Vec<String>),
+    DefaultQuotas(Vec<DefaultQuota>),
+    Nodes(Vec<NodeFacts>),
+    Balance(Box<Balance>),
+    Placement(Placement),
+    Snapshot(Box<SnapshotAnswer>),
+    Inventory(Box<Inventory>),
+    LastSnapshot(Option<u64>),
+    ConflictCounts(Vec<(NamespaceName, u64)>),
+    RecentRequests(RecentRequests),
+}
+
+#[derive(Serialize, Deserialize)]
+struct OldMeta {
+    epoch: Epoch,
+    position: u64,
+    leader: Option<NodeId>,
+    token: OldToken,
+}
+
+/// An optional token, to which version 4 has added a variant with the age.
+#[derive(Serialize, Deserialize)]
+enum OldToken {
+    None,
+    Some(Token),
+    Aged(Option<Token>, Age),
+}
+
+macro_rules! convert_response {
+    ($response:expr, $from:ident => $to:ident, $arms:tt) => {
+        convert!($response, $from => $to, $arms, [
+            Topology(value),
+            Status(value),
+            Namespaces(value),
+            Namespace(value),
+            Node(value),
+            Done {},
+            Switch(value),
+            Late(value),
+            Timestamps { first },
+            Upgrade(value),
+            Certificates(value),
+            History(value),
+            Urls(value),
+            Peers(value),
+            Term(value),
+            Rights(value),
+            Whoami(value),
+            Ungranted(value),
+            Policy(value),
+            Usage(value),
+            Recount(value),
+            Safeguards(value),
+            Clients(value),
+            Storage(value),
+            Problems(value),
+            DefaultQuotas(value),
+            Nodes(value),
+            Balance(value),
+            Placement(value),
+            Snapshot(value),
+            Inventory(value),
+            LastSnapshot(value),
+            ConflictCounts(value),
+            RecentRequests(value),
+        ])
+    };
+}
+
+pub(crate) fn encode_response(format: ReplyFormat, response: Response) -> Bytes {
+    let old = convert_response!(response, Response => OldResponse, {
+        Response::Data(Answer { outcome, meta }) => OldResponse::Data(outcome, OldMeta::of(meta, format.version)),
+        Response::Error(error) => OldResponse::Error(error.for_version(format.version)),
+    });
+    frame::encode(&(format.id, old))
+}
+
+pub(crate) fn decode_response(body: &[u8]) -> Result<(u64, Response), Error> {
+    let (id, old): (u64, OldResponse) = frame::decode(body)?;
+    let response = convert_response!(old, OldResponse => Response, {
+        OldResponse::Data(outcome, meta) => Response::Data(Answer { outcome, meta: meta.into_current() }),
+        OldResponse::Error(error) => Response::Error(error),
+    });
+    Ok((id, response))
+}
+
+impl OldMeta {
+    fn of(meta: Meta, version: u32) -> OldMeta {
+        let Meta { epoch, position, leader, mut token, age, used_types, .. } = meta;
+        if used_types && let Some(token) = &mut token {
+            add_types_mark(token);
+        }
+
+        let token = match token {
+            token if age != Age::Current && version >= 4 => OldToken::Aged(token, age),
+            Some(token) => OldToken::Some(token),
+            None => OldToken::None,
+        };
+        OldMeta { epoch, position, leader, token }
+    }
+
+    fn into_current(self) -> Meta {
+        let OldMeta { epoch, position, leader, token } = self;
+        let (mut token, age) = match token {
+            OldToken::None => (None, Age::Current),
+            OldToken::Some(token) => (Some(token), Age::Current),
+            OldToken::Aged(token, age) => (token, age),
+        };
+        let used_types = token.as_mut().is_some_and(take_types_mark);
+        // Only eventual replicas send tokens. The answers of watches and of conflicts do not show the mode.
+        let mode = if token.is_some() { Mode::Eventual } else { Mode::Strong };
+        Meta { epoch, mode, position, leader, token, age, used_types, ..Meta::default() }
+    }
+}
