@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use duet_proto::{
-    self as proto, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Response, Retention, SwitchInfo,
-    UpgradeInfo,
+    self as proto, LateWrite, Mode, NamespaceInfo, NamespaceName, NodeId, NodeInfo, Response, Retention,
+    SettingsPatch, SwitchInfo, UpgradeInfo,
 };
 use duet_routing::{AdminHandle, NodeAnswer, Routed};
 
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, settings::change};
 
 /// The properties of a new namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -240,8 +240,7 @@ impl Admin {
         name: impl AsRef<str>,
         history: Option<Retention>,
     ) -> Result<Option<Retention>, ClientError> {
-        let name = NamespaceName::new(name.as_ref())?;
-        self.kept(proto::Admin::SetHistory { name, history }).await
+        self.kept(change(name, SettingsPatch { retention: Some(history), ..SettingsPatch::default() })?).await
     }
 
     /// Deletes the history of a strong namespace up to a revision. Clients can still read as of it. A future revision
@@ -264,6 +263,7 @@ impl Admin {
 
     async fn kept(&self, request: proto::Admin) -> Result<Option<Retention>, ClientError> {
         match self.ask(request).await? {
+            NodeAnswer { response: Response::Settings(settings, _), .. } => Ok(settings.retention),
             NodeAnswer { response: Response::History(history), .. } => Ok(history),
             other => Err(other.unexpected()),
         }

@@ -31,6 +31,7 @@
 //! | task | page |
 //! | --- | --- |
 //! | create a namespace | [`Admin`] |
+//! | change quotas and other settings | [`Admin::change_settings`] |
 //! | read a range of keys | [`Scan`] |
 //! | change a value that others change, too | [`Namespace::update`] |
 //! | read or change several keys together | [`Batch`], [`Txn`] |
@@ -99,6 +100,7 @@ mod namespace;
 mod placement;
 mod safeguards;
 mod scan;
+mod settings;
 mod storage;
 mod teams;
 mod txn;
@@ -137,6 +139,7 @@ pub use lease::Lease;
 pub use lock::{Holder, Lock, NewLock};
 pub use namespace::{CasResult, Namespace, Value};
 pub use scan::{Crossed, Scan};
+pub use settings::{Settings, SettingsChange};
 pub use txn::Txn;
 pub use typed::{Counter, Map, Set, Window};
 pub use watch::{Changes, Event, InvalidWatchCursor, NewWatch, WatchCursor};

@@ -1,11 +1,12 @@
 //! Zones, and the placement of replicas and leaders. They need feature level 4.
 
 use duet_proto::{
-    self as proto, Balance, NamespaceName, NodeFacts, NodeId, NodeInfo, Placement, Query, Response, Zone,
+    self as proto, Balance, NamespaceName, NodeFacts, NodeId, NodeInfo, Placement, Query, Response, SettingsPatch,
+    Zone,
 };
 use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError};
+use crate::{Admin, Client, ClientError, settings::change};
 
 impl Client {
     /// Returns all nodes that have started, with their zones and their health, as one node sees them.
@@ -53,7 +54,8 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn set_automatic(&self, name: impl AsRef<str>, automatic: bool) -> Result<Placement, ClientError> {
-        self.with_placement(proto::Admin::SetAutomatic { name: NamespaceName::new(name)?, automatic }).await
+        self.with_placement(change(name, SettingsPatch { automatic: Some(automatic), ..SettingsPatch::default() })?)
+            .await
     }
 
     /// Sets the zone in which the leader of a namespace should be. A zone without nodes has no effect.
@@ -61,7 +63,8 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn set_leader_zone(&self, name: impl AsRef<str>, zone: Option<Zone>) -> Result<Placement, ClientError> {
-        self.with_placement(proto::Admin::SetLeaderZone { name: NamespaceName::new(name)?, zone }).await
+        self.with_placement(change(name, SettingsPatch { leader_zone: Some(zone), ..SettingsPatch::default() })?)
+            .await
     }
 
     /// Begins to move all replicas and leaders away from a node, also those of fixed namespaces, or lets it serve again.
@@ -82,6 +85,7 @@ impl Admin {
 
     async fn with_placement(&self, request: proto::Admin) -> Result<Placement, ClientError> {
         match self.ask(request).await? {
+            NodeAnswer { response: Response::Settings(settings, _), .. } => Ok(settings.placement()),
             NodeAnswer { response: Response::Placement(placement), .. } => Ok(placement),
             other => Err(other.unexpected()),
         }

@@ -1,9 +1,9 @@
 //! The settings that protect the clients of a namespace from switches and restores. They need feature level 4.
 
-use duet_proto::{self as proto, NamespaceName, RecentClient, Response, Safeguards, content};
+use duet_proto::{self as proto, NamespaceName, RecentClient, Response, Safeguards, SettingsPatch, content};
 use duet_routing::NodeAnswer;
 
-use crate::{Admin, ClientError, EachNode};
+use crate::{Admin, ClientError, EachNode, settings::change};
 
 impl Admin {
     /// Forbids switches of a namespace's mode, or allows them again.
@@ -11,7 +11,7 @@ impl Admin {
     /// # Errors
     /// [`ClientError`]; `InvalidRequest` during a switch.
     pub async fn set_pinned(&self, name: impl AsRef<str>, pinned: bool) -> Result<Safeguards, ClientError> {
-        self.with_safeguards(proto::Admin::SetPinned { name: NamespaceName::new(name)?, pinned }).await
+        self.with_safeguards(change(name, SettingsPatch { pinned: Some(pinned), ..SettingsPatch::default() })?).await
     }
 
     /// Begins or ends a restore. In between, the namespace serves only certificates with the role admin, so that no client
@@ -51,6 +51,7 @@ impl Admin {
 
     async fn with_safeguards(&self, request: proto::Admin) -> Result<Safeguards, ClientError> {
         match self.ask(request).await? {
+            NodeAnswer { response: Response::Settings(_, safeguards), .. } => Ok(safeguards),
             NodeAnswer { response: Response::Safeguards(safeguards), .. } => Ok(safeguards),
             other => Err(other.unexpected()),
         }

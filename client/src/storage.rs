@@ -1,9 +1,9 @@
 //! The disk space of namespaces, its quota, and default quotas. They need feature level 4.
 
-use duet_proto::{self as proto, DefaultQuota, NamespaceName, Query, Response, Storage, content};
+use duet_proto::{self as proto, DefaultQuota, NamespaceName, Query, Response, SettingsPatch, Storage, content};
 use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError, EachNode};
+use crate::{Admin, Client, ClientError, EachNode, settings::change};
 
 impl Client {
     /// Asks all nodes for the disk space of one namespace, or of all that have a quota.
@@ -22,7 +22,7 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn set_disk_quota(&self, name: impl AsRef<str>, bytes: Option<u64>) -> Result<(), ClientError> {
-        self.done(proto::Admin::SetDiskQuota { name: NamespaceName::new(name)?, bytes }).await
+        self.ask(change(name, SettingsPatch { max_disk: Some(bytes), ..SettingsPatch::default() })?).await.map(drop)
     }
 
     /// Sets the quotas with which new namespaces begin if their names match a pattern. Without any limit, it removes the
@@ -31,7 +31,8 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn set_default_quota(&self, default: DefaultQuota) -> Result<Vec<DefaultQuota>, ClientError> {
-        self.with_defaults(proto::Admin::SetDefaultQuota(Box::new(default))).await
+        let patch = SettingsPatch::all_quotas(default.quota, default.disk).into();
+        self.with_defaults(proto::Admin::ChangeDefaultQuota { pattern: default.pattern, patch }).await
     }
 
     /// Returns all default quotas, ordered by pattern.

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use duet_proto::{
     self as proto, Amount, Error, Grant, Grantee, NamedRightsTable, NamespaceName, NamespacePolicy, NodeId, Query,
-    Quota, Recording, Response, RightsChange, RightsFault, ScanLimit, Ungranted, Usage, Whoami, audit, content,
+    Quota, Recording, Response, RightsChange, RightsFault, ScanLimit, SettingsPatch, Ungranted, Usage, Whoami, audit,
+    content,
 };
 use duet_routing::NodeAnswer;
 
-use crate::{Admin, Client, ClientError, EachNode};
+use crate::{Admin, Client, ClientError, EachNode, settings::change};
 
 impl Client {
     /// Returns the user of this client, and its rights.
@@ -121,7 +122,7 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn set_quota(&self, name: impl AsRef<str>, quota: Quota) -> Result<NamespacePolicy, ClientError> {
-        self.with_terms(proto::Admin::SetQuota { name: NamespaceName::new(name)?, quota: Box::new(quota) }).await
+        self.with_terms(change(name, SettingsPatch::quota(quota))?).await
     }
 
     /// Sets which requests of a namespace the nodes record.
@@ -133,7 +134,7 @@ impl Admin {
         name: impl AsRef<str>,
         recording: Recording,
     ) -> Result<NamespacePolicy, ClientError> {
-        self.with_terms(proto::Admin::SetRecording { name: NamespaceName::new(name)?, recording }).await
+        self.with_terms(change(name, SettingsPatch::recording(recording))?).await
     }
 
     /// Returns the quotas of a namespace, and which of its requests are recorded.
@@ -146,6 +147,7 @@ impl Admin {
 
     async fn with_terms(&self, request: proto::Admin) -> Result<NamespacePolicy, ClientError> {
         match self.ask(request).await? {
+            NodeAnswer { response: Response::Settings(settings, _), .. } => Ok(settings.policy()),
             NodeAnswer { response: Response::Policy(terms), .. } => Ok(*terms),
             other => Err(other.unexpected()),
         }

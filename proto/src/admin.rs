@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone,
-    recovery::RecoveryRequest, snapshot::SnapshotRequest,
+    Mode, NamespaceName, NodeId, Pattern, RightsChange, SettingsPatch, recovery::RecoveryRequest,
+    snapshot::SnapshotRequest,
 };
 
 /// A request for administration.
@@ -105,13 +105,6 @@ pub enum Admin {
         /// Whether to hold the level.
         hold: bool,
     },
-    /// Sets how long a strong namespace keeps earlier values.
-    SetHistory {
-        /// The namespace.
-        name: NamespaceName,
-        /// The time, or `None` for no history.
-        history: Option<Retention>,
-    },
     /// Deletes the history of a namespace up to a revision.
     Compact {
         /// The namespace.
@@ -141,20 +134,6 @@ pub enum Admin {
         /// The only namespace of interest.
         name: Option<NamespaceName>,
     },
-    /// Replaces the quotas of a namespace.
-    SetQuota {
-        /// The namespace.
-        name: NamespaceName,
-        /// The quotas.
-        quota: Box<Quota>,
-    },
-    /// Sets which requests of a namespace the nodes record.
-    SetRecording {
-        /// The namespace.
-        name: NamespaceName,
-        /// The setting.
-        recording: Recording,
-    },
     /// Returns the terms of a namespace.
     ShowTerms {
         /// The namespace.
@@ -164,13 +143,6 @@ pub enum Admin {
     Recount {
         /// The namespace.
         name: NamespaceName,
-    },
-    /// Forbids or allows switches of the mode.
-    SetPinned {
-        /// The namespace.
-        name: NamespaceName,
-        /// Whether switches are refused.
-        pinned: bool,
     },
     /// Begins or ends a restore, during which only the administrators of the cluster are served.
     SetRestoring {
@@ -201,15 +173,6 @@ pub enum Admin {
         /// The number of namespaces that it saves.
         namespaces: u64,
     },
-    /// Sets the quota of a namespace's disk space.
-    SetDiskQuota {
-        /// The namespace.
-        name: NamespaceName,
-        /// The limit on each member, in bytes, or `None` for no limit.
-        bytes: Option<u64>,
-    },
-    /// Replaces the default quotas of a pattern. Without any limit, the pattern is removed.
-    SetDefaultQuota(Box<DefaultQuota>),
     /// Returns all default quotas.
     ShowDefaultQuotas,
     /// Returns the plan and the progress of the placement driver.
@@ -223,20 +186,6 @@ pub enum Admin {
     ShowPlacement {
         /// The namespace.
         name: NamespaceName,
-    },
-    /// Hands the members of a namespace over to the placement driver, or fixes them.
-    SetAutomatic {
-        /// The namespace.
-        name: NamespaceName,
-        /// Whether the driver chooses the members.
-        automatic: bool,
-    },
-    /// Sets the zone in which the leader of a namespace should be.
-    SetLeaderZone {
-        /// The namespace.
-        name: NamespaceName,
-        /// The zone, or `None` for any.
-        zone: Option<Zone>,
     },
     /// Moves all replicas and leaders away from a node, or lets it serve again.
     DrainNode {
@@ -256,6 +205,25 @@ pub enum Admin {
     Snapshot(Box<SnapshotRequest>),
     /// Takes a step of a recovery.
     Recovery(Box<RecoveryRequest>),
+    /// Returns the settings of a namespace.
+    ShowSettings {
+        /// The namespace.
+        name: NamespaceName,
+    },
+    /// Changes some settings of a namespace: all of them, or none.
+    ChangeSettings {
+        /// The namespace.
+        name: NamespaceName,
+        /// The new values.
+        patch: Box<SettingsPatch>,
+    },
+    /// Changes some default quotas of a pattern. If no limit is left, the pattern is removed.
+    ChangeDefaultQuota {
+        /// The names of the namespaces.
+        pattern: Pattern,
+        /// The new limits.
+        patch: Box<SettingsPatch>,
+    },
 }
 
 impl Admin {
@@ -267,7 +235,6 @@ impl Admin {
             | Admin::AddNode { .. }
             | Admin::RemoveNode { .. }
             | Admin::SetLevel { .. }
-            | Admin::SetDefaultQuota(_)
             | Admin::ShowDefaultQuotas
             | Admin::ShowBalance
             | Admin::HoldBalance { .. }
@@ -275,6 +242,7 @@ impl Admin {
             | Admin::ReplaceNode { .. }
             | Admin::Snapshot(_)
             | Admin::Recovery(_)
+            | Admin::ChangeDefaultQuota { .. }
             | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
                 name.as_ref()
@@ -289,18 +257,13 @@ impl Admin {
             | Admin::Forget { name, .. }
             | Admin::ShowSwitch { name }
             | Admin::ListLate { name, .. }
-            | Admin::SetHistory { name, .. }
             | Admin::Compact { name, .. }
             | Admin::ShowHistory { name }
-            | Admin::SetQuota { name, .. }
-            | Admin::SetDiskQuota { name, .. }
-            | Admin::SetRecording { name, .. }
             | Admin::ShowTerms { name }
+            | Admin::ShowSettings { name }
+            | Admin::ChangeSettings { name, .. }
             | Admin::Recount { name }
             | Admin::ShowPlacement { name }
-            | Admin::SetAutomatic { name, .. }
-            | Admin::SetLeaderZone { name, .. }
-            | Admin::SetPinned { name, .. }
             | Admin::SetRestoring { name, .. }
             | Admin::RaiseRevision { name, .. }
             | Admin::ShowSafeguards { name, .. }
@@ -325,6 +288,7 @@ impl Admin {
                 | Admin::ShowRights { .. }
                 | Admin::ListUngranted { .. }
                 | Admin::ShowTerms { .. }
+                | Admin::ShowSettings { .. }
                 | Admin::Recount { .. }
                 | Admin::ShowSafeguards { .. }
                 | Admin::ListComparing { .. }
@@ -343,8 +307,6 @@ impl Admin {
             Admin::ShowBalance
                 | Admin::HoldBalance { .. }
                 | Admin::ShowPlacement { .. }
-                | Admin::SetAutomatic { .. }
-                | Admin::SetLeaderZone { .. }
                 | Admin::DrainNode { .. }
                 | Admin::ReplaceNode { .. }
         )

@@ -47,7 +47,7 @@ impl Level {
     pub const DISASTERS: Level = Level::ABORTS;
     /// Lists of conflicts, the freshness of reads, additions with an id, and late writes in eventual epochs.
     pub const CONFLICTS: Level = Level::ABORTS;
-    /// Clients can use protocol 5.
+    /// A namespace has one record of settings. Builds with this level speak protocol 5.
     pub const TAGGED: Level = Level(5);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::TAGGED;

@@ -45,6 +45,7 @@ mod response;
 pub mod revision;
 mod rights;
 pub mod row;
+mod settings;
 pub mod snapshot;
 mod stamp;
 mod status;
@@ -91,6 +92,7 @@ pub use rights::{
     Denial, Grant, Grantee, Missing, NamedRightsTable, PasswordHash, Pattern, Right, RightsChange, RightsFault,
     RightsTable, Ungranted, User, Whoami,
 };
+pub use settings::{NamespaceSettings, SettingGroup, SettingsPatch};
 pub use stamp::Stamp;
 pub use status::{
     Answered, Certificate, CertificateEnd, CertificateStatus, EventualCounters, EventualStatus, GroupRole,

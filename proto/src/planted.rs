@@ -20,6 +20,10 @@ pub enum WayInBug {
     BackupsReadLocally,
     /// Saves a snapshot from any node that answers, and calls it complete.
     SavesFromAnyNode,
+    /// Reads settings, changes them in the client, and writes them back.
+    PatchesInTheClient,
+    /// Forwards an operation without its options.
+    ForwardsWithoutOptions,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

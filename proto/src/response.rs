@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Age, Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Conflict, Cursor, DefaultQuota, Epoch,
     Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
-    NodeFacts, NodeId, NodeStatus, PeerStatus, Placement, RecentClient, RecentRequests, Retention, Safeguards, Stamp,
-    Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami, recovery::Inventory,
-    snapshot::SnapshotAnswer, tagged::tagged,
+    NamespaceSettings, NodeFacts, NodeId, NodeStatus, PeerStatus, Placement, RecentClient, RecentRequests, Retention,
+    Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
+    recovery::Inventory, snapshot::SnapshotAnswer, tagged::tagged,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -44,7 +44,7 @@ pub enum Response {
     Upgrade(Box<UpgradeInfo>),
     /// To `Certificates`.
     Certificates(Vec<CertificateEnd>),
-    /// To `SetHistory` and `ShowHistory`.
+    /// To `ShowHistory`.
     History(Option<Retention>),
     /// To `EtcdUrls`.
     Urls(Vec<String>),
@@ -58,13 +58,13 @@ pub enum Response {
     Whoami(Box<Whoami>),
     /// To `ListUngranted`.
     Ungranted(Vec<Ungranted>),
-    /// To `SetQuota`, `SetRecording` and `ShowTerms`.
+    /// To `ShowTerms`.
     Policy(Box<NamespacePolicy>),
     /// To `Usage`.
     Usage(Vec<Usage>),
     /// To `Recount`: the amount of the records, and then the amount that the node had stored with them.
     Recount(Box<[Amount; 2]>),
-    /// To `SetPinned`, `SetRestoring`, `RaiseRevision` and `ShowSafeguards`.
+    /// To `SetRestoring`, `RaiseRevision` and `ShowSafeguards`.
     Safeguards(Safeguards),
     /// To `ListComparing`.
     Clients(Vec<RecentClient>),
@@ -72,13 +72,13 @@ pub enum Response {
     Storage(Vec<Storage>),
     /// To `Problems`.
     Problems(Vec<String>),
-    /// To `SetDefaultQuota` and `ShowDefaultQuotas`.
+    /// To `ChangeDefaultQuota` and `ShowDefaultQuotas`.
     DefaultQuotas(Vec<DefaultQuota>),
     /// To `Nodes`.
     Nodes(Vec<NodeFacts>),
     /// To `ShowBalance`.
     Balance(Box<Balance>),
-    /// To `ShowPlacement`, `SetAutomatic` and `SetLeaderZone`.
+    /// To `ShowPlacement`.
     Placement(Placement),
     /// To `Snapshot`.
     Snapshot(Box<SnapshotAnswer>),
@@ -90,6 +90,8 @@ pub enum Response {
     ConflictCounts(Vec<(NamespaceName, u64)>),
     /// To `RecentRequests`.
     RecentRequests(RecentRequests),
+    /// To `ShowSettings` and `ChangeSettings`. Released clients expect the safeguards after a pin.
+    Settings(Box<NamespaceSettings>, Safeguards),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.

@@ -178,13 +178,14 @@ impl Export {
         time_ms: u64,
     ) -> SavedNamespace {
         covers.retain(|node| record.owed.iter().all(|(owed, _)| owed != node));
+        let present = view.settings_of(record.id);
         let settings = Settings {
             replication: record.replication(),
-            leader_zone: record.extension.placement.leader_zone.clone(),
-            history: view.history(record.id),
-            policy: view.namespace_policy(record.id),
-            disk_quota: view.disk_quota(record.id),
-            pinned: view.safeguards_of(name).pinned,
+            leader_zone: present.leader_zone.clone(),
+            history: present.history(),
+            policy: present.policy(),
+            disk_quota: present.max_disk,
+            pinned: present.pinned,
             rights: view.rights_table(record.id).cloned().unwrap_or_default(),
             cluster_closed: view.cluster().is_some_and(|cluster| cluster.closed),
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_client::{Balance, Class, Client, NamespaceName, Placement, Zone};
+use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
 use duet_proto::{NodeId, NodePhase};
 use duet_report::{
     balance::{is_idle, progress, render, standstill},
@@ -78,16 +78,17 @@ pub(super) async fn place(client: &Client, verb: &Place, printer: Printer) -> Re
             admin.namespaces().await?.into_iter().map(|info| info.name).filter(|name| !name.is_system()).collect()
         }
     };
+    let mut change = SettingsChange::default();
+    if verb.leader_zone.is_some() || verb.any_zone {
+        change = change.leader_zone(verb.leader_zone.clone());
+    }
+    if verb.automatic || verb.fixed {
+        change = change.automatic(verb.automatic);
+    }
+
     let mut placed = Vec::new();
     for name in names {
-        if verb.leader_zone.is_some() || verb.any_zone {
-            admin.set_leader_zone(name.as_str(), verb.leader_zone.clone()).await?;
-        }
-        let rules = if verb.automatic || verb.fixed {
-            admin.set_automatic(name.as_str(), verb.automatic).await?
-        } else {
-            admin.placement(name.as_str()).await?
-        };
+        let rules = admin.change_settings(name.as_str(), change.clone()).await?.placement;
         if let Some(zone) = verb.leader_zone.as_ref().filter(|_| !rules.automatic) {
             let members = admin.namespace(name.as_str()).await?.members;
             if !client

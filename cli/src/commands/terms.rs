@@ -1,8 +1,9 @@
 //! `duet ns quota`, `duet ns default-quota` and `duet ns record`.
 
 use duet_client::{Client, DefaultQuota};
-use duet_proto::{Quota, Recorded, Recording, WhenFull};
+use duet_proto::{Recorded, Recording, SettingsPatch, WhenFull};
 use duet_report::status::{Quotas, used, word};
+use duet_routing::{Routed, settings};
 use serde_json::json;
 
 use crate::{
@@ -13,19 +14,13 @@ use crate::{
 
 /// Runs `duet ns quota`.
 pub(super) async fn quota(client: &Client, verb: &args::Quota, printer: Printer) -> Result<(), Failure> {
-    let (admin, name) = (client.admin(), verb.name.as_str());
-    let (limits, before) = (&verb.limits, admin.terms(name).await?.quota);
-    let quota = limits.applied_to(before);
-    // A cluster of an earlier level refuses this one, and then nothing has changed.
-    if let Some(Limit(bytes)) = limits.disk {
-        admin.set_disk_quota(name, bytes).await?;
-    }
-    if limits.changes_quota() {
-        admin.set_quota(name, quota).await?;
-    }
+    let name = verb.name.as_str();
+    let settings = settings::change(client.admin().routing(), &verb.name, &patch(&verb.limits)).await?;
+    let quota = settings.quota();
+    let disk = settings.max_disk;
+
     let (usage, storage) = tokio::try_join!(client.usage(Some(name)), client.storage(Some(name)))?;
-    let (known, used) = used(&usage, &storage).remove(&verb.name).unwrap_or_default();
-    let disk = changed(limits.disk, known.disk);
+    let (_, used) = used(&usage, &storage).remove(&verb.name).unwrap_or_default();
     let quotas = Quotas { quota, disk };
     printer.answer(&json!({ "namespace": name, "quota": quotas, "used": used }), || {
         let row = |name: &str, limit: Option<u64>, used: Option<u64>, text: fn(u64) -> String| {
@@ -48,16 +43,22 @@ pub(super) async fn default_quota(
     verb: &args::DefaultQuota,
     printer: Printer,
 ) -> Result<(), Failure> {
-    let (limits, mut all) = (&verb.limits, client.admin().default_quotas().await?);
-    if let Some(pattern) = verb.pattern.clone() {
-        all.retain(|default| default.pattern == pattern);
-        if limits.changes_quota() || limits.disk.is_some() {
-            let (quota, disk) = all.first().map(|before| (before.quota, before.disk)).unwrap_or_default();
-            let new = DefaultQuota { pattern, quota: limits.applied_to(quota), disk: changed(limits.disk, disk) };
-            all = client.admin().set_default_quota(new).await?;
+    let admin = client.admin();
+    let patch = patch(&verb.limits);
+    let all = match &verb.pattern {
+        Some(pattern) if patch != SettingsPatch::default() => {
+            settings::change_default_quota(admin.routing(), pattern, &patch).await?
         }
-    }
-    let entry = |DefaultQuota { pattern, quota, disk }: &DefaultQuota| json!({ "pattern": pattern, "quota": Quotas { quota: *quota, disk: *disk } });
+        Some(pattern) => {
+            admin.default_quotas().await?.into_iter().filter(|default| default.pattern == *pattern).collect()
+        }
+        None => admin.default_quotas().await?,
+    };
+
+    let entry = |default: &DefaultQuota| {
+        let quota = Quotas { quota: default.quota, disk: default.disk };
+        json!({ "pattern": default.pattern, "quota": quota })
+    };
     printer.answer(&Vec::from_iter(all.iter().map(entry)), || {
         let row = |DefaultQuota { pattern, quota, disk }: &DefaultQuota| {
             let limits = [
@@ -73,36 +74,23 @@ pub(super) async fn default_quota(
     })
 }
 
-impl args::Limits {
-    fn changes_quota(&self) -> bool {
-        self.bytes.or(self.keys).or(self.requests).or(self.watches).is_some()
+fn patch(limits: &args::Limits) -> SettingsPatch {
+    let new = |option: Option<Limit>| option.map(|Limit(limit)| limit);
+    SettingsPatch {
+        max_bytes: new(limits.bytes),
+        max_keys: new(limits.keys),
+        max_requests: new(limits.requests),
+        max_watches: new(limits.watches),
+        max_disk: new(limits.disk),
+        ..SettingsPatch::default()
     }
-
-    fn applied_to(&self, before: Quota) -> Quota {
-        Quota {
-            bytes: changed(self.bytes, before.bytes),
-            keys: changed(self.keys, before.keys),
-            requests: changed(self.requests, before.requests),
-            watches: changed(self.watches, before.watches),
-        }
-    }
-}
-
-fn changed(option: Option<Limit>, before: Option<u64>) -> Option<u64> {
-    option.map_or(before, |Limit(limit)| limit)
 }
 
 /// Runs `duet ns record`.
 pub(super) async fn record(client: &Client, verb: &args::Record, printer: Printer) -> Result<(), Failure> {
-    let (admin, name) = (client.admin(), verb.name.as_str());
-    let before = admin.terms(name).await?.recording;
-    let recording = Recording {
-        requests: verb.requests.unwrap_or(before.requests),
-        when_full: verb.when_full.unwrap_or(before.when_full),
-    };
-    if verb.requests.is_some() || verb.when_full.is_some() {
-        admin.set_recording(name, recording).await?;
-    }
+    let name = &verb.name;
+    let patch = SettingsPatch { recorded: verb.requests, when_full: verb.when_full, ..SettingsPatch::default() };
+    let recording = settings::change(client.admin().routing(), name, &patch).await?.policy().recording;
     printer.answer(&json!({ "namespace": name, "recording": recording }), || match recording {
         Recording { requests: Recorded::Off, .. } => "off".into(),
         Recording { requests, when_full } => {

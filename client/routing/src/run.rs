@@ -99,6 +99,15 @@ pub struct NodeAnswer {
 }
 
 impl NodeAnswer {
+    /// Takes the content from an answer of the expected kind.
+    ///
+    /// # Errors
+    /// [`ClientError::Unexpected`] if `read` returns nothing.
+    pub fn content<T>(self, read: fn(Response) -> Option<T>) -> Result<T, ClientError> {
+        let from = self.from.address.to_string();
+        read(self.response).ok_or(ClientError::Unexpected { from, what: "one of another kind".into() })
+    }
+
     /// Returns the error for an answer of the wrong kind.
     #[must_use]
     pub fn unexpected(&self) -> ClientError {

@@ -6,7 +6,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duet_proto::{DataRequest, Error, NamespaceName, NodeId, Query, Request, Response, Zone, recovery::Generation};
+use duet_proto::{
+    DataRequest, Error, NamespaceName, NodeId, Query, Request, Response, WayInBug, Zone, recovery::Generation,
+};
 use duet_routing::{CallOptions, ClientError, Cluster, ClusterConfig, LocalNode, NamespaceHandle};
 use duet_transport::{BoxFuture, Network, Tls};
 use parking_lot::Mutex;
@@ -82,6 +84,8 @@ impl Forwarder {
                 if tokens.is_empty() =>
             {
                 let namespace = self.namespace(namespace, CallOptions { consistency: *consistency, ..call });
+                let options =
+                    if WayInBug::ForwardsWithoutOptions.is_planted() { &Default::default() } else { options };
                 namespace.run_with(op.clone(), options).await.map(Response::Data)
             }
             Request::Query(Query::Term(name)) => self.namespace(name, call).term().await.map(Response::Term),

@@ -59,7 +59,11 @@ impl Host for NodeHost {
     fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace> {
         let view = self.node.upgrade().ok()?.router().view();
         let record = &view.namespace(name)?.record;
-        Some(LocalNamespace { id: record.id, mode: record.mode, history: view.history(record.id).is_some() })
+        Some(LocalNamespace {
+            id: record.id,
+            mode: record.mode,
+            history: view.settings_of(record.id).history().is_some(),
+        })
     }
 
     fn has_node(&self, id: NodeId) -> bool {

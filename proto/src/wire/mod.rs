@@ -11,7 +11,7 @@ pub mod released;
 
 use bytes::Bytes;
 
-use crate::{Error, Request, Response};
+use crate::{Error, Request, Response, SettingGroup};
 
 /// A request that has arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,13 +30,15 @@ pub struct ReplyFormat {
     /// The number of the request on its connection.
     pub id: u64,
     version: u32,
+    /// The group that a released client has set. It expects only that part of the settings.
+    group: Option<SettingGroup>,
 }
 
 impl ReplyFormat {
     /// Returns the format for a request of which only the number is known.
     #[must_use]
     pub fn new(version: u32, id: u64) -> ReplyFormat {
-        ReplyFormat { id, version }
+        ReplyFormat { id, version, group: None }
     }
 
     /// Encodes the answer.

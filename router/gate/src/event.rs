@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Admin, Change, Grant, Grantee, KeyRange, LeaseChange, Op, Retention, RightsChange,
+    Action, Admin, Change, DefaultQuota, Grant, Grantee, KeyRange, LeaseChange, NamespaceSettings, Op, Quota,
+    Retention, RightsChange, SettingGroup,
     audit::AuditEvent,
     readable::{counted, span},
 };
@@ -94,11 +95,6 @@ pub(crate) fn action(op: &Op) -> &'static str {
 /// Returns the name of a request for administration, and its arguments for people.
 #[must_use]
 pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
-    let limit = |limit: Option<u64>| limit.map_or("off".into(), |limit| limit.to_string());
-    let limits = |quota: &duet_proto::Quota| {
-        let [bytes, keys, requests, watches] = [quota.bytes, quota.keys, quota.requests, quota.watches].map(limit);
-        format!("bytes {bytes}, keys {keys}, requests {requests}, watches {watches}")
-    };
     let ids = |nodes: &[duet_proto::NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let (action, detail) = match admin {
         Admin::CreateNamespace { mode, .. } => ("create namespace", mode.to_string()),
@@ -112,36 +108,21 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::AddNode { address } => ("add node", address.clone()),
         Admin::RemoveNode { node } => ("remove node", node.to_string()),
         Admin::SetLevel { hold } => (if *hold { "hold level" } else { "raise level" }, String::new()),
-        Admin::SetHistory { history, .. } => {
-            let kept = history.map(|keep| match keep {
-                Retention::Millis(ms) => span(ms),
-                Retention::Revisions(count) => counted(count, "revision"),
-            });
-            ("set history", kept.unwrap_or_else(|| "off".into()))
-        }
         Admin::Compact { revision, .. } => ("compact", format!("up to revision {revision}")),
-        Admin::SetPinned { pinned, .. } => (if *pinned { "pin" } else { "unpin" }, String::new()),
         Admin::SetRestoring { restoring, .. } => {
             (if *restoring { "begin restore" } else { "end restore" }, String::new())
         }
         Admin::RaiseRevision { .. } => ("raise revision", String::new()),
         Admin::NoteBackup { namespaces } => ("begin backup", counted(*namespaces, "namespace")),
         Admin::ChangeRights { change, .. } => describe_change(change),
-        Admin::SetQuota { quota, .. } => ("set quota", limits(quota)),
-        Admin::SetDiskQuota { bytes, .. } => ("set quota", format!("disk {}", limit(*bytes))),
-        Admin::SetDefaultQuota(new) => {
-            ("set default quota", format!("{}: {}, disk {}", new.pattern, limits(&new.quota), limit(new.disk)))
+        // The entries of these changes have the values that result.
+        Admin::ChangeSettings { patch, .. } => {
+            let asked = NamespaceSettings::default().patched(patch);
+            let action = patch.groups().first().map_or("show", |group| describe_setting(*group, &asked).0);
+            (action, String::new())
         }
-        Admin::SetRecording { recording, .. } => {
-            ("set recording", format!("{:?}, when full {:?}", recording.requests, recording.when_full).to_lowercase())
-        }
+        Admin::ChangeDefaultQuota { pattern, .. } => ("set default quota", pattern.to_string()),
         Admin::HoldBalance { hold } => (if *hold { "hold balance" } else { "resume balance" }, String::new()),
-        Admin::SetAutomatic { automatic, .. } => {
-            ("set placement", if *automatic { "automatic" } else { "fixed" }.into())
-        }
-        Admin::SetLeaderZone { zone, .. } => {
-            ("set leader zone", zone.as_ref().map_or("(any)".into(), ToString::to_string))
-        }
         Admin::DrainNode { node, drain } => (if *drain { "drain node" } else { "cancel drain" }, node.to_string()),
         Admin::ReplaceNode { node, address } => {
             ("replace node", format!("{node}, at {}", address.as_deref().unwrap_or("the same address")))
@@ -159,12 +140,56 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
         | Admin::ShowTerms { .. }
+        | Admin::ShowSettings { .. }
         | Admin::ShowSafeguards { .. }
         | Admin::ListComparing { .. }
         | Admin::Recount { .. } => ("show", String::new()),
     };
     // A request that is refused may have arguments of any size.
     (action, (!detail.is_empty()).then(|| detail.chars().take(KEY_BYTES).collect()))
+}
+
+/// Returns the action and the detail for a change that has given a group these settings.
+#[must_use]
+pub fn describe_setting(group: SettingGroup, new: &NamespaceSettings) -> (&'static str, Option<String>) {
+    let (action, detail) = match group {
+        SettingGroup::Pin => return (if new.pinned { "pin" } else { "unpin" }, None),
+        SettingGroup::History => {
+            let kept = match new.retention {
+                Some(Retention::Millis(ms)) => span(ms),
+                Some(Retention::Revisions(count)) => counted(count, "revision"),
+                None => "off".into(),
+            };
+            ("set history", kept)
+        }
+        SettingGroup::Quota => ("set quota", describe_quota(new.quota())),
+        SettingGroup::DiskQuota => ("set quota", format!("disk {}", describe_limit(new.max_disk))),
+        SettingGroup::Recording => {
+            ("set recording", format!("{:?}, when full {:?}", new.recorded, new.when_full).to_lowercase())
+        }
+        SettingGroup::Placement => ("set placement", if new.automatic { "automatic" } else { "fixed" }.into()),
+        SettingGroup::LeaderZone => {
+            ("set leader zone", new.leader_zone.as_ref().map_or("(any)".into(), ToString::to_string))
+        }
+    };
+    (action, Some(detail))
+}
+
+/// Returns the action and the detail for a change that has led to these default quotas.
+#[must_use]
+pub fn describe_default_quota(new: &DefaultQuota) -> (&'static str, Option<String>) {
+    let detail = format!("{}: {}, disk {}", new.pattern, describe_quota(new.quota), describe_limit(new.disk));
+    ("set default quota", Some(detail))
+}
+
+fn describe_quota(quota: Quota) -> String {
+    let [bytes, keys, requests, watches] =
+        [quota.bytes, quota.keys, quota.requests, quota.watches].map(describe_limit);
+    format!("bytes {bytes}, keys {keys}, requests {requests}, watches {watches}")
+}
+
+fn describe_limit(limit: Option<u64>) -> String {
+    limit.map_or("off".into(), |limit| limit.to_string())
 }
 
 fn describe_change(change: &RightsChange) -> (&'static str, String) {

@@ -41,13 +41,11 @@ mod rights_table;
 mod write_window;
 
 pub use context::{Charge, ClientContext, ReadLeases};
-pub use event::{describe, escaped, lines};
-
+pub use event::{describe, describe_default_quota, describe_setting, escaped, lines};
 pub use gate::{Config, Counts, Gate, Memory, Refresh};
 pub use listing::{exported, shown, whoami};
 pub use permit::Permit;
 pub use policy::{Planted, Policy};
+pub use recent::RECENT_PERIOD;
 pub use recorder::Files;
 pub use rights_table::changed;
-
-pub use recent::RECENT_PERIOD;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use duet_proto::{
     Action, Admin, Change, KeyRange, LeaseChange, LeaseId, Lifetime, Mutation, NamespaceName, Op, Right,
-    RightsChange, TypedAction,
+    RightsChange, SettingGroup, TypedAction,
 };
 
 /// The key on which the API servers of Kubernetes agree who compacts. The right to write it permits compaction.
@@ -135,23 +135,21 @@ pub(crate) enum AdminNeed<'a> {
 pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
     match admin {
         _ if admin.namespace().is_some_and(NamespaceName::is_system) => AdminNeed::Cluster,
+        Admin::ChangeSettings { name, patch } if patch.groups() == [SettingGroup::Pin].into() => {
+            AdminNeed::Keys(name, &ALL)
+        }
         Admin::CreateNamespace { .. }
+        | Admin::ChangeSettings { .. }
+        | Admin::ChangeDefaultQuota { .. }
         | Admin::DeleteNamespace { .. }
         | Admin::SetMembers { .. }
-        | Admin::SetHistory { .. }
-        | Admin::SetQuota { .. }
-        | Admin::SetDiskQuota { .. }
-        | Admin::SetDefaultQuota(_)
         | Admin::ShowDefaultQuotas
-        | Admin::SetRecording { .. }
         | Admin::SetRestoring { .. }
         | Admin::AddNode { .. }
         | Admin::RemoveNode { .. }
         | Admin::SetLevel { .. }
         | Admin::ShowBalance
         | Admin::HoldBalance { .. }
-        | Admin::SetAutomatic { .. }
-        | Admin::SetLeaderZone { .. }
         | Admin::DrainNode { .. }
         | Admin::ReplaceNode { .. }
         | Admin::Snapshot(_)
@@ -165,6 +163,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::ShowHistory { name }
         | Admin::ShowPlacement { name }
         | Admin::ShowSafeguards { name }
+        | Admin::ShowSettings { name }
         | Admin::ShowTerms { name } => AdminNeed::Any(name),
         Admin::ChangeRights { name: Some(name), change } => match &**change {
             RightsChange::Grant { grant, .. } | RightsChange::Revoke { grant, .. } => {
@@ -179,7 +178,6 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::ListLate { name, .. }
         | Admin::Compact { name, .. }
         | Admin::Recount { name }
-        | Admin::SetPinned { name, .. }
         | Admin::RaiseRevision { name, .. }
         | Admin::ListComparing { name }
         | Admin::ListUngranted { name: Some(name) } => AdminNeed::Keys(name, &ALL),

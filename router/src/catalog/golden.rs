@@ -3,9 +3,10 @@
 
 use std::{error::Error, fmt::Debug};
 
-use duet_proto::{DefaultQuota, History, NamespacePolicy, RightsTable, Safeguards, recovery::Generation};
+use duet_proto::{
+    DefaultQuota, History, NamespacePolicy, NamespaceSettings, RightsTable, Safeguards, recovery::Generation,
+};
 use goldenscript::{Command, Context, Runner};
-use serde::{Serialize, de::DeserializeOwned};
 
 use super::*;
 
@@ -22,6 +23,7 @@ impl Runner for Codec {
         let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16));
 
         let show = match Key::decode(key.as_bytes()).ok_or("the key is unknown")? {
+            Key::Settings(_) => show::<NamespaceSettings>,
             Key::Next => show::<Counters>,
             Key::Node(_) => show::<NodeRecord>,
             Key::Namespace(_) => show::<NamespaceRecord>,
@@ -44,7 +46,7 @@ impl Runner for Codec {
     }
 }
 
-fn show<T: Serialize + DeserializeOwned + Debug>(bytes: &[u8]) -> Result<String, EntryError> {
+fn show<T: CatalogRecord + Debug>(bytes: &[u8]) -> Result<String, EntryError> {
     let record: T = decode(bytes)?;
     assert_eq!(encode(&record), bytes, "a released node must get the same bytes");
     Ok(format!("{record:?}"))

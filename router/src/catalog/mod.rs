@@ -2,25 +2,32 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `records` | the entries and their bytes |
+//! | `records`, `keys`, `encoding` | the entries, their keys and their bytes |
+//! | `released_settings` | the five keys that have the settings of a namespace below feature level 5 |
 //! | `view` | [`View`]: the catalog as a node knows it |
 //! | `plan` | the transactions that change the catalog: administration, members, switches, feature levels |
 //!
 //! The module `service` carries plans out and makes the replicas of a node match the view.
 
+mod encoding;
 #[cfg(test)]
 mod golden;
+mod keys;
 pub(crate) mod plan;
 mod records;
-mod trailing;
+mod released_settings;
 mod view;
 
-pub(crate) use self::view::{namespace_info, phase};
-pub use self::{
+pub(crate) use self::{
+    encoding::{CatalogRecord, EntryError, decode, encode},
+    keys::Key,
     records::{
-        Base, BuildRecord, ClusterLevel, Counters, Electorate, EntryError, Extension, Held, Key, LastRevision,
-        NamespaceRecord, NamespaceState, NodePlacement, NodeRecord, NodeState, Reservation, Restored, Secret,
-        StepRecord, Switch, decode, encode,
+        Base, BuildRecord, ClusterLevel, Counters, Electorate, Extension, Held, LastRevision, NamespaceRecord,
+        NodePlacement, NodeRecord, NodeState, Reservation, Restored, StepRecord, Switch,
     },
+    view::{namespace_info, phase},
+};
+pub use self::{
+    records::{NamespaceState, Secret},
     view::{Entry, View},
 };

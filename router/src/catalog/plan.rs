@@ -12,26 +12,28 @@ pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod restore;
 mod safeguards;
+mod settings;
 mod switch;
 mod teams;
 
 use std::collections::BTreeSet;
 
 use duet_proto::{
-    Admin, Change, Compare, Error, Expect, History, Level, Mode, Mutation, NamespaceId, NamespaceName,
-    NamespacePolicy, NodeId, NodePhase, Op, Resource, Retention, Stamp, limits, revision,
+    Admin, Change, Compare, Error, Expect, Level, Mode, Mutation, NamespaceId, NamespaceName, NodeId, NodePhase, Op,
+    Resource, Stamp, limits, revision,
 };
 pub(crate) use members::{MAX_EARLIER, MembershipReport, report_membership, waits_for_others};
 pub(crate) use nodes::{Registration, Started, another_disk, register};
-use serde::Serialize;
 pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_delivered, other_mode};
 
 use super::Secret;
-use crate::catalog::{Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, View, encode};
+use crate::catalog::{
+    CatalogRecord, Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, View, decode, encode,
+};
 
 /// Namespaces that one transaction changes, at most.
-const NAMESPACES_AT_ONCE: usize = 110;
-const _: () = assert!(9 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
+const NAMESPACES_AT_ONCE: usize = 90;
+const _: () = assert!(11 * NAMESPACES_AT_ONCE < limits::TXN_OPS);
 
 /// The revisions between the last one that is known of a deleted namespace, and the first one of the next namespace with
 /// its name. The members that remove their replicas first may lack the latest changes.
@@ -56,6 +58,8 @@ pub(crate) enum Goal {
     Node(NodeId),
     /// The feature level of the cluster.
     Level,
+    /// The settings of the namespace.
+    Settings(NamespaceName),
     /// How long the namespace keeps earlier values.
     History(NamespaceId),
     /// The policy of the namespace.
@@ -98,14 +102,45 @@ impl Plan {
         self
     }
 
-    fn put(mut self, key: Key, record: &impl Serialize) -> Plan {
+    fn put(mut self, key: Key, record: &impl CatalogRecord) -> Plan {
         self.then.push(Mutation { key: key.encode(), change: Change::Put(encode(record)) });
         self
     }
 
     /// Writes `record` if the key still has the version of `entry`.
-    fn replace<T: Serialize>(self, key: Key, entry: Option<&Entry<T>>, record: &T) -> Plan {
+    fn replace<T: CatalogRecord>(self, key: Key, entry: Option<&Entry<T>>, record: &T) -> Plan {
         self.compare(key.clone(), entry.map(|entry| entry.stamp)).put(key, record)
+    }
+
+    /// Changes the value that a key has after this plan, if the key still has the version of `entry`. `None` is no value.
+    pub(super) fn amend<T: CatalogRecord + Clone + PartialEq>(
+        mut self,
+        key: Key,
+        entry: Option<&Entry<T>>,
+        change: impl FnOnce(Option<T>) -> Option<T>,
+    ) -> Plan {
+        let bytes = key.encode();
+        let before = match self.then.iter().find(|mutation| mutation.key == bytes).map(|mutation| &mutation.change) {
+            Some(Change::Put(planned)) => Some(decode(planned).expect("a plan reads the value that it has encoded")),
+            Some(Change::Delete) => None,
+            None => entry.map(|entry| T::clone(&entry.record)),
+        };
+        let after = change(before.clone());
+
+        self = self.compare(key.clone(), entry.map(|entry| entry.stamp));
+        if after == before {
+            return self;
+        }
+        self.then.retain(|mutation| mutation.key != bytes);
+        match after {
+            Some(record) => self.put(key, &record),
+            None => self.delete(key),
+        }
+    }
+
+    /// Makes the plan fail if the record with the settings of a namespace changes meanwhile.
+    fn if_same_settings(self, view: &View, id: NamespaceId) -> Plan {
+        self.compare(Key::Settings(id), view.settings.get(&id).map(|entry| entry.stamp))
     }
 
     /// Makes the plan exclude all others that place replicas or take nodes out of service.
@@ -126,7 +161,7 @@ impl Plan {
 
     /// Deletes the entries that belong to the id of a namespace.
     fn delete_settings(self, id: NamespaceId) -> Plan {
-        [Key::Revision, Key::History, Key::Rights, Key::DiskQuota, Key::Policy]
+        [Key::Revision, Key::Settings, Key::History, Key::Rights, Key::DiskQuota, Key::Policy]
             .iter()
             .fold(self, |plan, key| plan.delete(key(id)))
     }
@@ -149,12 +184,6 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         }
         Admin::DeleteNamespace { name } => delete(view, name),
         Admin::SetMembers { name, members } => placement::fix_members(view, name, members),
-        Admin::SetAutomatic { name, automatic } => {
-            placement::change(view, name, |rules| rules.automatic = *automatic)
-        }
-        Admin::SetLeaderZone { name, zone } => {
-            placement::change(view, name, |rules| rules.leader_zone.clone_from(zone))
-        }
         Admin::ShowPlacement { name } => find(view, name).map(|_| Plan::new(Goal::Placement(name.clone()))),
         Admin::HoldBalance { hold } => placement::hold(view, *hold),
         Admin::DrainNode { node, drain } => nodes::drain(view, *node, *drain),
@@ -163,27 +192,20 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         Admin::SwitchMode { name, to, without } => {
             safeguards::unless_pinned(switch::request(view, name, *to, without)?, view, name)
         }
-        Admin::SetPinned { name, pinned } => safeguards::pin(view, name, *pinned),
         Admin::SetRestoring { name, restoring } => safeguards::set_restoring(view, name, *restoring),
         Admin::RaiseRevision { name, above } => safeguards::raise_revision(view, name, *above, wall_ms),
         Admin::ShowSafeguards { name } => find(view, name).map(|_| Plan::new(Goal::Safeguards(name.clone()))),
         Admin::AbortSwitch { name } => switch::abort(view, name, wall_ms),
         Admin::Forget { name, node } => switch::forget(view, name, *node, wall_ms),
         Admin::SetLevel { hold } => level::set(view, *hold),
-        Admin::SetHistory { name, history } => set_history(view, name, *history),
-        Admin::Compact { name, revision } => compact(view, name, *revision),
+        Admin::ShowSettings { name } => find(view, name).map(|_| Plan::new(Goal::Settings(name.clone()))),
+        Admin::ChangeSettings { name, patch } => settings::change(view, name, patch),
+        Admin::ChangeDefaultQuota { pattern, patch } => settings::change_default_quota(view, pattern, patch),
+        Admin::Compact { name, revision } => settings::compact(view, name, *revision),
         Admin::ShowHistory { name } => Ok(Plan::new(Goal::History(find(view, name)?.record.id))),
         Admin::AddNode { address } => nodes::add(view, address, None),
         Admin::RemoveNode { node } => nodes::request_removal(view, *node, away),
         Admin::ChangeRights { name, change } => teams::change_rights(view, name.as_ref(), change),
-        Admin::SetQuota { name, quota } => {
-            teams::change_terms(view, name, |terms| NamespacePolicy { quota: **quota, ..terms })
-        }
-        Admin::SetRecording { name, recording } => {
-            teams::change_terms(view, name, |terms| NamespacePolicy { recording: *recording, ..terms })
-        }
-        Admin::SetDiskQuota { name, bytes } => teams::set_disk_quota(view, name, *bytes),
-        Admin::SetDefaultQuota(new) => teams::set_default_quota(view, new),
         Admin::ShowDefaultQuotas => Ok(Plan::new(Goal::DefaultQuotas)),
         Admin::ShowTerms { name } => Ok(Plan::new(Goal::Policy(find(view, name)?.record.id))),
         Admin::ListNamespaces
@@ -200,43 +222,6 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
             find(view, name)?;
             Ok(Plan::new(Goal::Namespace(name.clone())))
         }
-    }
-}
-
-fn set_history(view: &View, name: &NamespaceName, keep: Option<Retention>) -> Result<Plan, Error> {
-    level::needs(view, Level::REVISIONS, "histories")?;
-    if matches!(keep, Some(Retention::Millis(0) | Retention::Revisions(0))) {
-        return Err(invalid("a history has at least one millisecond or one revision".into()));
-    }
-    if name.is_system() {
-        return Err(invalid("the catalog has no history".into()));
-    }
-    let entry = find(view, name)?;
-    let before = view.history(entry.record.id);
-    let history = keep.map(|keep| History { keep, compact_to: before.map_or(0, |before| before.compact_to) });
-    Ok(put_history(view, name, entry, history))
-}
-
-fn compact(view: &View, name: &NamespaceName, revision: u64) -> Result<Plan, Error> {
-    let entry = find(view, name)?;
-    let Some(history) = view.history(entry.record.id) else {
-        return Err(invalid(format!("{name} keeps no history")));
-    };
-    let compact_to = revision.max(history.compact_to);
-    Ok(put_history(view, name, entry, Some(History { compact_to, ..history })))
-}
-
-fn put_history(view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>, history: Option<History>) -> Plan {
-    let id = entry.record.id;
-    let plan = Plan::new(Goal::History(id));
-    if history == view.history(id) {
-        return plan;
-    }
-    // The namespace may be deleted meanwhile.
-    let plan = plan.compare(Key::Namespace(name.clone()), Some(entry.stamp));
-    match history {
-        Some(history) => plan.replace(Key::History(id), view.histories.get(&id), &history),
-        None => plan.delete(Key::History(id)),
     }
 }
 
@@ -276,12 +261,11 @@ fn create(
     };
     // Strong namespaces use the value after a switch.
     members::check_copies(copies, &members)?;
-    let mut record = NamespaceRecord::new(next.record.namespace, mode, members, copies);
-    record.extension.placement.automatic = automatic;
+    let record = NamespaceRecord::new(next.record.namespace, mode, members, copies);
     let after = Counters { namespace: NamespaceId(record.id.0 + 1), ..*next.record };
     let plan = Plan::new(Goal::Namespace(name.clone()));
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);
-    let plan = teams::with_default_quota(plan, view, name, record.id);
+    let plan = settings::store_first(plan, view, name, record.id, automatic);
     // All members then count from the first write on. The founders of a strong group look at `reached` themselves.
     let counts = mode == Mode::Strong && view.cluster_level().level >= Level::REVISIONS;
     let reached = if mode == Mode::Strong { 0 } else { view.reached(name) };
@@ -396,7 +380,8 @@ fn remembers(view: &View, name: &NamespaceName, record: &NamespaceRecord) -> boo
     let level = view.cluster_level().level;
     // Clients of etcd also use eventual namespaces, which need no history.
     let has_times = record.mode == Mode::Eventual || view.last_revision(name) >= revision::FIRST;
-    level >= Level::CLOCKS && view.history(record.id).is_some() || level >= Level::SAFEGUARDS && has_times
+    level >= Level::CLOCKS && view.settings_of(record.id).history().is_some()
+        || level >= Level::SAFEGUARDS && has_times
 }
 
 /// Returns whether the deletion of a namespace waits for the replica of this node.

@@ -1,49 +1,16 @@
-//! The entries of the catalog and their bytes.
-//!
-//! They are ordinary keys of the system namespace:
-//!
-//! | key | value |
-//! | --- | --- |
-//! | `i/next` | [`Counters`] |
-//! | `n/` and the node's id, ten digits | [`NodeRecord`] |
-//! | `s/` and the namespace's name | [`NamespaceRecord`] |
-//! | `r/` and the namespace's id, twenty digits | [`LastRevision`] |
-//! | `h/` and the namespace's id, twenty digits | [`History`] |
-//! | `a/` and the namespace's id, twenty digits | [`RightsTable`](duet_proto::RightsTable); that of the cluster has the catalog's id |
-//! | `q/` and the namespace's id, twenty digits | [`NamespacePolicy`](duet_proto::NamespacePolicy) |
-//! | `g/` and the name of a namespace | [`Safeguards`](duet_proto::Safeguards) |
-//! | `p/` and the node's id, ten digits | [`NodePlacement`] |
-//! | `p/held` | nothing; the key exists while an operator holds the placement driver |
-//! | `t/` and the first reserved id, twenty digits | [`Reservation`] |
-//! | `c/snapshot` | the time of the last complete snapshot |
-//! | `c/generation` | [`Generation`](duet_proto::recovery::Generation) |
-//! | `k/secret` | [`Secret`] |
-//! | `u/level` | [`ClusterLevel`] |
-//! | `u/` and the node's id, ten digits | [`BuildRecord`] |
-//!
-//! Builds of the first release read only the first three and ignore keys that they do not know.
-//!
-//! A value is one version byte (2) and the record in postcard. A later version either appends
-//! fields under a new version byte or adds a variant at the end of an enum. An entry that a node
-//! cannot read is missing from its [`View`](crate::View). While there is one, the node deletes no
-//! replica, because it deletes those that the catalog does not contain.
+//! The entries of the catalog. `keys.rs` has their keys, and `encoding.rs` their bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use duet_engine_eventual::{Frontier, Members};
 use duet_engine_strong::Answers;
 use duet_proto::{
-    BaseInfo, Boot, Build, DiskId, Epoch, History, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase,
-    Placement, Process, Site, Stamp, SwitchPast, Token, origin,
+    BaseInfo, Boot, Build, DiskId, Epoch, History, Level, Mode, NamespaceId, NodeId, NodePhase, Placement, Process,
+    Site, Stamp, SwitchPast, Token, origin,
     recovery::Recovered,
     snapshot::{Coverage, Replication, SavedTimeline},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-use super::trailing;
-
-const VERSION: u8 = 2;
+use serde::{Deserialize, Serialize};
 
 /// The ids that the catalog gives out next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,8 +153,8 @@ pub struct NamespaceRecord {
     pub fence_generation: u64,
     /// The latest switches, in order.
     pub history: Vec<SwitchPast>,
-    /// The fields of feature level 4. If they have their defaults, the entry ends before them, and earlier builds can read it.
-    #[serde(skip_serializing_if = "Extension::is_default", with = "trailing")]
+    /// The fields of feature level 4. They are stored in a section of their own.
+    #[serde(skip)]
     pub extension: Extension,
 }
 
@@ -196,8 +163,8 @@ pub struct NamespaceRecord {
 pub struct Extension {
     /// How often each node has returned in this eventual epoch, which gives its [`origin`].
     pub returns: BTreeMap<NodeId, u32>,
-    /// The rules for its members and its leader.
-    pub placement: Placement,
+    /// The place of two settings below feature level 5. Read them from [`View::settings_of`](super::View::settings_of).
+    pub(super) placement: Placement,
     /// The redundancy to which it returns as nodes are added, after a recovery or a restore on too few.
     pub wanted: Option<Replication>,
     /// Its beginning, if it comes from a snapshot.
@@ -228,12 +195,6 @@ pub struct Restored {
     pub history: Option<History>,
     /// The revision at which it continues.
     pub revision: u64,
-}
-
-impl Extension {
-    fn is_default(&self) -> bool {
-        *self == Extension::default()
-    }
 }
 
 /// The data with which an epoch began. Every member of the base set had it.
@@ -527,244 +488,5 @@ impl NamespaceRecord {
         let able: Vec<_> = self.members.iter().filter(|node| !self.left.contains(node)).collect();
         let at = self.id.0.checked_rem(able.len() as u64)?;
         able.get(at as usize).map(|node| **node)
-    }
-}
-
-/// A key of the catalog.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
-    /// `i/next`.
-    Next,
-    /// `n/…`.
-    Node(NodeId),
-    /// `s/…`.
-    Namespace(NamespaceName),
-    /// `r/…`.
-    Revision(NamespaceId),
-    /// `h/…`.
-    History(NamespaceId),
-    /// `d/…`.
-    Reached(NamespaceName),
-    /// `u/level`.
-    Level,
-    /// `u/…`.
-    Build(NodeId),
-    /// `a/…`.
-    Rights(NamespaceId),
-    /// `q/…`.
-    Policy(NamespaceId),
-    /// `g/…`.
-    Safeguards(NamespaceName),
-    /// `k/secret`.
-    Secret,
-    /// `b/…`.
-    DiskQuota(NamespaceId),
-    /// `q/defaults`.
-    DefaultQuotas,
-    /// `p/…`.
-    Placement(NodeId),
-    /// `p/held`.
-    BalanceHeld,
-    /// `t/…`.
-    Restore(NamespaceId),
-    /// `c/snapshot`.
-    LastSnapshot,
-    /// `c/generation`.
-    Generation,
-}
-
-impl Key {
-    /// Returns the bytes of the key.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        match self {
-            Key::Next => Bytes::from_static(b"i/next"),
-            Key::Node(node) => format!("n/{node:010}").into(),
-            Key::Namespace(name) => format!("s/{name}").into(),
-            Key::Revision(namespace) => format!("r/{:020}", namespace.0).into(),
-            Key::History(namespace) => format!("h/{:020}", namespace.0).into(),
-            Key::Reached(name) => format!("d/{name}").into(),
-            Key::Rights(namespace) => format!("a/{:020}", namespace.0).into(),
-            Key::Policy(namespace) => format!("q/{:020}", namespace.0).into(),
-            Key::Safeguards(name) => format!("g/{name}").into(),
-            Key::DiskQuota(namespace) => format!("b/{:020}", namespace.0).into(),
-            Key::DefaultQuotas => Bytes::from_static(b"q/defaults"),
-            Key::Placement(node) => format!("p/{node:010}").into(),
-            Key::BalanceHeld => Bytes::from_static(b"p/held"),
-            Key::Restore(first) => format!("t/{:020}", first.0).into(),
-            Key::LastSnapshot => Bytes::from_static(b"c/snapshot"),
-            Key::Generation => Bytes::from_static(b"c/generation"),
-            Key::Secret => Bytes::from_static(b"k/secret"),
-            Key::Level => Bytes::from_static(b"u/level"),
-            Key::Build(node) => format!("u/{node:010}").into(),
-        }
-    }
-
-    /// Reads the bytes of [`Key::encode`]. Returns `None` for keys of other kinds.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Key> {
-        let text = std::str::from_utf8(bytes).ok()?;
-        let key = match text.split_at_checked(2)? {
-            ("i/", "next") => Key::Next,
-            ("n/", id) => Key::Node(id.parse().ok()?),
-            ("s/", name) => Key::Namespace(name.parse().ok()?),
-            ("r/", id) => Key::Revision(id.parse().ok()?),
-            ("h/", id) => Key::History(id.parse().ok()?),
-            ("d/", name) => Key::Reached(name.parse().ok()?),
-            ("a/", id) => Key::Rights(id.parse().ok()?),
-            ("b/", id) => Key::DiskQuota(id.parse().ok()?),
-            ("q/", "defaults") => Key::DefaultQuotas,
-            ("q/", id) => Key::Policy(id.parse().ok()?),
-            ("g/", name) => Key::Safeguards(name.parse().ok()?),
-            ("p/", "held") => Key::BalanceHeld,
-            ("p/", id) => Key::Placement(id.parse().ok()?),
-            ("t/", id) => Key::Restore(id.parse().ok()?),
-            ("c/", "snapshot") => Key::LastSnapshot,
-            ("c/", "generation") => Key::Generation,
-            ("k/", "secret") => Key::Secret,
-            ("u/", "level") => Key::Level,
-            ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),
-            _ => return None,
-        };
-        (key.encode() == bytes).then_some(key)
-    }
-}
-
-/// The reason why an entry cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EntryError {
-    /// The value has a later version, or is empty.
-    #[error("the catalog entry has version {0:?}, which this release does not support")]
-    Version(Option<u8>),
-    /// The bytes do not match the version.
-    #[error("the catalog entry is damaged: {0}")]
-    Damaged(postcard::Error),
-}
-
-/// Returns the bytes of an entry.
-pub fn encode<T: Serialize>(entry: &T) -> Bytes {
-    // Postcard fails only for sequences of unknown length and if `Serialize` fails. Entries have
-    // neither.
-    postcard::to_extend(entry, vec![VERSION]).expect("catalog entries are plain structures").into()
-}
-
-/// Reads the bytes of [`encode`].
-///
-/// # Errors
-/// If the version is unknown or the bytes are not a whole entry.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EntryError> {
-    match bytes.split_first() {
-        Some((&VERSION, body)) => match postcard::take_from_bytes(body) {
-            Ok((entry, [])) => Ok(entry),
-            Ok(_) => Err(EntryError::Damaged(postcard::Error::SerdeDeCustom)),
-            Err(error) => Err(EntryError::Damaged(error)),
-        },
-        other => Err(EntryError::Version(other.map(|(version, _)| *version))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use duet_proto::Hlc;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn ids() -> impl Strategy<Value = Vec<NodeId>> {
-        prop::collection::vec(any::<u32>().prop_map(NodeId), 0..5)
-    }
-
-    fn frontiers() -> impl Strategy<Value = Vec<(NodeId, Frontier)>> {
-        let frontier = prop::collection::vec((any::<u32>(), any::<u64>()), 0..4)
-            .prop_map(|times| times.into_iter().map(|(node, hlc)| (NodeId(node), Hlc(hlc))).collect());
-        prop::collection::vec((any::<u32>().prop_map(NodeId), frontier), 0..3)
-    }
-
-    fn electorates() -> impl Strategy<Value = Vec<Electorate>> {
-        prop::collection::vec((ids(), any::<u32>()).prop_map(|(nodes, copies)| Electorate { nodes, copies }), 0..3)
-    }
-
-    fn records() -> impl Strategy<Value = NamespaceRecord> {
-        let state = prop_oneof![
-            Just(NamespaceState::Stable),
-            (ids(), ids()).prop_map(|(to, also)| NamespaceState::Moving { to, also }),
-            ids().prop_map(|gone| NamespaceState::Deleting { gone }),
-            (ids(), any::<u32>(), electorates(), ids())
-                .prop_map(|(to, copies, before, filled)| NamespaceState::Filling { to, copies, before, filled }),
-            (electorates(), frontiers(), frontiers()).prop_map(|(before, moved, held)| NamespaceState::Settling {
-                before,
-                moved,
-                held
-            }),
-            (ids(), any::<u64>(), frontiers()).prop_map(|(without, attempts, sealed)| {
-                let step = StepRecord::Sealing { expected: without.clone(), sealed };
-                NamespaceState::Switching(Switch { step, without, attempts, asked_ms: attempts, sealed_ms: attempts })
-            }),
-        ];
-        (any::<u64>(), any::<bool>(), any::<u32>(), ids(), ids(), ids(), state).prop_map(
-            |(id, strong, n, members, initial, left, state)| NamespaceRecord {
-                id: NamespaceId(id),
-                mode: if strong { Mode::Strong } else { Mode::Eventual },
-                epoch: Epoch(n),
-                copies: n,
-                version: id,
-                members,
-                initial,
-                left,
-                state,
-                base: None,
-                ended: Vec::new(),
-                owed: vec![(NodeId(n), Epoch(n))],
-                fence_generation: id,
-                history: Vec::new(),
-                extension: Extension::default(),
-            },
-        )
-    }
-
-    proptest! {
-        #[test]
-        fn entries_read_back(record in records()) {
-            prop_assert_eq!(decode::<NamespaceRecord>(&encode(&record)), Ok(record));
-        }
-
-        #[test]
-        fn returns_follow_the_bytes_of_earlier_releases(old in records(), node in any::<u32>()) {
-            let mut new = old.clone();
-            new.extension.returns.insert(NodeId(node), 2);
-            for cut in encode(&old).len() + 1..encode(&new).len() {
-                prop_assert!(decode::<NamespaceRecord>(&encode(&new)[..cut]).is_err());
-            }
-            prop_assert!(encode(&new).starts_with(&encode(&old)));
-            prop_assert_eq!(decode::<NamespaceRecord>(&encode(&new)), Ok(new));
-        }
-
-        #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
-            let _ = decode::<NamespaceRecord>(&bytes);
-            let _ = decode::<NodeRecord>(&bytes);
-            let _ = Key::decode(&bytes);
-        }
-
-        #[test]
-        fn keys_read_back(id in any::<u32>(), name in "[a-z0-9._-]{1,20}") {
-            let (node, name): (_, NamespaceName) = (NodeId(id), name.parse().unwrap());
-            for key in [Key::Next, Key::Revision(NamespaceId(id.into())), Key::History(NamespaceId(id.into())), Key::Node(node), Key::Reached(name.clone()), Key::Namespace(name), Key::Level, Key::Build(node), Key::Rights(NamespaceId(id.into())), Key::Policy(NamespaceId(id.into()))] {
-                prop_assert_eq!(Key::decode(&key.encode()), Some(key));
-            }
-        }
-
-        #[test]
-        fn a_cut_entry_is_refused(record in records(), at in any::<prop::sample::Index>()) {
-            let bytes = encode(&record);
-            prop_assert!(decode::<NamespaceRecord>(&bytes[..at.index(bytes.len())]).is_err());
-        }
-    }
-
-    #[test]
-    fn version_two_stays_as_it_is() {
-        let node = NodeRecord { address: "a:1".into(), boot: Boot(3), disk: DiskId(9), state: NodeState::Active };
-        assert_eq!(&encode(&node)[..], [2, 3, b'a', b':', b'1', 3, 9, 0]);
-        assert_eq!(decode::<NodeRecord>(&[3, 0]), Err(EntryError::Version(Some(3))));
     }
 }

@@ -1,22 +1,22 @@
 //! The catalog as a node knows it: all entries as of one position in the log of the system group.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    DefaultQuota, History, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, NodeInfo,
-    NodePhase, Phase, RightsTable, Safeguards, Stamp, recovery::Generation,
+    DefaultQuota, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId,
+    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp, recovery::Generation,
 };
 use imbl::OrdMap;
-use serde::de::DeserializeOwned;
 
 use super::{
-    Secret,
-    records::{
-        self, BuildRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord, NamespaceState,
-        NodePlacement, NodeRecord, NodeState,
-    },
+    BuildRecord, CatalogRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord,
+    NamespaceState, NodePlacement, NodeRecord, NodeState, Reservation, Secret, decode,
+    released_settings::{self, ReleasedSettings},
 };
 
 /// An entry with the version of its key. Transactions compare the version before they change the
@@ -28,6 +28,9 @@ pub struct Entry<T> {
     /// The entry.
     pub record: Arc<T>,
 }
+
+/// The version and the bytes of a key, unless it is deleted.
+type Value<'a> = Option<(Stamp, &'a [u8])>;
 
 /// The catalog as of `version`. Clones share their data.
 ///
@@ -47,8 +50,10 @@ pub struct View {
     pub by_id: OrdMap<NamespaceId, NamespaceName>,
     /// The revisions with which the last strong epochs ended.
     pub revisions: OrdMap<NamespaceId, Entry<LastRevision>>,
-    /// The histories that namespaces keep while they are strong.
-    pub histories: OrdMap<NamespaceId, Entry<History>>,
+    /// The records of settings, from feature level 5 on.
+    pub(crate) settings: OrdMap<NamespaceId, Entry<NamespaceSettings>>,
+    /// The settings of the namespaces without such a record.
+    pub(crate) released: ReleasedSettings,
     /// For the names of deleted namespaces, a revision that none of them has reached. The next one begins there.
     pub reached: OrdMap<NamespaceName, Entry<LastRevision>>,
     /// The feature level of the cluster. `None` means the first level.
@@ -60,17 +65,13 @@ pub struct View {
     /// Whether an operator holds the placement driver.
     pub balance_held: bool,
     /// The running restores, by their first reserved id.
-    pub restores: OrdMap<NamespaceId, Entry<records::Reservation>>,
+    pub restores: OrdMap<NamespaceId, Entry<Reservation>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
     /// The generation of the cluster, after a recovery.
     pub generation: Option<Entry<Generation>>,
     /// The rights tables. The table of the cluster has the id of the catalog's namespace.
     pub realms: OrdMap<NamespaceId, Entry<RightsTable>>,
-    /// The quotas of namespaces, and the recording of their requests.
-    pub terms: OrdMap<NamespaceId, Entry<NamespacePolicy>>,
-    /// The quotas of disk space, in bytes.
-    pub disk_quotas: OrdMap<NamespaceId, Entry<u64>>,
     /// The quotas of new namespaces, ordered by pattern.
     pub default_quotas: Option<Entry<Vec<DefaultQuota>>>,
     /// The safeguards of namespaces. Those of the catalog's namespace concern the rights table of the cluster.
@@ -87,124 +88,87 @@ pub struct View {
 
 impl View {
     /// Applies a change of one key: its new version and value, or its deletion.
-    pub fn apply(&mut self, key: &Bytes, value: Option<(Stamp, &[u8])>) {
-        let Some(decoded) = Key::decode(key) else { return };
-        let id = |view: &View| if let Key::Namespace(name) = &decoded { view.id(name) } else { None };
-        let before = (id(self), self.nodes.len());
-        self.replace(key, decoded.clone(), value);
-        self.policy_revision += u64::from(
-            matches!(decoded, Key::Rights(_) | Key::Policy(_) | Key::Safeguards(_) | Key::Secret)
-                || (id(self), self.nodes.len()) != before,
-        );
-    }
+    pub fn apply(&mut self, bytes: &Bytes, value: Value<'_>) {
+        let Some(key) = Key::decode(bytes) else { return };
+        let id_before = self.namespace_of(&key);
+        let nodes_before = self.nodes.len();
 
-    fn replace(&mut self, key: &Bytes, decoded: Key, value: Option<(Stamp, &[u8])>) {
-        self.forget(&decoded);
-        self.unreadable.remove(key);
-        let Some((stamp, bytes)) = value else { return };
-        let result = match decoded {
-            Key::Next => read(stamp, bytes).map(|entry| self.next = Some(entry)),
-            Key::Node(node) => read(stamp, bytes).map(|entry| {
-                self.nodes.insert(node, entry);
-            }),
-            Key::Namespace(name) => read::<NamespaceRecord>(stamp, bytes).map(|entry| {
-                self.by_id.insert(entry.record.id, name.clone());
-                self.count_replicas(&entry.record, 1);
-                self.namespaces.insert(name, entry);
-            }),
-            Key::Revision(namespace) => read(stamp, bytes).map(|entry| {
-                self.revisions.insert(namespace, entry);
-            }),
-            Key::History(namespace) => read(stamp, bytes).map(|entry| {
-                self.histories.insert(namespace, entry);
-            }),
-            Key::Reached(name) => read(stamp, bytes).map(|entry| {
-                self.reached.insert(name, entry);
-            }),
-            Key::Rights(namespace) => {
-                // A rights table that cannot be read permits nothing.
-                let closed =
-                    || Entry { stamp, record: Arc::new(RightsTable { closed: true, ..RightsTable::default() }) };
-                let entry = read(stamp, bytes);
-                self.realms.insert(namespace, entry.clone().unwrap_or_else(|_| closed()));
-                entry.map(drop)
-            }
-            Key::Policy(namespace) => read(stamp, bytes).map(|entry| {
-                self.terms.insert(namespace, entry);
-            }),
-            Key::Safeguards(name) => read(stamp, bytes).map(|entry| {
-                self.safeguards.insert(name, entry);
-            }),
-            Key::DiskQuota(namespace) => read(stamp, bytes).map(|entry| {
-                self.disk_quotas.insert(namespace, entry);
-            }),
-            Key::DefaultQuotas => read(stamp, bytes).map(|entry| self.default_quotas = Some(entry)),
-            Key::Placement(node) => read(stamp, bytes).map(|entry| {
-                self.placements.insert(node, entry);
-            }),
-            Key::BalanceHeld => read::<()>(stamp, bytes).map(|_| self.balance_held = true),
-            Key::Restore(first) => read(stamp, bytes).map(|entry| drop(self.restores.insert(first, entry))),
-            Key::LastSnapshot => read(stamp, bytes).map(|entry| self.last_snapshot = Some(entry)),
-            Key::Generation => read(stamp, bytes).map(|entry| self.generation = Some(entry)),
-            Key::Secret => read(stamp, bytes).map(|entry| self.secret = Some(entry)),
-            Key::Level => read(stamp, bytes).map(|entry| self.level = Some(entry)),
-            Key::Build(node) => read(stamp, bytes).map(|entry| {
-                self.builds.insert(node, entry);
-            }),
-        };
-        if let Err(error) = result {
-            tracing::error!(key = %key.escape_ascii(), %error, "cannot read an entry of the catalog");
-            self.unreadable.insert(key.clone(), error);
+        self.unreadable.remove(bytes);
+        if let Err(error) = self.replace(key.clone(), value) {
+            tracing::error!(key = %bytes.escape_ascii(), %error, "cannot read an entry of the catalog");
+            self.unreadable.insert(bytes.clone(), error);
+        }
+
+        let id = self.namespace_of(&key);
+        for id in id_before.filter(|before| Some(*before) != id).into_iter().chain(id) {
+            released_settings::rejoin(self, id);
+        }
+        let is_policy =
+            matches!(key, Key::Rights(_) | Key::Settings(_) | Key::Policy(_) | Key::Safeguards(_) | Key::Secret);
+        if is_policy || id != id_before || self.nodes.len() != nodes_before {
+            self.policy_revision += 1;
         }
     }
 
-    fn forget(&mut self, key: &Key) {
+    /// Returns the namespace whose state or settings a key has.
+    pub(crate) fn namespace_of(&self, key: &Key) -> Option<NamespaceId> {
         match key {
-            Key::Next => self.next = None,
-            Key::Node(node) => {
-                self.nodes.remove(node);
-            }
-            Key::Namespace(name) => {
-                if let Some(old) = self.namespaces.remove(name) {
-                    self.by_id.remove(&old.record.id);
-                    self.count_replicas(&old.record, -1);
-                }
-            }
-            Key::Revision(namespace) => {
-                self.revisions.remove(namespace);
-            }
-            Key::History(namespace) => {
-                self.histories.remove(namespace);
-            }
-            Key::Reached(name) => {
-                self.reached.remove(name);
-            }
-            Key::Rights(namespace) => {
-                self.realms.remove(namespace);
-            }
-            Key::Policy(namespace) => {
-                self.terms.remove(namespace);
-            }
-            Key::Safeguards(name) => {
-                self.safeguards.remove(name);
-            }
-            Key::DiskQuota(namespace) => {
-                self.disk_quotas.remove(namespace);
-            }
-            Key::DefaultQuotas => self.default_quotas = None,
-            Key::Placement(node) => {
-                self.placements.remove(node);
-            }
-            Key::BalanceHeld => self.balance_held = false,
-            Key::Restore(first) => drop(self.restores.remove(first)),
-            Key::LastSnapshot => self.last_snapshot = None,
-            Key::Generation => self.generation = None,
-            Key::Secret => self.secret = None,
-            Key::Level => self.level = None,
-            Key::Build(node) => {
-                self.builds.remove(node);
+            Key::Namespace(name) | Key::Safeguards(name) => self.id(name),
+            Key::Settings(id) | Key::History(id) | Key::Policy(id) | Key::DiskQuota(id) => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Replaces the entry of a key. If the value cannot be read, the entry is missing afterwards.
+    fn replace(&mut self, key: Key, value: Value<'_>) -> Result<(), EntryError> {
+        match key {
+            Key::Next => set(&mut self.next, value),
+            Key::Level => set(&mut self.level, value),
+            Key::Secret => set(&mut self.secret, value),
+            Key::Generation => set(&mut self.generation, value),
+            Key::LastSnapshot => set(&mut self.last_snapshot, value),
+            Key::DefaultQuotas => set(&mut self.default_quotas, value),
+            Key::Node(node) => set_in(&mut self.nodes, node, value),
+            Key::Build(node) => set_in(&mut self.builds, node, value),
+            Key::Placement(node) => set_in(&mut self.placements, node, value),
+            Key::Namespace(name) => self.replace_namespace(name, value),
+            Key::Reached(name) => set_in(&mut self.reached, name, value),
+            Key::Safeguards(name) => set_in(&mut self.safeguards, name, value),
+            Key::Settings(id) => set_in(&mut self.settings, id, value),
+            Key::History(id) => set_in(&mut self.released.histories, id, value),
+            Key::Policy(id) => set_in(&mut self.released.policies, id, value),
+            Key::DiskQuota(id) => set_in(&mut self.released.disk_quotas, id, value),
+            Key::Revision(id) => set_in(&mut self.revisions, id, value),
+            Key::Restore(first) => set_in(&mut self.restores, first, value),
+            Key::Rights(id) => self.replace_rights(id, value),
+            Key::BalanceHeld => {
+                self.balance_held = value.is_some();
+                read::<()>(value).map(drop)
             }
         }
+    }
+
+    fn replace_namespace(&mut self, name: NamespaceName, value: Value<'_>) -> Result<(), EntryError> {
+        if let Some(old) = self.namespaces.remove(&name) {
+            self.by_id.remove(&old.record.id);
+            self.count_replicas(&old.record, -1);
+        }
+        if let Some(new) = read::<NamespaceRecord>(value)? {
+            self.by_id.insert(new.record.id, name.clone());
+            self.count_replicas(&new.record, 1);
+            self.namespaces.insert(name, new);
+        }
+        Ok(())
+    }
+
+    fn replace_rights(&mut self, id: NamespaceId, value: Value<'_>) -> Result<(), EntryError> {
+        let replaced = set_in(&mut self.realms, id, value);
+        if let (Err(_), Some((stamp, _))) = (&replaced, value) {
+            // A rights table that cannot be read permits nothing.
+            let closed = RightsTable { closed: true, ..RightsTable::default() };
+            self.realms.insert(id, Entry { stamp, record: Arc::new(closed) });
+        }
+        replaced
     }
 
     fn count_replicas(&mut self, record: &NamespaceRecord, change: isize) {
@@ -240,14 +204,16 @@ impl View {
 
     /// Returns the running restore that has reserved an id.
     #[must_use]
-    pub fn restore_of(&self, id: NamespaceId) -> Option<(&NamespaceId, &Entry<records::Reservation>)> {
+    pub fn restore_of(&self, id: NamespaceId) -> Option<(&NamespaceId, &Entry<Reservation>)> {
         self.restores.get_prev(&id).filter(|(first, entry)| id.0 - first.0 < entry.record.ids.into())
     }
 
-    /// Returns the history that a namespace keeps while it is strong.
+    /// Returns the settings of a namespace.
     #[must_use]
-    pub fn history(&self, id: NamespaceId) -> Option<History> {
-        self.histories.get(&id).map(|entry| *entry.record)
+    pub fn settings_of(&self, id: NamespaceId) -> &NamespaceSettings {
+        static DEFAULT: LazyLock<Arc<NamespaceSettings>> = LazyLock::new(Arc::default);
+        let stored = self.settings.get(&id).map(|entry| &entry.record);
+        stored.or_else(|| self.released.joined.get(&id)).unwrap_or(&DEFAULT)
     }
 
     /// Returns the revision after which a new namespace with this name begins, or 0 for the beginning.
@@ -256,21 +222,21 @@ impl View {
         self.reached.get(name).map_or(0, |entry| entry.record.revision)
     }
 
-    /// Returns the quota of a namespace's disk space, in bytes.
-    #[must_use]
-    pub fn disk_quota(&self, id: NamespaceId) -> Option<u64> {
-        self.disk_quotas.get(&id).map(|entry| *entry.record)
-    }
-
     /// Returns the quotas of new namespaces.
     #[must_use]
     pub fn defaults(&self) -> &[DefaultQuota] {
         self.default_quotas.as_ref().map_or(&[], |entry| &entry.record)
     }
 
-    /// Returns the safeguards of a namespace.
+    /// Returns the safeguards of a namespace, as clients see them.
     #[must_use]
     pub fn safeguards_of(&self, name: &NamespaceName) -> Safeguards {
+        let pinned = self.id(name).is_some_and(|id| self.settings_of(id).pinned);
+        Safeguards { pinned, ..self.stored_safeguards(name) }
+    }
+
+    /// Returns the entry with the safeguards. From feature level 5 on, it lacks the pin.
+    pub(super) fn stored_safeguards(&self, name: &NamespaceName) -> Safeguards {
         self.safeguards.get(name).map(|entry| *entry.record).unwrap_or_default()
     }
 
@@ -278,7 +244,7 @@ impl View {
     #[must_use]
     pub fn last_revision(&self, name: &NamespaceName) -> u64 {
         let ended = self.id(name).and_then(|id| self.revisions.get(&id)).map_or(0, |entry| entry.record.revision);
-        ended.max(self.safeguards_of(name).first_revision)
+        ended.max(self.stored_safeguards(name).first_revision)
     }
 
     /// Returns the feature level of the cluster, and the level that it is being raised to.
@@ -379,18 +345,18 @@ impl Policy for View {
     }
 
     fn is_restoring(&self, name: &NamespaceName) -> bool {
-        self.safeguards_of(name).restoring
+        self.stored_safeguards(name).restoring
     }
 
     fn token_secret(&self, name: &NamespaceName) -> Vec<u8> {
         let Some(secret) = &self.secret else { return Vec::new() };
-        let generations = [name, &NamespaceName::system()].map(|name| self.safeguards_of(name).token_generation);
+        let generations = [name, &NamespaceName::system()].map(|name| self.stored_safeguards(name).token_generation);
         let id = self.id(name).map_or(0, |id| id.0);
         [&secret.record.0[..], &id.to_be_bytes(), generations.map(u64::to_be_bytes).as_flattened()].concat()
     }
 
     fn namespace_policy(&self, id: NamespaceId) -> NamespacePolicy {
-        self.terms.get(&id).map(|entry| *entry.record).unwrap_or_default()
+        self.settings_of(id).policy()
     }
 }
 
@@ -426,6 +392,25 @@ pub(crate) fn phase(record: &NamespaceRecord) -> Phase {
     }
 }
 
-fn read<T: DeserializeOwned>(stamp: Stamp, bytes: &[u8]) -> Result<Entry<T>, EntryError> {
-    Ok(Entry { stamp, record: Arc::new(records::decode(bytes)?) })
+fn read<T: CatalogRecord>(value: Value<'_>) -> Result<Option<Entry<T>>, EntryError> {
+    let Some((stamp, bytes)) = value else { return Ok(None) };
+    Ok(Some(Entry { stamp, record: Arc::new(decode(bytes)?) }))
+}
+
+fn set<T: CatalogRecord>(entry: &mut Option<Entry<T>>, value: Value<'_>) -> Result<(), EntryError> {
+    *entry = None;
+    *entry = read(value)?;
+    Ok(())
+}
+
+fn set_in<K: Ord + Clone, T: CatalogRecord + Clone>(
+    entries: &mut OrdMap<K, Entry<T>>,
+    key: K,
+    value: Value<'_>,
+) -> Result<(), EntryError> {
+    entries.remove(&key);
+    if let Some(entry) = read(value)? {
+        entries.insert(key, entry);
+    }
+    Ok(())
 }

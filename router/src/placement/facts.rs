@@ -49,6 +49,7 @@ pub(crate) enum Health {
 pub(crate) struct Namespace {
     pub(crate) name: NamespaceName,
     pub(crate) record: Arc<NamespaceRecord>,
+    pub(crate) rules: Placement,
     /// The size of the largest replica.
     pub(crate) bytes: u64,
     /// The requests per second of all members.
@@ -72,13 +73,9 @@ impl Node {
 }
 
 impl Namespace {
-    pub(crate) fn rules(&self) -> &Placement {
-        &self.record.extension.placement
-    }
-
     /// Returns whether a node is in the zone that the namespace prefers for its leader.
     pub(super) fn prefers(&self, node: &Node) -> bool {
-        self.rules().leader_zone.is_some() && node.site.zone == self.rules().leader_zone
+        self.rules.leader_zone.is_some() && node.site.zone == self.rules.leader_zone
     }
 
     /// Returns the nodes that are receiving their first copy.

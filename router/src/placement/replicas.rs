@@ -136,7 +136,7 @@ impl<'a> Planner<'a> {
         if matches!(record.state, NamespaceState::Deleting { .. }) {
             return None;
         }
-        let is_ours = namespace.rules().automatic
+        let is_ours = namespace.rules.automatic
             || self.of(&record.members).any(|member| member.node.phase != NodePhase::Serving);
         let reason = |member: &Share<'_>| match (member.node.phase, member.node.health) {
             (_, health) if health >= Health::Full && !record.members.contains(&member.id) => {
@@ -152,14 +152,14 @@ impl<'a> Planner<'a> {
             self.of(record.target()).filter(|member| record.owed.iter().all(|(owed, _)| *owed != member.id));
         let leaving = movable.filter_map(|member| Some((reason(member)?, member.id)));
         // A dead member that an operator has fixed must not hold up the drain of another one.
-        leaving.min_by_key(|(reason, _)| (*reason == Reason::Dead && !namespace.rules().automatic, *reason))
+        leaving.min_by_key(|(reason, _)| (*reason == Reason::Dead && !namespace.rules.automatic, *reason))
     }
 
     /// Returns the node that takes the place of a member, or the obstacle.
     fn substitute(&self, namespace: &Namespace, from: NodeId, reason: Reason) -> Result<NodeId, String> {
         let (record, leaver) =
             (&namespace.record, self.shares.get(&from).map(|share| share.node).cloned().unwrap_or_default());
-        if reason == Reason::Dead && !namespace.rules().automatic {
+        if reason == Reason::Dead && !namespace.rules.automatic {
             return Err(format!("it is dead, but the members are fixed; to move them: duet node drain {from}"));
         }
         if matches!(record.state, NamespaceState::Switching(_)) || record.before().len() >= MAX_EARLIER {
@@ -169,7 +169,7 @@ impl<'a> Planner<'a> {
             return Err("too few members answer to make a copy; start them, or see docs/recovery.md".into());
         }
         let successor = if let NodePhase::ReplacedBy(successor) = leaver.phase { Some(successor) } else { None };
-        let is_urgent = leaver.health == Health::Dead && namespace.rules().automatic;
+        let is_urgent = leaver.health == Health::Dead && namespace.rules.automatic;
         let is_awaited = |id: &NodeId| {
             self.shares.get(id).is_none_or(|share| share.node.is_silent() && share.node.phase == NodePhase::Serving)
         };
@@ -196,7 +196,7 @@ impl<'a> Planner<'a> {
         let well = self
             .of(&record.members)
             .filter(|member| !member.node.is_silent() && namespace.current.contains(&member.id));
-        namespace.rules().automatic
+        namespace.rules.automatic
             && !namespace.resting
             && record.state == NamespaceState::Stable
             && record.owed.is_empty()

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use duet_proto::{Mode, NamespaceId, NodePhase, Site};
+use duet_proto::{Mode, NamespaceId, NodePhase, Placement, Site};
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -37,12 +37,12 @@ impl Model {
 
     fn add(&mut self, mode: Mode, members: &[u32], bytes: u64, load: u64) -> &mut NamespaceRecord {
         let id = self.facts.namespaces.len();
-        let mut record = NamespaceRecord::new(NamespaceId(id as u64 + 1), mode, ids(members), 1);
-        record.extension.placement.automatic = true;
+        let record = NamespaceRecord::new(NamespaceId(id as u64 + 1), mode, ids(members), 1);
         let name = format!("n{id}").parse().unwrap();
         self.facts.namespaces.push(Namespace {
             name,
             record: record.into(),
+            rules: Placement { automatic: true, leader_zone: None },
             bytes,
             load,
             leader: None,
@@ -91,7 +91,7 @@ impl Model {
 
     fn begin(&mut self, step: &Step) {
         let (nodes, namespace) = (&self.facts.nodes, &mut self.facts.namespaces[step.namespace]);
-        assert!(namespace.rules().automatic || nodes[&step.from].phase != NodePhase::Serving, "fixed: {step:?}");
+        assert!(namespace.rules.automatic || nodes[&step.from].phase != NodePhase::Serving, "fixed: {step:?}");
         assert_eq!((nodes[&step.to].health, nodes[&step.to].phase), (Health::Live, NodePhase::Serving));
         let before = namespace.record.target();
         let to = Vec::from_iter(BTreeSet::from_iter(
@@ -184,10 +184,8 @@ fn the_moves_of_any_cluster_end_and_keep_its_copies() {
             let (mode, replicas) =
                 (if rng.random() { Mode::Strong } else { Mode::Eventual }, rng.random_range(1..=5));
             let members = (1..=nodes).choose_multiple(&mut rng, replicas);
-            let rules = &mut model
-                .add(mode, &members, 1 << rng.random_range(0..34), 1 << rng.random_range(0..16))
-                .extension
-                .placement;
+            model.add(mode, &members, 1 << rng.random_range(0..34), 1 << rng.random_range(0..16));
+            let rules = &mut model.facts.namespaces.last_mut().unwrap().rules;
             (rules.automatic, rules.leader_zone) =
                 (rng.random_bool(0.8), "b".parse().ok().filter(|_| rng.random_bool(0.3)));
         }
@@ -228,7 +226,8 @@ fn a_node_that_was_dead_before_is_no_part_of_an_outage() {
 #[test]
 fn a_tie_breaker_completes_two_zones_and_does_not_lead() {
     let mut model = Model::new("taabb", 0);
-    model.add(Mode::Strong, &[2, 3, 4], 0, 0).extension.placement.leader_zone = "b".parse().ok();
+    model.add(Mode::Strong, &[2, 3, 4], 0, 0);
+    model.facts.namespaces.last_mut().unwrap().rules.leader_zone = "b".parse().ok();
     model.add(Mode::Strong, &[1], 0, 0);
     model.add(Mode::Strong, &[1, 3, 5], 0, 0);
     model.settle();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use duet_gate::{describe, escaped, lines};
+use duet_gate::{describe, describe_default_quota, describe_setting, escaped, lines};
 use duet_proto::{
     Admin, Error, Level, Mutation, NamespaceName, Op, Requester,
     audit::{self, AuditEvent},
@@ -38,19 +38,16 @@ impl RouterState {
         if !exists(&view) {
             return Some(op);
         }
-        let event = match asked {
-            Some((requester, admin)) => {
-                let (action, detail) = describe(admin);
-                // The deletion of a cluster's user also changes the rights tables of namespaces.
-                let changed = plan.keys().find_map(|key| match Key::decode(key)? {
-                    Key::Rights(id) => view.by_id.get(&id).filter(|name| !name.is_system()),
-                    _ => None,
-                });
-                AuditEvent { detail, ..self.gate.event(requester, admin.namespace().or(changed), action) }
-            }
-            None => self.own_step(&view, plan),
-        };
-        with_entry(plan, event)
+        let Some((requester, admin)) = asked else { return with_entries(plan, vec![self.own_step(&view, plan)]) };
+
+        // The deletion of a cluster's user also changes the rights tables of namespaces.
+        let changed = plan.keys().find_map(|key| match Key::decode(key)? {
+            Key::Rights(id) => view.by_id.get(&id).filter(|name| !name.is_system()),
+            _ => None,
+        });
+        let name = admin.namespace().or(changed);
+        let event = |(action, detail)| AuditEvent { detail, ..self.gate.event(requester, name, action) };
+        with_entries(plan, actions(&view, admin).into_iter().map(event).collect())
     }
 
     fn own_step(&self, view: &View, plan: &Plan) -> AuditEvent {
@@ -81,7 +78,7 @@ pub(super) fn own_event(
 
 /// Executes a plan together with its entry. Returns whether it has changed the catalog.
 pub(super) async fn execute_as(inner: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
-    let Some(op) = with_entry(plan, event) else { return Ok(false) };
+    let Some(op) = with_entries(plan, vec![event]) else { return Ok(false) };
     inner.commit(op, Instant::now() + PLAN_TIMEOUT).await
 }
 
@@ -96,7 +93,7 @@ pub(super) async fn change(
     loop {
         inner.refresh(deadline).await?;
         let plan = plan(&inner.view())?;
-        let Some(op) = with_entry(&plan, event.clone()) else { return Ok(()) };
+        let Some(op) = with_entries(&plan, vec![event.clone()]) else { return Ok(()) };
         if inner.commit(op, deadline).await? && plan.goal != Goal::Again {
             return Ok(());
         }
@@ -109,11 +106,30 @@ pub(super) fn entries(events: &[AuditEvent]) -> Op {
     Op::Transaction { compares: Vec::new(), then, otherwise: Vec::new(), reads: Vec::new() }
 }
 
-fn with_entry(plan: &Plan, mut event: AuditEvent) -> Option<Op> {
-    let (mut op, mut keys) = (plan.transaction()?, plan.keys().map(|key| escaped(key)));
-    (event.key, event.more_keys) = (keys.next(), keys.map(|key| (key, None)).collect());
+/// Returns the action and the detail of each entry for a change.
+fn actions(view: &View, admin: &Admin) -> Vec<(&'static str, Option<String>)> {
+    match admin {
+        Admin::ChangeSettings { name, patch } if let Some(entry) = view.namespace(name) => {
+            let before = view.settings_of(entry.record.id);
+            let after = before.patched(patch);
+            before.changed_by(patch).into_iter().map(|group| describe_setting(group, &after)).collect()
+        }
+        Admin::ChangeDefaultQuota { pattern, patch } => {
+            vec![describe_default_quota(&patch.default_quota(pattern, view.defaults()))]
+        }
+        _ => vec![describe(admin)],
+    }
+}
+
+fn with_entries(plan: &Plan, mut events: Vec<AuditEvent>) -> Option<Op> {
+    let mut op = plan.transaction()?;
+    for event in &mut events {
+        let mut keys = plan.keys().map(|key| escaped(key));
+        event.key = keys.next();
+        event.more_keys = keys.map(|key| (key, None)).collect();
+    }
     if let Op::Transaction { then, .. } = &mut op {
-        then.push(Mutation::put(audit::HEAD, lines(&[event])));
+        then.push(Mutation::put(audit::HEAD, lines(&events)));
     }
     Some(op)
 }

@@ -179,7 +179,7 @@ async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) 
         *latest_ms = conflict.found_ms.max(*latest_ms).min(inner.clock.now_ms());
         entries.push(Listed::Open(conflict.into()));
     }
-    let quotas = view.namespace_policy(id).quota.bytes.into_iter().chain(view.disk_quota(id));
+    let quotas = view.namespace_policy(id).quota.bytes.into_iter().chain(view.settings_of(id).max_disk);
     let room = quotas.map(|quota| quota / QUOTA_DIVISOR).fold(limits::CONFLICT_BYTES as u64, u64::min);
     let changed = list.merge(entries, room as usize, inner.clock.now_ms());
     changed.iter().for_each(|(conflict, entry)| rows::set(&mut batch, id, *conflict, entry.as_ref()));

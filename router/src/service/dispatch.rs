@@ -141,11 +141,12 @@ impl RouterState {
         if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
             Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
         }
-        if let Some(limit) = view.disk_quota(record.id).filter(|_| request.op.is_write()) {
+        let settings = request.op.is_write().then(|| view.settings_of(record.id));
+        if let Some(limit) = settings.and_then(|settings| settings.max_disk) {
             Box::pin(self.check_disk_quota(&record, limit, request)).await?;
         }
-        let quota = view.terms.get(&record.id).map(|terms| terms.record.quota);
-        let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some() && request.op.is_write()) {
+        let quota = settings.map(|settings| settings.quota());
+        let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some()) {
             Some(quota) => Some(Box::pin(self.reserve(&record, quota, request, deadline)).await?),
             None => None,
         };

@@ -81,16 +81,8 @@ impl LocalView {
                 touched.push(key);
             }
         }
-        let names = touched.iter().filter_map(|key| match Key::decode(key) {
-            Some(Key::Namespace(name) | Key::Safeguards(name)) => Some(name),
-            _ => None,
-        });
-        let entries = names.flat_map(|name| [before.namespace(&name).cloned(), view.namespace(&name).cloned()]);
-        let ids: Vec<_> = entries.flatten().map(|entry| entry.record.id).collect();
-        let ids = ids.into_iter().chain(touched.iter().filter_map(|key| match Key::decode(key) {
-            Some(Key::History(id)) => Some(id),
-            _ => None,
-        }));
+        let keys = touched.iter().filter_map(|key| Key::decode(key));
+        let ids = keys.flat_map(|key| [before.namespace_of(&key), view.namespace_of(&key)]).flatten();
         let ended = before.restores.iter().filter(|(first, _)| !view.restores.contains_key(*first));
         let released = ended.flat_map(|(first, entry)| (first.0..).take(entry.record.ids as usize).map(NamespaceId));
         let ids: Vec<_> = ids.chain(released).collect();

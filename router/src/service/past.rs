@@ -77,7 +77,7 @@ impl RouterState {
                     let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
                     return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
                 }
-                Past::None if self.view().history(id).is_none() => return Err(no_history(record.mode)),
+                Past::None if self.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
                 // Right after a switch to strong, the leader begins the history.
                 Past::Later | Past::None if Instant::now() < deadline => sleep(PAUSE).await,
                 Past::Later | Past::None => {

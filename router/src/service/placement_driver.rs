@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -76,11 +75,7 @@ impl Driver<'_> {
         for namespace in &mut facts.namespaces {
             namespace.resting |=
                 self.transfers.get(&namespace.record.id).is_some_and(|(to, _)| namespace.leader != Some(*to));
-            planted_bug!(
-                inner,
-                FixedMembersMove,
-                Arc::make_mut(&mut namespace.record).extension.placement.automatic = true
-            );
+            planted_bug!(inner, FixedMembersMove, namespace.rules.automatic = true);
         }
         let (facts, moves) = plan_moves(inner, facts, Horizon::Now).await?;
         inner.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
@@ -90,9 +85,7 @@ impl Driver<'_> {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
             let _turn = inner.admin.lock().await;
-            let Some(plan) =
-                plan::placement::move_replica(&inner.view(), name, &view.namespaces[name].record, step.from, step.to)
-            else {
+            let Some(plan) = plan::placement::move_replica(&inner.view(), view, name, step.from, step.to) else {
                 continue;
             };
             if audit::execute_as(inner, &plan, self.event(&facts, step, "move replica")).await? {
@@ -201,7 +194,7 @@ pub(super) async fn show(inner: &RouterState, deadline: Instant) -> Result<Balan
             .map(|step| planned(step, false))
             .chain(moves.leaders.iter().map(|step| planned(step, true)))
             .collect(),
-        fixed: facts.namespaces.iter().filter(|namespace| !namespace.rules().automatic).count() as u64,
+        fixed: facts.namespaces.iter().filter(|namespace| !namespace.rules.automatic).count() as u64,
         blocked: moves.blocked,
     })
 }

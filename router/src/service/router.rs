@@ -274,8 +274,10 @@ impl Router {
     #[must_use]
     pub fn usage(&self, only: Option<&NamespaceName>) -> Vec<Usage> {
         let (view, gate) = (self.view(), self.gate());
-        let ids =
-            only.map_or_else(|| Vec::from_iter(view.terms.keys().copied()), |name| Vec::from_iter(view.id(name)));
+        let ids = match only {
+            Some(name) => Vec::from_iter(view.id(name)),
+            None => view.by_id.keys().copied().filter(|id| view.settings_of(*id).is_metered()).collect(),
+        };
         let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
             namespace: name.clone(),
             terms: view.namespace_policy(record.id),

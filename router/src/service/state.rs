@@ -41,7 +41,7 @@ use super::{
     write_ids::WriteIds,
 };
 use crate::catalog::{
-    Key, NamespaceRecord, NodeState, View, namespace_info, phase,
+    Key, NodeState, View, namespace_info, phase,
     plan::{self, Goal, Plan, Started},
 };
 
@@ -251,11 +251,11 @@ impl RouterState {
                 self.local_view.until(now + half.min(FIRST_LEVELS + 10 * self.catalog_margin()), is_settled).await;
             }
             Admin::SwitchMode { name, .. } => {
-                let is_moved =
-                    |record: &NamespaceRecord| record.extension.placement.automatic && phase(record) == Phase::Moving;
-                self.local_view
-                    .until(now + half, |view| !view.namespace(name).is_some_and(|entry| is_moved(&entry.record)))
-                    .await;
+                let is_moved = |view: &View| {
+                    let Some(entry) = view.namespace(name) else { return false };
+                    view.settings_of(entry.record.id).automatic && phase(&entry.record) == Phase::Moving
+                };
+                self.local_view.until(now + half, |view| !is_moved(view)).await;
             }
             _ => {}
         }
@@ -323,13 +323,17 @@ impl RouterState {
         match goal {
             Goal::Done | Goal::Again => Ok(Response::Done),
             Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
-            Goal::History(id) => Ok(Response::History(view.history(id).map(|history| history.keep))),
+            Goal::History(id) => Ok(Response::History(view.settings_of(id).retention)),
             Goal::Policy(id) => Ok(Response::Policy(Box::new(view.namespace_policy(id)))),
+            Goal::Settings(name) => {
+                let Some(id) = view.id(&name) else { return Err(Error::NamespaceNotFound { name }) };
+                Ok(Response::Settings(view.settings_of(id).clone().into(), view.safeguards_of(&name)))
+            }
             Goal::DefaultQuotas => Ok(Response::DefaultQuotas(view.defaults().to_vec())),
             Goal::Safeguards(name) => Ok(Response::Safeguards(view.safeguards_of(&name))),
             Goal::Placement(name) => view
                 .namespace(&name)
-                .map(|entry| Response::Placement(entry.record.extension.placement.clone()))
+                .map(|entry| Response::Placement(view.settings_of(entry.record.id).placement()))
                 .ok_or(Error::NamespaceNotFound { name }),
             Goal::Removed(node) => voters::await_removal(self, node, deadline).await.map(|()| Response::Done),
             Goal::Node(node) => {

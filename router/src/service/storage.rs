@@ -183,7 +183,7 @@ impl RouterState {
         let view = self.view();
         let last = view.namespaces.iter().filter_map(|(name, entry)| {
             let (id, state) = (entry.record.id, self.clone());
-            let limit = view.disk_quota(id).filter(|_| self.serves(&entry.record))?;
+            let limit = view.settings_of(id).max_disk.filter(|_| self.serves(&entry.record))?;
             tokio::spawn(async move { state.disk_space(id, limit).await });
             let disk = self.meters.of(id).space.last.lock().map(|(used, _)| used);
             Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
@@ -204,8 +204,8 @@ impl RouterState {
     pub(super) async fn storage(&self, view: &View, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
         let mut all = Vec::new();
         for (name, entry) in &view.namespaces {
-            let (record, quota) = (&entry.record, view.disk_quota(entry.record.id));
-            if only.map_or(quota.is_none() && !view.terms.contains_key(&record.id), |only| only != name) {
+            let (record, quota) = (&entry.record, view.settings_of(entry.record.id).max_disk);
+            if only.map_or(!view.settings_of(record.id).is_metered(), |only| only != name) {
                 continue;
             }
             let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };

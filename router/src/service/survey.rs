@@ -125,6 +125,7 @@ pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
                 load: replicas.iter().map(|(_, replica)| replica.load.min(1 << 32)).sum(),
                 leader: leader.map(|(_, node)| node),
                 current: replicas.iter().map(|(node, _)| *node).filter(is_current).collect(),
+                rules: view.settings_of(record.id).placement(),
                 resting: view.safeguards_of(name).restoring,
                 record,
             }

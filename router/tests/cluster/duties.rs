@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use duet_proto::{
     Admin, DataRequest, Epoch, Error, Level, Mode, Mutation, NamespaceInfo, NodeId, Op, Response, Retention,
+    SettingsPatch,
 };
 use tokio::time::{Instant, sleep};
 
@@ -26,8 +27,9 @@ async fn start(nodes: u32) -> Cluster {
 
 async fn keep_history(cluster: &Cluster) {
     let history = Some(Retention::Revisions(100));
-    let set = cluster.admin(1, Admin::SetHistory { name: name("n"), history }).await;
-    assert_eq!(set, Ok(Response::History(history)));
+    let patch = Box::new(SettingsPatch { retention: Some(history), ..SettingsPatch::default() });
+    let set = cluster.admin(1, Admin::ChangeSettings { name: name("n"), patch }).await;
+    assert!(matches!(set, Ok(Response::Settings(settings, _)) if settings.retention == history));
 }
 
 /// Returns whether a node has applied the setting of the history.

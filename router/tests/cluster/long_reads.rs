@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duet_proto::{ActionResult, Admin, KeyRange, Op, Outcome, Retention, ScanLimit};
+use duet_proto::{ActionResult, Admin, KeyRange, Op, Outcome, Retention, ScanLimit, SettingsPatch};
 use duet_store::{Batch, Family, Scan, Snapshot, Store, StoreError, StoreStats, View, memory::MemoryStore};
 use tokio::{runtime::Builder, sync::oneshot, task::spawn_blocking};
 
@@ -53,7 +53,8 @@ fn a_write_overtakes_the_count_of_a_range() {
         cluster.until(|cluster| cluster.nodes[&1].router.upgrade().level == duet_proto::Level::NEWEST).await;
         cluster.create(1, "orders", &[]).await.unwrap();
         let history = Some(Retention::Revisions(100));
-        cluster.admin(1, Admin::SetHistory { name: name("orders"), history }).await.unwrap();
+        let patch = Box::new(SettingsPatch { retention: Some(history), ..SettingsPatch::default() });
+        cluster.admin(1, Admin::ChangeSettings { name: name("orders"), patch }).await.unwrap();
         let batch = async |op| match cluster.call(1, "orders", op).await?.outcome {
             Outcome::Batch(result) => Ok::<_, duet_proto::Error>(result),
             other => panic!("{other:?}"),

@@ -1,6 +1,6 @@
 //! The quotas of a namespace.
 
-use duet_client::{ClientError, Error, Quota};
+use duet_client::{Quota, SettingsChange};
 use duet_report::status::used;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -32,21 +32,24 @@ pub(crate) struct Quotas {
 
 pub(crate) async fn show(call: &Call) -> Answer {
     let (client, name) = (&call.user.client, call.name());
-    let Quota { bytes, keys, requests, watches } = call.admin()?.terms(name).await?.quota;
+    let settings = call.admin()?.settings(name).await?;
+    let Quota { bytes, keys, requests, watches } = settings.quota;
     let (usage, storage) = tokio::try_join!(client.usage(Some(name)), client.storage(Some(name)))?;
-    let (known, used) = used(&usage, &storage).into_values().next().unwrap_or_default();
+    let (_, used) = used(&usage, &storage).into_values().next().unwrap_or_default();
     document(Quotas {
-        quota: Amounts { bytes, keys, disk: known.disk, requests, watches },
+        quota: Amounts { bytes, keys, disk: settings.disk_quota, requests, watches },
         used: Amounts { bytes: used.bytes, keys: used.keys, disk: used.disk, requests: None, watches: used.watches },
     })
 }
 
 pub(crate) async fn set(call: &Call) -> Answer {
-    let (Amounts { bytes, keys, disk, requests, watches }, admin) = (call.body.json()?, call.admin()?);
-    match admin.set_disk_quota(call.name(), disk).await {
-        Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if disk.is_none() => {}
-        result => result?,
-    }
-    admin.set_quota(call.name(), Quota { bytes, keys, requests, watches }).await?;
+    let Amounts { bytes, keys, disk, requests, watches } = call.body.json()?;
+    let change = SettingsChange::default()
+        .max_bytes(bytes)
+        .max_keys(keys)
+        .max_disk(disk)
+        .max_requests(requests)
+        .max_watches(watches);
+    call.admin()?.change_settings(call.name(), change).await?;
     done()
 }

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::convert;
 use crate::{
-    Admin, DefaultQuota, Mode, NamespaceName, NodeId, Quota, Recording, Retention, RightsChange, Zone,
-    recovery::RecoveryRequest, snapshot::SnapshotRequest,
+    Admin, DefaultQuota, Mode, NamespaceName, NamespaceSettings, NodeId, Quota, Recording, Retention, RightsChange,
+    SettingGroup, SettingsPatch, Zone, recovery::RecoveryRequest, snapshot::SnapshotRequest,
 };
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) enum OldAdmin {
     CreateNamespace { name: NamespaceName, mode: Mode, replicas: Option<u32>, members: Vec<NodeId>, copies: u32 },
     ListNamespaces,
@@ -71,30 +71,22 @@ macro_rules! convert_command {
             ShowSwitch { name },
             ListLate { name, limit },
             SetLevel { hold },
-            SetHistory { name, history },
             Compact { name, revision },
             ShowHistory { name },
             ChangeRights { name, change },
             ShowRights { name },
             ListUngranted { name },
-            SetQuota { name, quota },
-            SetRecording { name, recording },
             ShowTerms { name },
             Recount { name },
-            SetPinned { name, pinned },
             SetRestoring { name, restoring },
             RaiseRevision { name, above },
             ShowSafeguards { name },
             ListComparing { name },
             NoteBackup { namespaces },
-            SetDiskQuota { name, bytes },
-            SetDefaultQuota(value),
             ShowDefaultQuotas {},
             ShowBalance {},
             HoldBalance { hold },
             ShowPlacement { name },
-            SetAutomatic { name, automatic },
-            SetLeaderZone { name, zone },
             DrainNode { node, drain },
             ReplaceNode { node, address },
             Snapshot(value),
@@ -106,11 +98,47 @@ macro_rules! convert_command {
 impl OldAdmin {
     /// Returns the released form of a command, if it has one.
     pub(super) fn of(command: Admin) -> Option<OldAdmin> {
-        Some(convert_command!(command, Admin => OldAdmin, {}))
+        Some(convert_command!(command, Admin => OldAdmin, {
+            other => OldAdmin::setter(&other).filter(|old| old.clone().into_current() == other)?,
+        }))
+    }
+
+    /// Returns the setter that comes closest to a patch. It does the same only if the patch names one whole group.
+    fn setter(command: &Admin) -> Option<OldAdmin> {
+        if let Admin::ChangeDefaultQuota { pattern, patch } = command {
+            return Some(OldAdmin::SetDefaultQuota(patch.default_quota(pattern, &[]).into()));
+        }
+        let Admin::ChangeSettings { name, patch } = command.clone() else { return None };
+        let new = NamespaceSettings::default().patched(&patch);
+        Some(match patch.groups().first() {
+            Some(SettingGroup::History) => OldAdmin::SetHistory { name, history: new.retention },
+            Some(SettingGroup::DiskQuota) => OldAdmin::SetDiskQuota { name, bytes: new.max_disk },
+            Some(SettingGroup::Quota) => OldAdmin::SetQuota { name, quota: new.quota().into() },
+            Some(SettingGroup::Recording) => OldAdmin::SetRecording { name, recording: new.policy().recording },
+            Some(SettingGroup::Pin) => OldAdmin::SetPinned { name, pinned: new.pinned },
+            Some(SettingGroup::LeaderZone) => OldAdmin::SetLeaderZone { name, zone: new.leader_zone },
+            Some(SettingGroup::Placement) => OldAdmin::SetAutomatic { name, automatic: new.automatic },
+            _ => return None,
+        })
     }
 
     pub(super) fn into_current(self) -> Admin {
-        convert_command!(self, OldAdmin => Admin, {})
+        use OldAdmin::*;
+        let change = |name, patch| Admin::ChangeSettings { name, patch: Box::new(patch) };
+        let nothing = SettingsPatch::default();
+        convert_command!(self, OldAdmin => Admin, {
+            SetHistory { name, history } => change(name, SettingsPatch { retention: Some(history), ..nothing }),
+            SetDiskQuota { name, bytes } => change(name, SettingsPatch { max_disk: Some(bytes), ..nothing }),
+            SetQuota { name, quota } => change(name, SettingsPatch::quota(*quota)),
+            SetRecording { name, recording } => change(name, SettingsPatch::recording(recording)),
+            SetPinned { name, pinned } => change(name, SettingsPatch { pinned: Some(pinned), ..nothing }),
+            SetLeaderZone { name, zone } => change(name, SettingsPatch { leader_zone: Some(zone), ..nothing }),
+            SetAutomatic { name, automatic } => change(name, SettingsPatch { automatic: Some(automatic), ..nothing }),
+            SetDefaultQuota(new) => {
+                let patch = Box::new(SettingsPatch::all_quotas(new.quota, new.disk));
+                Admin::ChangeDefaultQuota { pattern: new.pattern, patch }
+            }
+        })
     }
 
     /// Returns the first version with this command, and the name of its feature.

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{LAST, add_types_mark, admin::OldAdmin, convert, take_types_mark};
 use crate::{
-    Consistency, DataRequest, Epoch, Error, Freshness, Hlc, Level, NamespaceId, NamespaceName, Op, Query, Request,
-    RequestOptions, StampWindow, Token, Try,
+    Admin, Consistency, DataRequest, Epoch, Error, Freshness, Hlc, Level, NamespaceId, NamespaceName, Op, Query,
+    Request, RequestOptions, StampWindow, Token, Try,
     bounded::list,
     frame,
     op::MANY,
@@ -106,8 +106,12 @@ pub(crate) fn encode_request(version: u32, id: u64, timeout_ms: u32, request: &R
 
 pub(crate) fn decode_request(version: u32, body: &[u8]) -> Result<RequestFrame, Error> {
     let (id, timeout_ms, old): (u64, u32, OldRequest) = frame::decode(body)?;
-    let reply = ReplyFormat::new(version, id);
-    Ok(RequestFrame { timeout_ms, request: old.into_current(), reply })
+    let request = old.into_current();
+    let mut reply = ReplyFormat::new(version, id);
+    if let Request::Admin(Admin::ChangeSettings { patch, .. }, _) = &request {
+        reply.group = patch.groups().pop_first();
+    }
+    Ok(RequestFrame { timeout_ms, request, reply })
 }
 
 impl OldRequest {

@@ -7,8 +7,8 @@ use super::{add_types_mark, convert, take_types_mark};
 use crate::{
     Age, Amount, Answer, Balance, CertificateEnd, DefaultQuota, Epoch, Error, LateWrite, Meta, Mode,
     NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeFacts, NodeId, NodeInfo, NodeStatus,
-    Outcome, PeerStatus, Placement, RecentClient, RecentRequests, Response, Retention, Safeguards, Storage,
-    SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame, recovery::Inventory,
+    Outcome, PeerStatus, Placement, RecentClient, RecentRequests, Response, Retention, Safeguards, SettingGroup,
+    Storage, SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame, recovery::Inventory,
     snapshot::SnapshotAnswer, wire::ReplyFormat,
 };
 
@@ -113,6 +113,15 @@ pub(crate) fn encode_response(format: ReplyFormat, response: Response) -> Bytes 
     let old = convert_response!(response, Response => OldResponse, {
         Response::Data(Answer { outcome, meta }) => OldResponse::Data(outcome, OldMeta::of(meta, format.version)),
         Response::Error(error) => OldResponse::Error(error.for_version(format.version)),
+        Response::Settings(settings, safeguards) if let Some(group) = format.group => match group {
+            SettingGroup::History => OldResponse::History(settings.retention),
+            SettingGroup::Quota | SettingGroup::Recording => OldResponse::Policy(settings.policy().into()),
+            SettingGroup::Pin => OldResponse::Safeguards(safeguards),
+            SettingGroup::LeaderZone | SettingGroup::Placement => OldResponse::Placement(settings.placement()),
+            _ => OldResponse::Done,
+        },
+        // No released request leads to another answer.
+        _ => OldResponse::Error(Error::Version { theirs: format.version, ours: frame::VERSION }),
     });
     frame::encode(&(format.id, old))
 }

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use duet_gate::{Charge, ClientContext, Config, Gate, Permit, Policy};
 use duet_proto::{
     Admin, Error, Grant, Grantee, Guest, KeyRange, LeaseId, LeaseInfo, Mutation, NamespaceId, NamespaceName,
-    NamespacePolicy, NodeId, Op, PasswordHash, Proof, Requester, Right, RightsChange, RightsTable, Role, Who,
+    NamespacePolicy, NodeId, Op, PasswordHash, Proof, Requester, Right, RightsChange, RightsTable, Role,
+    SettingsPatch, Who,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -252,7 +253,8 @@ async fn an_administrator_of_some_keys_grants_and_sees_only_those() {
         ),
         (change(None, grant("x/2")), Some("unauthorized")),
         (change(Some("_system"), grant("x/2")), Some("unauthorized")),
-        (Admin::SetQuota { name: name("a.one"), quota: Box::default() }, Some("unauthorized")),
+        (pin_with(SettingsPatch::default()), None),
+        (pin_with(SettingsPatch::quota(Default::default())), Some("unauthorized")),
     ] {
         assert_eq!(lead.permit(&admin, soon()).await.err().map(|error| error.code()), expected, "{admin:?}");
     }
@@ -324,4 +326,8 @@ async fn a_watch_ends_with_its_right() {
     assert!(futures::poll!(&mut watch).is_pending());
     node.change(Some("a.one"), RightsChange::DeleteUser("app".into())).unwrap();
     assert_eq!(tokio::time::timeout_at(soon(), watch).await.unwrap().unwrap_err().code(), "permission_denied");
+}
+
+fn pin_with(others: SettingsPatch) -> Admin {
+    Admin::ChangeSettings { name: name("a.one"), patch: SettingsPatch { pinned: Some(true), ..others }.into() }
 }

@@ -1,8 +1,8 @@
-//! Plans that place namespaces: their first members, their rules, and the moves of the placement driver.
+//! Plans that place namespaces: their members, and the moves of the placement driver.
 
-use duet_proto::{Error, Mode, NamespaceName, NodeId, NodePhase, Placement, Resource, limits};
+use duet_proto::{Error, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits};
 
-use super::{Goal, Plan, changing, check, copy, find, invalid, members, protect, set_members};
+use super::{Goal, Plan, changing, check, copy, find, invalid, members, protect, set_members, settings};
 use crate::{
     catalog::{Electorate, Entry, Key, NamespaceRecord, View},
     placement::same_zone,
@@ -60,22 +60,14 @@ pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId])
     protect(name)?;
     let entry = find(view, name)?;
     let mut record = copy(entry);
-    (record.extension.placement.automatic, record.extension.wanted) = (false, None);
-    let plan = set_members(view, name, &Entry { record: record.clone().into(), ..*entry }, members)?;
-    Ok(if plan.then.is_empty() && record != *entry.record {
-        plan.replace(Key::Namespace(name.clone()), Some(entry), &record)
-    } else {
-        plan
-    })
-}
+    record.extension.wanted = None;
+    let mut plan = set_members(view, name, &Entry { record: record.clone().into(), ..*entry }, members)?;
+    if plan.then.is_empty() && record != *entry.record {
+        plan = plan.replace(Key::Namespace(name.clone()), Some(entry), &record);
+    }
 
-/// Plans other rules for a namespace.
-pub(super) fn change(view: &View, name: &NamespaceName, change: impl FnOnce(&mut Placement)) -> Result<Plan, Error> {
-    protect(name)?;
-    let (entry, plan) = (find(view, name)?, Plan::new(Goal::Placement(name.clone())));
-    let mut record = copy(entry);
-    change(&mut record.extension.placement);
-    Ok(if record == *entry.record { plan } else { plan.replace(Key::Namespace(name.clone()), Some(entry), &record) })
+    let fixed = NamespaceSettings { automatic: false, ..view.settings_of(record.id).clone() };
+    Ok(settings::store(plan, view, name, record.id, &fixed))
 }
 
 /// Plans to hold or to resume the placement driver.
@@ -89,22 +81,24 @@ pub(super) fn hold(view: &View, hold: bool) -> Result<Plan, Error> {
 }
 
 /// Plans a move of the placement driver. Returns `None` if the catalog no longer has the state that the driver has `seen`.
-pub(crate) fn move_replica(
-    view: &View,
-    name: &NamespaceName,
-    seen: &NamespaceRecord,
-    from: NodeId,
-    to: NodeId,
-) -> Option<Plan> {
-    let entry = view.namespace(name).filter(|entry| *entry.record == *seen)?;
+pub(crate) fn move_replica(view: &View, seen: &View, name: &NamespaceName, from: NodeId, to: NodeId) -> Option<Plan> {
+    let entry = view.namespace(name)?;
+    let id = entry.record.id;
+    if entry.record != seen.namespace(name)?.record || view.settings_of(id) != seen.settings_of(id) {
+        return None;
+    }
     if view.balance_held || view.placement_of(to).phase != NodePhase::Serving {
         return None;
     }
-    if !seen.target().contains(&from) {
-        return add_member(view, name, entry, to).ok();
-    }
-    let members = Vec::from_iter(seen.target().iter().map(|member| if *member == from { to } else { *member }));
-    set_members(view, name, entry, &members).ok()
+
+    let target = entry.record.target();
+    let plan = if target.contains(&from) {
+        let members = Vec::from_iter(target.iter().map(|member| if *member == from { to } else { *member }));
+        set_members(view, name, entry, &members)
+    } else {
+        add_member(view, name, entry, to)
+    };
+    Some(plan.ok()?.if_same_settings(view, id))
 }
 
 /// Plans one step back to the redundancy that a namespace has lost.

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 
 use duet_gate::Policy;
 use duet_proto::{
-    BaseInfo, Epoch, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, NodeId, NodePhase, Pattern, Placement,
-    Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
+    BaseInfo, Epoch, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, NamespaceSettings, NodeId, NodePhase,
+    Pattern, Placement, Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
     readable::span,
     recovery::Recovered,
     revision,
     snapshot::{Header, Publication, Replication, SavedNamespace},
 };
 
-use super::{Goal, Plan, check, checked_members, counters, invalid, level, placement, protect, user_namespaces};
+use super::{
+    Goal, Plan, check, checked_members, counters, invalid, level, placement, protect, settings, user_namespaces,
+};
 use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
 
 /// The saved time can advance that of the cluster, so it may be only this far ahead, in milliseconds.
@@ -97,7 +99,7 @@ pub(crate) fn place(
 }
 
 fn fixed<'a>(view: &'a View, name: &NamespaceName) -> Option<&'a NamespaceRecord> {
-    view.namespace(name).map(|entry| &*entry.record).filter(|record| !record.extension.placement.automatic)
+    view.namespace(name).map(|entry| &*entry.record).filter(|record| !view.settings_of(record.id).automatic)
 }
 
 /// Returns a revision above all that the saved namespace, and those with the new name, may have given out.
@@ -110,7 +112,7 @@ pub(crate) fn next_revision(view: &View, new: &Publication, now_ms: u64) -> u64 
 
 /// Plans to give a loaded namespace its name.
 pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<Plan, Error> {
-    let (id, name, settings) = (new.id, &new.name, &new.saved.settings);
+    let (id, name, saved) = (new.id, &new.name, &new.saved.settings);
     protect(name)?;
     let old = view.namespace(name);
     match view.id(name) {
@@ -123,24 +125,26 @@ pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64
         Some(_) => {}
         None => check(Resource::Namespaces, user_namespaces(view) + 1, limits::NAMESPACES)?,
     }
-    let before = view.safeguards_of(name);
-    let safeguards = Safeguards { pinned: settings.pinned, restoring: false, first_revision: revision, ..before };
+    let before = view.stored_safeguards(name);
+    let safeguards = Safeguards { restoring: false, first_revision: revision, ..before };
     let mut plan = renew(view, id)?
         .exclusive(view)?
         .replace(Key::Namespace(name.clone()), old, &record(view, new, revision, now_ms)?)
         .replace(Key::Safeguards(name.clone()), view.safeguards.get(name), &safeguards)
         .note_revision(id, revision);
     if let Some(old) = view.id(name) {
-        plan = plan.compare(Key::Rights(old), view.realms.get(&old).map(|entry| entry.stamp)).delete_settings(old);
+        plan = plan.compare(Key::Rights(old), view.realms.get(&old).map(|entry| entry.stamp));
+        plan = plan.if_same_settings(view, old).delete_settings(old);
     }
-    plan = put_some(plan, Key::History(id), settings.history);
-    plan = put_some(plan, Key::DiskQuota(id), settings.disk_quota);
-    plan = put_some(plan, Key::Policy(id), Some(settings.policy).filter(|policy| *policy != Default::default()));
-    Ok(put_some(plan, Key::Rights(id), Some(own_rights(view, new)?).filter(|rights| rights.revision > 0)))
-}
+    let rights = own_rights(view, new)?;
+    if rights.revision > 0 {
+        plan = plan.put(Key::Rights(id), &rights);
+    }
 
-fn put_some(plan: Plan, key: Key, value: Option<impl serde::Serialize>) -> Plan {
-    if let Some(value) = value { plan.put(key, &value) } else { plan }
+    let placement = Placement { automatic: fixed(view, name).is_none(), leader_zone: saved.leader_zone.clone() };
+    let restored =
+        NamespaceSettings::of_parts(saved.history, saved.policy, saved.disk_quota, saved.pinned, placement);
+    Ok(settings::store(plan, view, name, id, &restored))
 }
 
 fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<NamespaceRecord, Error> {
@@ -166,7 +170,6 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
         ..saved.settings.replication
     };
     let extension = Extension {
-        placement: Placement { automatic: fixed.is_none(), leader_zone: saved.settings.leader_zone.clone() },
         wanted: (wanted.members > count).then_some(wanted),
         restored: Some(Restored {
             epoch,

@@ -11,16 +11,6 @@ const EVENTUAL_AHEAD_MS: u64 = 60_000;
 /// The same for a strong namespace, which goes on counting. A day covers clocks that were set to a wrong time zone.
 const STRONG_AHEAD_MS: u64 = 86_400_000;
 
-/// Plans to forbid or to allow switches.
-pub(super) fn pin(view: &View, name: &NamespaceName, pinned: bool) -> Result<Plan, Error> {
-    level::needs(view, Level::SAFEGUARDS, "pins")?;
-    if pinned && matches!(find(view, name)?.record.state, NamespaceState::Switching(_)) {
-        return Err(invalid(format!("{name} is being switched; pin it when that is complete, or abort the switch")));
-    }
-    find(view, name)?;
-    change(view, name, |before| Safeguards { pinned, ..before })
-}
-
 /// Plans the beginning or the end of a restore. The namespace need not exist yet.
 pub(super) fn set_restoring(view: &View, name: &NamespaceName, restoring: bool) -> Result<Plan, Error> {
     level::needs(view, Level::SAFEGUARDS, "restores that hold requests back")?;
@@ -54,6 +44,7 @@ pub(super) fn unless_pinned(plan: Plan, view: &View, name: &NamespaceName) -> Re
     if view.safeguards_of(name).pinned {
         return Err(invalid(format!("{name} is pinned to its mode; to allow switches, run: duet ns unpin {name}")));
     }
+    let plan = plan.if_same_settings(view, find(view, name)?.record.id);
     Ok(plan.compare(Key::Safeguards(name.clone()), view.safeguards.get(name).map(|entry| entry.stamp)))
 }
 
@@ -62,7 +53,7 @@ pub(super) fn end_tokens(plan: Plan, view: &View, name: &NamespaceName) -> Plan 
     if view.cluster_level().level < Level::SAFEGUARDS {
         return plan;
     }
-    let before = view.safeguards_of(name);
+    let before = view.stored_safeguards(name);
     let after = Safeguards { token_generation: before.token_generation + 1, ..before };
     plan.replace(Key::Safeguards(name.clone()), view.safeguards.get(name), &after)
 }
@@ -74,7 +65,7 @@ fn change(view: &View, name: &NamespaceName, change: impl FnOnce(Safeguards) -> 
     if namespace.is_some_and(|entry| matches!(entry.record.state, NamespaceState::Deleting { .. })) {
         return Err(changing(name, "it is being deleted"));
     }
-    let (key, before) = (Key::Safeguards(name.clone()), view.safeguards_of(name));
+    let (key, before) = (Key::Safeguards(name.clone()), view.stored_safeguards(name));
     let (after, entry) = (change(before), view.safeguards.get(name));
     let plan = Plan::new(Goal::Safeguards(name.clone()));
     if after == before {

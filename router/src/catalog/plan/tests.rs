@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{Boot, DiskId, Epoch, Hlc, InvalidName};
+use duet_proto::{Boot, DiskId, Epoch, Hlc, InvalidName, Retention, SettingsPatch};
 use proptest::prelude::*;
 
 use super::{placement::choose_members, *};
@@ -417,7 +417,8 @@ fn a_name_does_not_use_revisions_again() {
     let mut store = Store::founded();
     let level = ClusterLevel { level: Level::CLOCKS, raising: None, held: false };
     store.rows.insert(Key::Level.encode(), (Stamp::default(), encode(&level)));
-    let set_history = |text| Admin::SetHistory { name: name(text).unwrap(), history: Some(Retention::Revisions(9)) };
+    let patch = SettingsPatch { retention: Some(Some(Retention::Revisions(9))), ..SettingsPatch::default() };
+    let set_history = |text| Admin::ChangeSettings { name: name(text).unwrap(), patch: patch.clone().into() };
     for text in ["a", "b"] {
         store.admin(&create_on(text, None, &[])).unwrap();
     }

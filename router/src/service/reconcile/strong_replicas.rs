@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use duet_engine_strong::{
     GroupError, GroupInfo, GroupSpec, MembersChange,
-    machine::Command,
-    machine::{Base as GroupBase, State},
+    machine::{Base as GroupBase, Command, State},
 };
 use duet_proto::{BaseInfo, Epoch, Level, NamespaceName, Stamp, Summary, planted_bug};
 use duet_store::Batch;
@@ -89,7 +88,7 @@ async fn configure(
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
     let view = inner.view();
-    let (allowed, history) = (view.cluster_level().level >= Level::REVISIONS, view.history(record.id));
+    let (allowed, history) = (view.cluster_level().level >= Level::REVISIONS, view.settings_of(record.id).history());
     // A change of the level or of the setting marks the namespace again.
     let (timeline, revision) = (inner.strong.timeline(record.id)?, view.safeguards_of(name).first_revision);
     let configured = timeline.filter(|timeline| timeline.history == history);

@@ -76,6 +76,7 @@ simulations! {
     far_switch, first 1, all 4: |seed, _| Ok(Progress::of([("ms stopped", sim::run_distant_switch(seed)?.as_millis() as usize)])), [];
     strong_copy, all 2: |seed, _| copy(seed, Mode::Strong), [2000 "kB/s"];
     eventual_copy, all 2: |seed, _| copy(seed, Mode::Eventual), [2000 "kB/s"];
+    settings, first 1, all 6: |seed, bug| sim::run_settings(seed, bug).map(scripted), [];
     sick_disk, first 1, all 6: |seed, _| sim::run_sick_disk(seed).map(scripted), [];
     disk_quota, first 1, all 4: |seed, bug| sim::run_disk_quota(seed, bug).map(scripted), [];
     hidden_rows, first 1, all 3: |seed, _| sim::run_hidden_rows(seed).map(scripted), [];

@@ -1,0 +1,68 @@
+//! Requests of protocol 5 for which a node up to 0.3.0 needs several of its own.
+
+use std::cmp::Reverse;
+
+use duet_proto::{Admin, Error, History, Level, NamespaceName, NamespaceSettings, Query, SettingsPatch, content};
+
+use crate::{AdminHandle, ClientError};
+
+/// Returns whether a request was not sent, because its node lacks protocol 5.
+pub(crate) fn is_cause_of(error: &ClientError) -> bool {
+    matches!(error.cluster(), Some(Error::NeedsUpgrade { needs: Level::TAGGED, .. }))
+}
+
+/// Returns an error that does not claim that nothing was done.
+pub(crate) fn after_a_change(error: ClientError) -> ClientError {
+    Error::OutcomeUnknown { why: format!("a node of an earlier release has made a change, and then: {error}") }.into()
+}
+
+/// Returns the default for a feature that the node lacks. Any other error stays.
+fn or_lacking<T: Default>(answer: Result<T, ClientError>) -> Result<T, ClientError> {
+    match answer {
+        Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) => Ok(T::default()),
+        answer => answer,
+    }
+}
+
+pub(crate) async fn read_settings(
+    admin: &AdminHandle,
+    name: &NamespaceName,
+) -> Result<NamespaceSettings, ClientError> {
+    let (history, policy, storage, safeguards, placement) = tokio::join!(
+        admin.run(Admin::ShowHistory { name: name.clone() }),
+        admin.run(Admin::ShowTerms { name: name.clone() }),
+        admin.cluster.ask_any(Query::Storage(Some(name.clone())).into()),
+        admin.run(Admin::ShowSafeguards { name: name.clone() }),
+        admin.run(Admin::ShowPlacement { name: name.clone() }),
+    );
+    let retention = or_lacking(history.and_then(|answer| answer.content(content!(History))))?;
+    let policy = or_lacking(policy.and_then(|answer| answer.content(content!(Policy))))?;
+    let storage = or_lacking(storage.and_then(|answer| answer.content(content!(Storage))))?;
+    let safeguards = or_lacking(safeguards.and_then(|answer| answer.content(content!(Safeguards))))?;
+    let placement = or_lacking(placement.and_then(|answer| answer.content(content!(Placement))))?;
+
+    let history = retention.map(|keep| History { keep, compact_to: 0 });
+    let max_disk = storage.first().and_then(|storage| storage.quota);
+    Ok(NamespaceSettings::of_parts(history, *policy, max_disk, safeguards.pinned, placement))
+}
+
+/// Replaces one group after the other, as the `duet` of those releases does. Their nodes have no way to do it in one step.
+pub(crate) async fn change_settings(
+    admin: &AdminHandle,
+    name: &NamespaceName,
+    patch: &SettingsPatch,
+) -> Result<NamespaceSettings, ClientError> {
+    let after = read_settings(admin, name).await?.patched(patch);
+    let mut groups = Vec::from_iter(patch.groups());
+    // If the cluster lacks a feature, the first request fails, and nothing has changed.
+    groups.sort_by_key(|group| Reverse(group.needs().0));
+
+    for (done, group) in groups.into_iter().enumerate() {
+        let part = after.patch_for(group);
+        let is_off = part == NamespaceSettings::default().patch_for(group);
+        let changed = admin.run(Admin::ChangeSettings { name: name.clone(), patch: part.into() }).await.map(drop);
+        let changed = if is_off { or_lacking(changed) } else { changed };
+        changed.map_err(|error| if done > 0 { after_a_change(error) } else { error })?;
+    }
+    Ok(after)
+}
