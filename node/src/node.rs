@@ -17,7 +17,7 @@ use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Process, Request, recovery::Generation,
+    NodeStatus, Problem, ProblemKind, Process, Request, recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
@@ -172,8 +172,11 @@ impl Sensors for WeakNode {
         self.inner.upgrade().map_or(0, |node| node.disk.free().saturating_sub(node.disk.reserve()))
     }
 
-    fn is_sick(&self) -> bool {
-        !self.upgrade().is_ok_and(|node| node.sickness().is_none() && !node.inner.stopping.load(Ordering::Relaxed))
+    fn problems(&self) -> Vec<Problem> {
+        match self.upgrade() {
+            Ok(node) => node.problems(),
+            Err(_) => vec![Problem::new(ProblemKind::Stopping, "stopping")],
+        }
     }
 
     fn requests(&self) -> Vec<(NamespaceName, u64)> {
@@ -357,18 +360,7 @@ impl Node {
     /// # Errors
     /// The missing condition.
     pub fn ready(&self) -> Result<(), String> {
-        self.sickness().map_or(Ok(()), Err)?;
-        if self.inner.stopping.load(Ordering::Relaxed) {
-            return Err("stopping".into());
-        }
-        self.inner.certificates.usable()?;
-        match self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST) {
-            Some(_) if self.inner.router.ready() && !self.inner.eventual.replicas().is_empty() => Ok(()),
-            Some(group) if group.leader.is_none() => Err("waiting until the catalog has a leader".into()),
-            Some(_) if self.inner.router.ready() => Ok(()),
-            Some(_) => Err("reading the latest changes of the catalog".into()),
-            None => Err("waiting for the other nodes to admit this node".into()),
-        }
+        self.check(|problem| problem.unready)
     }
 
     /// Checks that the node is [ready](Node::ready), and on the side of the majority, whichever namespaces it has. A disruption
@@ -377,9 +369,7 @@ impl Node {
     /// # Errors
     /// The missing condition.
     pub fn connected(&self) -> Result<(), String> {
-        self.ready()?;
-        let leader = self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).and_then(|group| group.leader);
-        leader.map(drop).ok_or_else(|| "the node does not reach a majority of the cluster".into())
+        self.check(|problem| problem.unready || problem.kind == ProblemKind::NoMajority)
     }
 
     /// Checks that the disk answers, the store accepts writes and all tasks run.
@@ -387,26 +377,58 @@ impl Node {
     /// # Errors
     /// The part that has failed.
     pub fn healthy(&self) -> Result<(), String> {
-        self.fault(HANGING_DISK_TIME).map_or(Ok(()), Err)
+        self.fault(HANGING_DISK_TIME).map_or(Ok(()), |problem| Err(problem.message))
     }
 
     /// Returns the reason if the node cannot store writes now.
     pub(crate) fn sickness(&self) -> Option<String> {
-        self.fault(SLOW_DISK_TIME)
+        self.fault(SLOW_DISK_TIME).map(|problem| problem.message)
     }
 
-    /// Returns the reasons for which the node turns requests away.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let sickness = self.sickness().map(|why| format!("{why}, so the node refuses writes"));
-        sickness.into_iter().chain(self.router().gate().memory_shortage()).collect()
+    /// Returns all problems of the node, the most basic one first. Readiness, the report and the placement driver follow
+    /// this list.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        use ProblemKind::{Certificate, DiskFull, Memory, Stopping};
+        let inner = &*self.inner;
+        let found = [
+            self.fault(SLOW_DISK_TIME),
+            inner.stopping.load(Ordering::Relaxed).then(|| Problem::new(Stopping, "stopping")),
+            inner.certificates.usable().err().map(|why| Problem::new(Certificate, why)),
+            self.catalog_problem(),
+            inner.disk.check().err().map(|_| Problem::new(DiskFull, "the disk is full")),
+            inner.router.gate().memory_shortage().map(|why| Problem::new(Memory, why)),
+        ];
+        found.into_iter().flatten().collect()
     }
 
-    fn fault(&self, sync_limit: Duration) -> Option<String> {
+    fn check(&self, matters: fn(&Problem) -> bool) -> Result<(), String> {
+        self.problems().into_iter().find(matters).map_or(Ok(()), |problem| Err(problem.message))
+    }
+
+    fn fault(&self, sync_limit: Duration) -> Option<Problem> {
+        if let Some(why) = self.inner.failure.get() {
+            return Some(Problem::new(ProblemKind::Failed, why));
+        }
         let waited = self.inner.committer.under_way();
-        let slow = || {
-            (waited > sync_limit).then(|| format!("the disk has not completed a write for {} s", waited.as_secs()))
+        let why = || format!("the disk has not completed a write for {} s", waited.as_secs());
+        (waited > sync_limit).then(|| Problem::new(ProblemKind::SlowDisk, why()))
+    }
+
+    fn catalog_problem(&self) -> Option<Problem> {
+        use ProblemKind::{NoMajority, Starting};
+        let Some(group) = self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST) else {
+            return Some(Problem::new(Starting, "waiting for the other nodes to admit this node"));
         };
-        self.inner.failure.get().cloned().or_else(slow)
+        let is_registered = self.inner.router.ready();
+        match group.leader {
+            Some(_) if is_registered => None,
+            Some(_) => Some(Problem::new(Starting, "reading the latest changes of the catalog")),
+            None if is_registered && !self.inner.eventual.replicas().is_empty() => {
+                let problem = Problem::new(NoMajority, "the node does not reach a majority of the cluster");
+                Some(Problem { unready: false, ..problem })
+            }
+            None => Some(Problem::new(NoMajority, "waiting until the catalog has a leader")),
+        }
     }
 
     /// Waits for a failure that the node cannot recover from, and returns the reason. The node

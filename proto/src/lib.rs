@@ -39,6 +39,7 @@ pub mod readable;
 pub mod receipt;
 mod record;
 pub mod recovery;
+mod report;
 mod request;
 mod requester;
 mod response;
@@ -85,6 +86,7 @@ pub use policy::{
 };
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
+pub use report::{NodeReport, Problem, ProblemKind};
 pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, Try};
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};

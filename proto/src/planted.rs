@@ -24,6 +24,8 @@ pub enum WayInBug {
     PatchesInTheClient,
     /// Forwards an operation without its options.
     ForwardsWithoutOptions,
+    /// Leaves the problems out of the report of a node.
+    ReportsNoProblems,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

@@ -104,7 +104,7 @@ pub enum Query {
     Usage(Option<NamespaceName>),
     /// The disk space of one namespace on the node, or of all.
     Storage(Option<NamespaceName>),
-    /// The reasons for which the node turns requests away.
+    /// The problems of the node.
     Problems,
     /// All nodes, as the node sees them.
     Nodes,
@@ -114,6 +114,8 @@ pub enum Query {
     ConflictCounts,
     /// The recent requests of a namespace on the node.
     RecentRequests(NamespaceName),
+    /// The whole report of the node. Most other queries return a part of it.
+    Report,
 }
 
 /// An operation on the data of a namespace.

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Age, Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Conflict, Cursor, DefaultQuota, Epoch,
     Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
-    NamespaceSettings, NodeFacts, NodeId, NodeStatus, PeerStatus, Placement, RecentClient, RecentRequests, Retention,
-    Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage, WatchPage, Whoami,
-    recovery::Inventory, snapshot::SnapshotAnswer, tagged::tagged,
+    NamespaceSettings, NodeFacts, NodeId, NodeReport, NodeStatus, PeerStatus, Placement, Problem, RecentClient,
+    RecentRequests, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage,
+    WatchPage, Whoami, recovery::Inventory, snapshot::SnapshotAnswer, tagged::tagged,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -71,7 +71,7 @@ pub enum Response {
     /// To `Storage`.
     Storage(Vec<Storage>),
     /// To `Problems`.
-    Problems(Vec<String>),
+    Problems(Vec<Problem>),
     /// To `ChangeDefaultQuota` and `ShowDefaultQuotas`.
     DefaultQuotas(Vec<DefaultQuota>),
     /// To `Nodes`.
@@ -92,6 +92,8 @@ pub enum Response {
     RecentRequests(RecentRequests),
     /// To `ShowSettings` and `ChangeSettings`. Released clients expect the safeguards after a pin.
     Settings(Box<NamespaceSettings>, Safeguards),
+    /// To `Report`.
+    Report(Box<NodeReport>),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.

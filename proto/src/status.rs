@@ -45,7 +45,7 @@ pub struct PeerStatus {
     pub refused: Option<String>,
     /// The time of a packet there and back, in microseconds.
     pub rtt_us: u64,
-    /// The packets sent on the current connection, which is less than a minute old.
+    /// The packets sent in the last 10 to 20 seconds.
     pub sent: u64,
     /// The sent packets that were lost.
     pub lost: u64,

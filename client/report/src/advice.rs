@@ -5,29 +5,40 @@ use std::collections::BTreeMap;
 
 use duet_client::Client;
 use duet_proto::{
-    Mode, NamespaceInfo, NodeId, Query, RecentRequests, Response,
+    Mode, NamespaceInfo, NodeId, Query, RecentRequests, content,
     readable::{count, counted},
 };
 use duet_routing::Routed;
 use futures::future::join_all;
 
+use crate::{Reports, past::nodes};
+
 /// The round trip from one node to another, in microseconds.
 type RoundTrips = BTreeMap<(NodeId, NodeId), u64>;
 
-/// Returns sentences about a switch to the other mode. It asks `nodes`, because a client may use a node that is no member.
-pub(crate) async fn advice(client: &Client, namespace: &NamespaceInfo, nodes: Vec<NodeId>) -> Vec<String> {
-    let ask = |node| async move {
-        let recent = Query::RecentRequests(namespace.name.clone()).into();
-        (node, tokio::join!(client.routing().ask(node, recent), client.routing().ask(node, Query::Peers.into())))
-    };
-    let (mut requests, mut trips) = (BTreeMap::new(), RoundTrips::new());
-    for (node, answers) in join_all(nodes.into_iter().map(ask)).await {
-        if let (Ok(Response::RecentRequests(recent)), Ok(Response::Peers(peers))) = answers {
+/// Returns sentences about a switch to the other mode. It asks all nodes, because a client may use one that is no member.
+pub(crate) async fn advice(client: &Client, namespace: &NamespaceInfo, reports: &Reports) -> Vec<String> {
+    let query = Query::RecentRequests(namespace.name.clone());
+    let ask = |node: NodeId| client.routing().ask_for(node, query.clone().into(), content!(RecentRequests));
+    let running = Vec::from_iter(reports.values().flatten());
+    let answers = join_all(running.iter().map(|report| ask(report.status.node))).await;
+
+    let mut requests = BTreeMap::new();
+    let mut trips = RoundTrips::new();
+    for (report, answer) in running.into_iter().zip(answers) {
+        let node = report.status.node;
+        if let Ok(recent) = answer {
             requests.insert(node, recent);
-            trips.extend(peers.iter().filter(|peer| peer.connected).map(|peer| ((node, peer.node), peer.rtt_us)));
         }
+        trips.extend(report.peers.iter().filter(|peer| peer.connected).map(|peer| ((node, peer.node), peer.rtt_us)));
     }
-    describe(namespace, &requests, &trips)
+
+    let mut sentences = describe(namespace, &requests, &trips);
+    let silent = Vec::from_iter(reports.keys().copied().filter(|node| !requests.contains_key(node)));
+    if !silent.is_empty() {
+        sentences.push(format!("the recent requests of {} are not known", nodes(&silent)));
+    }
+    sentences
 }
 
 fn describe(

@@ -5,12 +5,20 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use duet_client::{Client, ClientError, SwitchInfo, Topology};
-use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId, NodeStatus, Phase, Query, Request, Response};
+use duet_client::{Client, ClientError, Topology};
+use duet_proto::{Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
 use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream};
 
-use crate::{plan::Plan, status::Report, stoppable::Stoppable};
+use crate::{
+    Reports,
+    advice::advice,
+    costs::costs,
+    plan::Plan,
+    status::{Report, assemble},
+    statuses,
+    stoppable::Stoppable,
+};
 
 /// The number of namespaces whose switches are requested at the same time.
 const SIDE_BY_SIDE: usize = 16;
@@ -20,134 +28,93 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 /// Returns the whole report. If a problem may be passing, it looks again first.
 pub async fn settled(client: &Client) -> Result<Report, ClientError> {
-    let mut report = report(client).await?;
-    let (differences, behind) = (report.differences(), report.behind.clone());
-    // Members follow a switch one by one. Until the last one has, they seem to contradict each
-    // other.
+    let (mut report, mut reports) = look(client).await?;
+    let differences = report.differences();
+    let behind = report.behind.clone();
+
+    // Members follow a switch one by one. Until the last one has, they seem to contradict each other.
     for _ in 1..LOOKS {
-        if !report.following()
-            && !report.connecting()
-            && !report.moving()
-            && report.differences().is_empty()
-            && report.still_behind(&behind).is_empty()
-        {
+        let is_changing = report.following() || report.connecting() || report.moving();
+        if !is_changing && report.differences().is_empty() && report.still_behind(&behind).is_empty() {
             break;
         }
         tokio::time::sleep(PAUSE).await;
-        report = self::report(client).await?;
+        (report, reports) = look(client).await?;
     }
+
     report.add_differences(&differences);
     report.add_problems(report.still_behind(&behind));
-    report.add_switches(&switches(client, &report).await);
-    report.add_level(client.upgrade().await.ok());
+    add_switches(client, &mut report).await;
+    report.add_level(newest(&reports).and_then(|newest| newest.upgrade.clone()));
     Ok(report)
 }
 
-/// The switches of namespaces, present and past. Empty for a client that may not read them.
-pub async fn switches(client: &Client, report: &Report) -> BTreeMap<NamespaceId, SwitchInfo> {
+/// Adds the switches of namespaces, present and past, if the client may read them.
+pub async fn add_switches(client: &Client, report: &mut Report) {
     let admin = client.admin();
-    let told = report.namespaces.iter().filter(|row| row.phase == Phase::Switching || row.epoch > 1);
+    let switched = report.namespaces.iter().filter(|row| row.phase == Phase::Switching || row.epoch > 1);
     // With the closures in the stream's type, the compiler could not prove that the future is `Send`.
-    let ask = Vec::from_iter(told.map(|row| {
-        let admin = admin.clone();
-        async move { Some((NamespaceId(row.id), admin.switch(&row.name).await.ok()?)) }
-    }));
-    stream::iter(ask).buffer_unordered(SIDE_BY_SIDE).filter_map(std::future::ready).collect().await
+    let asking = Vec::from_iter(switched.map(|row| admin.switch(row.name.clone())));
+    let answers: Vec<_> = stream::iter(asking).buffer_unordered(SIDE_BY_SIDE).collect().await;
+
+    let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+    if let Some(error) = errors.find(|error| error.class() != Class::Caller) {
+        report.notes.push(format!("switches and late writes may be missing from this report: {error}"));
+    }
+    report.add_switches(&answers.into_iter().flatten().map(|info| (info.namespace.id, info)).collect());
 }
 
-/// Asks all nodes and compares their answers.
+/// Asks all nodes once, and compares their answers.
 pub async fn report(client: &Client) -> Result<Report, ClientError> {
-    let (answers, ends, usage, storage) =
-        tokio::join!(answers(client), client.certificates(), client.usage(None), client.storage(None));
-    let ((topology, answers), ends) = (answers?, ends?);
-    let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
-    let ask = |request: Request| {
-        join_all(up.clone().map(move |node| {
-            let request = request.clone();
-            async move { (node, client.routing().ask(node, request).await) }
-        }))
-    };
-    let (conflicts, snapshots, links, problems, nodes) = tokio::join!(
-        ask(Query::ConflictCounts.into()),
-        ask(Query::LastSnapshot.into()),
-        ask(Query::Peers.into()),
-        ask(Query::Problems.into()),
-        ask(Query::Nodes.into())
-    );
-    let nodes = nodes
-        .into_iter()
-        .filter_map(|(_, answer)| if let Ok(Response::Nodes(nodes)) = answer { Some(nodes) } else { None });
-    // A node that is cut off takes all others for silent.
-    let nodes = nodes.max_by_key(|nodes| nodes.iter().filter(|node| node.silent_ms.is_none()).count());
-    let links = links.into_iter().filter_map(|(node, answer)| match answer {
-        Ok(Response::Peers(peers)) => Some((node, peers)),
-        _ => None,
-    });
-    let mut report = Report::new(&topology, &answers);
-    report.add_links(&links.collect());
-    report.add_nodes(&nodes.unwrap_or_default());
-    report.add_conflicts(
-        conflicts.into_iter().flat_map(|(_, answer)| {
-            if let Ok(Response::ConflictCounts(counts)) = answer { counts } else { Vec::new() }
-        }),
-    );
-    report.add_usage(&usage?, &storage?);
-    for (node, answer) in problems {
-        if let Ok(Response::Problems(problems)) = answer {
-            report.add_problems(problems.iter().map(|why| format!("node {node}: {why}")));
-        }
-    }
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    report.last_snapshot_ms = snapshots
-        .into_iter()
-        .filter_map(|(_, answer)| if let Ok(Response::LastSnapshot(time)) = answer { time } else { None })
-        .max();
-    let age = report
-        .last_snapshot_ms
-        .map(|time_ms| duet_proto::readable::span((now.as_millis() as u64).saturating_sub(time_ms)));
-    report.notes.extend(age.map(|age| format!("the last complete snapshot is {age} old")));
-    if report.namespaces.iter().any(|row| row.quorum == duet_proto::QuorumHealth::Lost)
-        && report.nodes.iter().any(|node| !node.reachable)
-    {
-        report.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
-    }
-    report.add_certificates(&answers, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
-    Ok(report)
+    Ok(look(client).await?.0)
 }
 
-/// Asks all nodes for their status, and returns the newest catalog that any of them has. A member that is
-/// cut off may not know that the others have switched a namespace. A node without an answer has the reason
-/// instead.
+async fn look(client: &Client) -> Result<(Report, Reports), ClientError> {
+    let (topology, reports) = reports(client).await?;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Ok((assemble(&topology, &reports, now), reports))
+}
+
+/// Asks all nodes for their reports, and returns the newest catalog that any of them has. A member that is cut off may not
+/// know that the others have switched a namespace.
+async fn reports(client: &Client) -> Result<(Topology, Reports), ClientError> {
+    let first = client.topology().await?;
+    let nodes = Vec::from_iter(first.nodes.iter().map(|node| node.id));
+    let answers = join_all(nodes.iter().map(|node| client.routing().report(*node))).await;
+    let answers = answers.into_iter().map(|answer| answer.map_err(|error| silence(&error)));
+    let mut reports = Reports::from_iter(nodes.into_iter().zip(answers));
+
+    let newest = newest(&reports).and_then(|report| report.topology.as_ref());
+    let topology = newest.filter(|newest| newest.version > first.version).unwrap_or(&first).clone();
+    for node in &topology.nodes {
+        let why = || Err("the node that was asked first does not know it yet; try again".to_owned());
+        reports.entry(node.id).or_insert_with(why);
+    }
+    Ok((topology, reports))
+}
+
+/// Returns the report with the newest catalog.
+fn newest(reports: &Reports) -> Option<&NodeReport> {
+    reports.values().flatten().max_by_key(|report| report.topology.as_ref().map(|topology| topology.version))
+}
+
+/// Returns the newest catalog, and the status of each node or the reason why there is none.
 pub async fn answers(
     client: &Client,
 ) -> Result<(Topology, BTreeMap<NodeId, Result<NodeStatus, String>>), ClientError> {
-    let status = client.status().await?;
-    let answers = status.nodes.into_iter().map(|node| (node.info.id, node.status.map_err(|e| silence(&e))));
-    let mut answers: BTreeMap<_, _> = answers.collect();
-    let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
-    let catalogs = join_all(up.map(|node| client.routing().ask(node, Query::Topology.into()))).await.into_iter();
-    let catalogs = catalogs.filter_map(|answer| match answer {
-        Ok(Response::Topology(topology)) => Some(topology),
-        _ => None,
-    });
-    let topology =
-        catalogs.fold(status.topology, |newest, other| if other.version > newest.version { other } else { newest });
-    for node in &topology.nodes {
-        let why = || Err("the node that was asked first does not know it yet; try again".to_owned());
-        answers.entry(node.id).or_insert_with(why);
-    }
-    Ok((topology, answers))
+    let (topology, reports) = reports(client).await?;
+    Ok((topology, statuses(&reports)))
 }
 
 /// Returns whether a node may be stopped now. Under load a member is behind for moments, so it looks again before it refuses.
 pub async fn stoppable(client: &Client, node: NodeId) -> Result<Stoppable, ClientError> {
     let mut looks = 0;
     loop {
-        let (topology, answers) = answers(client).await?;
+        let (topology, reports) = reports(client).await?;
         if topology.nodes.iter().all(|known| known.id != node) {
             return Err(duet_proto::Error::NodeNotFound { node }.into());
         }
-        let verdict = Stoppable::new(node, &topology, &answers);
+        let verdict = Stoppable::new(node, &topology, &reports);
         looks += 1;
         if verdict.stoppable || looks == LOOKS {
             return Ok(verdict);
@@ -158,22 +125,23 @@ pub async fn stoppable(client: &Client, node: NodeId) -> Result<Stoppable, Clien
 
 /// Predicts a switch from the present state of the members.
 pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[NodeId]) -> Result<Plan, ClientError> {
-    let (_, answers) = answers(client).await?;
+    let (_, reports) = reports(client).await?;
     // The round trip to the catalog determines how long a transaction on it takes.
     let asked = Instant::now();
     let info = client.admin().switch(name.as_str()).await?;
-    let mut plan = Plan::new(&info, &answers, to, without, asked.elapsed().max(Duration::from_millis(1)));
-    if info.namespace.mode != to && client.admin().safeguards(name.as_str()).await.is_ok_and(|it| it.pinned) {
+    let mut plan = Plan::new(&info, &reports, to, without, asked.elapsed().max(Duration::from_millis(1)));
+    if info.namespace.mode == to {
+        return Ok(plan);
+    }
+
+    if client.admin().settings(name.as_str()).await?.pinned {
         plan.blocks
             .push(format!("the namespace is pinned to its mode; to allow switches, run: duet ns unpin {name}"));
     }
-    if (info.namespace.mode, to) == (Mode::Strong, Mode::Eventual) {
-        plan.notes.extend(crate::costs::costs(client, name).await);
+    if to == Mode::Eventual {
+        plan.notes.extend(costs(client, name).await);
     }
-    if info.namespace.mode != to {
-        let up = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node).collect();
-        plan.notes.extend(crate::advice::advice(client, &info.namespace, up).await);
-    }
+    plan.notes.extend(advice(client, &info.namespace, &reports).await);
     Ok(plan)
 }
 

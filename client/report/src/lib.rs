@@ -5,7 +5,7 @@
 //!                    └──► plan: predicts a switch               └─────► traffic: the requests between two reports
 //! ```
 //!
-//! Only `collect` sends requests. All other modules are pure. The JSON documents are a contract with scripts.
+//! Only `collect`, `costs` and `advice` send requests. All other modules are pure. The JSON documents are a contract with scripts.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
@@ -27,4 +27,16 @@ pub mod text;
 pub mod traffic;
 pub mod upgrade;
 
+use std::collections::BTreeMap;
+
+use duet_proto::{NodeId, NodeReport, NodeStatus};
 pub use table::table;
+
+/// The report of each node, or the reason why there is none. A node without a report never counts as well.
+pub type Reports = BTreeMap<NodeId, Result<NodeReport, String>>;
+
+/// Returns the status from each report.
+fn statuses(reports: &Reports) -> BTreeMap<NodeId, Result<NodeStatus, String>> {
+    let status = |report: &NodeReport| report.status.clone();
+    reports.iter().map(|(node, report)| (*node, report.as_ref().map(status).map_err(String::clone))).collect()
+}

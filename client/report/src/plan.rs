@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_client::SwitchInfo;
 use duet_proto::{
-    EventualStatus, GroupRole, Hlc, Mode, NamespaceStatus, NodeId, NodeStatus, Phase, QuorumHealth,
+    EventualStatus, GroupRole, Hlc, Mode, NamespaceStatus, NodeId, Phase, Problem, QuorumHealth,
     readable::{count, span},
 };
 use serde::Serialize;
 
 use crate::{
+    Reports,
     past::{Past, line, nodes},
     status::word,
     table,
@@ -72,6 +73,7 @@ pub struct Estimate {
 /// The state of the namespace when a plan is made.
 struct Look<'a> {
     info: &'a SwitchInfo,
+    reports: &'a Reports,
     replicas: BTreeMap<NodeId, Option<&'a NamespaceStatus>>,
     without: &'a [NodeId],
 }
@@ -80,20 +82,14 @@ impl Plan {
     /// Plans a switch from the catalog entry and the answers of the members. `round_trip` is the
     /// time that the catalog took to answer.
     #[must_use]
-    pub fn new(
-        info: &SwitchInfo,
-        answers: &BTreeMap<NodeId, Result<NodeStatus, String>>,
-        to: Mode,
-        without: &[NodeId],
-        round_trip: Duration,
-    ) -> Plan {
+    pub fn new(info: &SwitchInfo, reports: &Reports, to: Mode, without: &[NodeId], round_trip: Duration) -> Plan {
         let namespace = &info.namespace;
         let replica = |node: &NodeId| {
-            let status = answers.get(node)?.as_ref().ok()?;
+            let status = &reports.get(node)?.as_ref().ok()?.status;
             Some(status.namespaces.iter().find(|n| n.id == namespace.id))
         };
         let reached = namespace.members.iter().filter_map(|node| Some((*node, replica(node)?)));
-        let look = Look { info, replicas: reached.collect(), without };
+        let look = Look { info, reports, replicas: reached.collect(), without };
         let members: Vec<MemberRow> = namespace.members.iter().map(|node| look.row(*node)).collect();
         let (count, copies) = (namespace.members.len(), namespace.copies.max(1) as usize);
         let majority = count / 2 + 1;
@@ -118,6 +114,9 @@ impl Plan {
         if namespace.mode == to && info.progress.is_none() {
             plan.notes.push(format!("the namespace is already {to}; there is nothing to do"));
             return plan;
+        }
+        for node in &namespace.members {
+            plan.notes.extend(look.problem(*node).map(|problem| format!("node {node}: {}", problem.message)));
         }
         plan.in_the_way(&look);
         match namespace.mode {
@@ -207,10 +206,12 @@ impl Plan {
                 "copies = {copies}, but there are only {members} replicas; lower it first with duet ns set-copies"
             ));
         }
+        // A member whose disk hangs still answers its leader.
+        let able = look.replicas.keys().filter(|node| look.why_not(**node).is_none()).count();
         let statuses = || look.replicas.values().flatten();
         let leader = statuses().filter(|r| r.role == GroupRole::Leader).max_by_key(|r| r.term);
         match leader.map(|leader| leader.quorum) {
-            Some(QuorumHealth::Healthy | QuorumHealth::Degraded) => {}
+            Some(QuorumHealth::Healthy | QuorumHealth::Degraded) if able >= self.needed => {}
             _ => self.blocks.push(
                 "the namespace has no leader with a quorum, so the end of the epoch cannot be committed to the log"
                     .into(),
@@ -277,6 +278,10 @@ impl Look<'_> {
         !self.excused(node) && self.why_not(node).is_none()
     }
 
+    fn problem(&self, node: NodeId) -> Option<&Problem> {
+        self.reports.get(&node)?.as_ref().ok()?.write_stopper()
+    }
+
     fn why_not(&self, node: NodeId) -> Option<&'static str> {
         match self.replicas.get(&node) {
             None => Some("cannot be reached"),
@@ -285,6 +290,7 @@ impl Look<'_> {
             Some(Some(r)) if r.eventual.as_ref().is_some_and(|e| !e.whole) => {
                 Some("has not received its initial data")
             }
+            Some(Some(_)) if self.problem(node).is_some_and(|problem| problem.unready) => Some("cannot store writes"),
             Some(Some(_)) => None,
         }
     }
@@ -382,7 +388,7 @@ impl Look<'_> {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Epoch, NamespaceInfo, SwitchPast, SwitchProgress, SwitchStep};
+    use duet_proto::{Epoch, NamespaceInfo, NodeStatus, SwitchPast, SwitchProgress, SwitchStep};
 
     use super::*;
     use crate::samples::replica;
@@ -418,7 +424,7 @@ mod tests {
         }
     }
 
-    fn answers(replicas: Vec<Option<NamespaceStatus>>) -> BTreeMap<NodeId, Result<NodeStatus, String>> {
+    fn answers(replicas: Vec<Option<NamespaceStatus>>) -> Reports {
         let status = |(node, replica): (u32, Option<NamespaceStatus>)| {
             let status = replica.map(|replica| NodeStatus {
                 node: NodeId(node),
@@ -427,7 +433,7 @@ mod tests {
             });
             (NodeId(node), status.ok_or_else(|| "timed out".to_owned()))
         };
-        (1..).zip(replicas).map(status).collect()
+        crate::samples::reports(&(1..).zip(replicas).map(status).collect())
     }
 
     fn eventual(copies: u32, away: &[u32], without: &[u32]) -> Plan {

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{
-    Boot, Digest, Epoch, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceStatus, NodeId, NodeInfo, NodeStatus,
-    Phase, QuorumHealth, Topology,
+    Boot, Digest, Epoch, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceStatus, NodeId, NodeInfo, NodeReport,
+    NodeStatus, Phase, QuorumHealth, Topology,
 };
 
-use crate::status::Report;
+use crate::{Reports, status::Report};
 
 pub fn replica(node: u32, applied: u64, digest: u128) -> NamespaceStatus {
     let leads = node == 1;
@@ -91,4 +91,10 @@ pub fn asked(mode: Mode, replicas: [Option<NamespaceStatus>; 3]) -> (Topology, A
     });
     let answers = answers.collect();
     (topology, answers)
+}
+
+/// Returns the reports of nodes without problems.
+pub fn reports(answers: &Answers) -> Reports {
+    let report = |status| NodeReport { status, ..NodeReport::default() };
+    answers.iter().map(|(node, status)| (*node, status.clone().map(report))).collect()
 }

@@ -5,6 +5,7 @@
 //! strong replicas that have applied the same position, and the digests of clean eventual replicas
 //! with equal frontiers.
 
+mod assemble;
 mod behind;
 mod certificates;
 mod conflicts;
@@ -24,7 +25,7 @@ use duet_proto::{
 };
 use serde::Serialize;
 
-pub(crate) use self::behind::is_far;
+pub(crate) use self::{assemble::assemble, behind::is_far};
 pub use self::{
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},

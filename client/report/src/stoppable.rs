@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{
-    GroupRole, Mode, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Phase, Topology,
+    GroupRole, Mode, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeReport, NodeStatus, Phase, Topology,
 };
 use serde::Serialize;
 
-use crate::{status::is_far, text::some_of};
+use crate::{Reports, status::is_far, text::some_of};
 
 /// The answer of `duet node stoppable`.
 #[derive(Clone, Debug, Serialize)]
@@ -24,21 +24,20 @@ pub struct Obstacle {
     pub why: String,
 }
 
-/// The replicas of one namespace, each with the status of its node.
-type Replicas<'a> = BTreeMap<NodeId, (&'a NodeStatus, &'a NamespaceStatus)>;
+/// The replicas of one namespace, each with the report of its node.
+type Replicas<'a> = BTreeMap<NodeId, (&'a NodeReport, &'a NamespaceStatus)>;
 
 impl Stoppable {
-    /// Judges by the answers of the nodes. A node without an answer counts as stopped.
+    /// Judges by the reports of the nodes. A node without a report counts as stopped.
     #[must_use]
-    pub fn new(
-        node: NodeId,
-        topology: &Topology,
-        answers: &BTreeMap<NodeId, Result<NodeStatus, String>>,
-    ) -> Stoppable {
+    pub fn new(node: NodeId, topology: &Topology, reports: &Reports) -> Stoppable {
         let mut replicas: BTreeMap<_, Replicas<'_>> = BTreeMap::new();
-        for status in answers.values().flatten() {
-            for replica in &status.namespaces {
-                replicas.entry((replica.id, replica.epoch)).or_default().insert(status.node, (status, replica));
+        for report in reports.values().flatten() {
+            for replica in &report.status.namespaces {
+                replicas
+                    .entry((replica.id, replica.epoch))
+                    .or_default()
+                    .insert(report.status.node, (report, replica));
             }
         }
         let mut names: BTreeMap<String, Vec<_>> = BTreeMap::new();
@@ -69,29 +68,7 @@ fn need(node: NodeId, info: &NamespaceInfo, replicas: &Replicas<'_>) -> Option<S
     if info.phase == Phase::Switching && info.members.contains(&node) {
         return Some("a switch is under way".into());
     }
-    let is_fit = |(status, own): &&(&NodeStatus, &NamespaceStatus)| {
-        let serves = own.eventual.as_ref().is_none_or(|eventual| eventual.whole && eventual.clock.is_none());
-        serves
-            && !status.disk_full
-            && own.role != GroupRole::Failed
-            && replicas.values().all(|(_, other)| !is_far(own, other))
-    };
-    let lack = |members: &[NodeId]| {
-        let needed = if info.mode == Mode::Strong { members.len() / 2 + 1 } else { info.copies as usize };
-        let others = Vec::from_iter(
-            members.iter().filter(|member| **member != node).filter_map(|member| replicas.get(member)).filter(is_fit),
-        );
-        let reached_by = |one: &NodeStatus| {
-            others.iter().filter(|(other, _)| other.node == one.node || one.connected.contains(&other.node)).count()
-        };
-        let left = others.iter().map(|(one, _)| reached_by(one)).max().unwrap_or(0);
-        (members.contains(&node) && left < needed).then(|| {
-            format!(
-                "a write needs {needed} of {} replicas, but only {left} would be running, connected and up to date",
-                members.len()
-            )
-        })
-    };
+    let lack = |members: &[NodeId]| lack(node, info, members, replicas);
     // The catalog has learners, and during a change of members the leader knows more than the catalog.
     let leader = replicas
         .values()
@@ -99,35 +76,88 @@ fn need(node: NodeId, info: &NamespaceInfo, replicas: &Replicas<'_>) -> Option<S
         .max_by_key(|(_, replica)| replica.term);
     let Some((leader, group)) = leader else { return lack(&info.members) };
     let voters = Vec::from_iter(
-        group.members.iter().filter(|member| !member.learner).map(|member| member.node).chain([leader.node]),
+        group.members.iter().filter(|member| !member.learner).map(|member| member.node).chain([leader.status.node]),
     );
     lack(&voters).or_else(|| lack(&info.members).filter(|_| !info.name.is_system()))
 }
 
+/// Returns why the other `members` cannot take a write without the node.
+fn lack(node: NodeId, info: &NamespaceInfo, members: &[NodeId], replicas: &Replicas<'_>) -> Option<String> {
+    let others = || members.iter().filter(|member| **member != node).filter_map(|member| replicas.get(member));
+    let fit = Vec::from_iter(
+        others().filter(|(report, own)| is_fit(report, own, replicas)).map(|(report, _)| &report.status),
+    );
+    let reached_by = |one: &NodeStatus| {
+        fit.iter().filter(|other| other.node == one.node || one.connected.contains(&other.node)).count()
+    };
+    let left = fit.iter().copied().map(reached_by).max().unwrap_or(0);
+
+    let all = members.len();
+    let needed = if info.mode == Mode::Strong { all / 2 + 1 } else { info.copies as usize };
+    if !members.contains(&node) || left >= needed {
+        return None;
+    }
+
+    let mut why = format!(
+        "a write needs {needed} of {all} replicas, but only {left} would be running, connected and up to date"
+    );
+    for (report, _) in others() {
+        if let Some(problem) = report.write_stopper() {
+            why += &format!("; node {}: {}", report.status.node, problem.message);
+        }
+    }
+    Some(why)
+}
+
+fn is_fit(report: &NodeReport, own: &NamespaceStatus, replicas: &Replicas<'_>) -> bool {
+    let serves = own.eventual.as_ref().is_none_or(|eventual| eventual.whole && eventual.clock.is_none());
+    let is_behind = replicas.values().any(|(_, other)| is_far(own, other));
+    serves && own.role != GroupRole::Failed && !is_behind && report.write_stopper().is_none()
+}
+
 #[cfg(test)]
 mod tests {
+    use duet_proto::{Problem, ProblemKind};
+
     use super::*;
-    use crate::samples::{Answers, answers};
+    use crate::samples::{answers, reports};
+
+    /// Returns whether node 2 may stop after a change of the report of node 3.
+    fn may_stop(mode: Mode, copies: u32, change: impl Fn(&mut Result<NodeReport, String>)) -> bool {
+        let (mut topology, mut answers) = answers();
+        topology.namespaces[0].mode = mode;
+        topology.namespaces[0].copies = copies;
+        for status in answers.values_mut().flatten() {
+            status.connected = if status.node == NodeId(3) { vec![NodeId(1), NodeId(2)] } else { Vec::new() };
+            status.namespaces[0].applied += 1000;
+        }
+        let mut reports = reports(&answers);
+        change(reports.get_mut(&NodeId(3)).unwrap());
+        Stoppable::new(NodeId(2), &topology, &reports).stoppable
+    }
 
     #[test]
     fn the_others_must_run_be_connected_and_have_caught_up() {
-        let may_stop_2 = |mode, copies, change: fn(&mut Answers)| {
-            let (mut topology, mut answers) = answers();
-            (topology.namespaces[0].mode, topology.namespaces[0].copies) = (mode, copies);
-            answers.values_mut().flatten().for_each(|status| status.connected = [1, 2, 3].map(NodeId).into());
-            change(&mut answers);
-            Stoppable::new(NodeId(2), &topology, &answers).stoppable
-        };
-        assert!(may_stop_2(Mode::Strong, 1, |_| {}) && !may_stop_2(Mode::Eventual, 3, |_| {}));
-        let faults: [fn(&mut Answers); 4] = [
-            |answers| drop(answers.insert(NodeId(3), Err("down".into()))),
-            |answers| answers.values_mut().flatten().take(2).for_each(|status| status.namespaces[0].applied += 1000),
-            |answers| answers.values_mut().flatten().for_each(|status| status.connected = vec![NodeId(2)]),
-            |answers| answers.values_mut().flatten().take(1).for_each(|status| status.disk_full = true),
+        assert!(may_stop(Mode::Strong, 1, |_| {}));
+        assert!(!may_stop(Mode::Eventual, 3, |_| {}));
+
+        let faults: [fn(&mut Result<NodeReport, String>); 3] = [
+            |report| *report = Err("down".into()),
+            |report| report.as_mut().unwrap().status.namespaces[0].applied -= 1000,
+            |report| report.as_mut().unwrap().status.connected = vec![NodeId(2)],
         ];
         for fault in faults {
-            assert!(!may_stop_2(Mode::Strong, 1, fault) && !may_stop_2(Mode::Eventual, 2, fault));
-            assert!(may_stop_2(Mode::Eventual, 1, fault));
+            assert!(!may_stop(Mode::Strong, 1, fault));
+            assert!(!may_stop(Mode::Eventual, 2, fault));
+            assert!(may_stop(Mode::Eventual, 1, fault));
+        }
+    }
+
+    #[test]
+    fn a_node_that_cannot_store_writes_does_not_count() {
+        for kind in [ProblemKind::SlowDisk, ProblemKind::DiskFull, ProblemKind::Memory, ProblemKind::Other] {
+            let problem = Problem::new(kind, "unwell");
+            assert!(!may_stop(Mode::Strong, 1, |report| report.as_mut().unwrap().problems.push(problem.clone())));
         }
     }
 }

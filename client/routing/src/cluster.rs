@@ -13,8 +13,8 @@ use std::{
 };
 
 use duet_proto::{
-    Error, NamespaceId, NamespaceName, NodeId, Query, Request, Response, SessionId, Topology, Zone, check_address,
-    recovery::Generation,
+    Error, NamespaceId, NamespaceName, NodeId, NodeReport, Query, Request, Response, SessionId, Topology, Zone,
+    check_address, content, recovery::Generation,
 };
 use duet_transport::{Connector, Limits, Network, Tls, Udp};
 use futures::future::join_all;
@@ -30,6 +30,7 @@ use crate::{
     ClientError, LocalNode, Options, Precondition,
     large::LargeWrites,
     pool::Pool,
+    released,
     retry::{backoff, short_pause},
     run::{NodeAnswer, RequestPolicy, RequestRun},
     state::SharedNamespace,
@@ -214,6 +215,17 @@ impl Cluster {
         let nodes = Vec::from_iter(topology.nodes.iter().map(|node| node.id));
         let answers = join_all(nodes.iter().map(|node| self.ask_for(*node, request.clone(), read))).await;
         nodes.into_iter().zip(answers).collect()
+    }
+
+    /// Returns the whole report of a node, or none.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn report(&self, node: NodeId) -> Result<NodeReport, ClientError> {
+        match self.ask_for(node, Query::Report.into(), content!(Report)).await {
+            Err(error) if released::is_cause_of(&error) => Box::pin(released::report(self, node)).await,
+            answer => answer.map(|report| *report),
+        }
     }
 
     /// Sends a request to a node, once and unchanged. The caller must limit the wait.

@@ -2,9 +2,13 @@
 
 use std::cmp::Reverse;
 
-use duet_proto::{Admin, Error, History, Level, NamespaceName, NamespaceSettings, Query, SettingsPatch, content};
+use duet_proto::{
+    Admin, Error, History, Level, NamespaceName, NamespaceSettings, NodeId, NodeReport, Problem, ProblemKind, Query,
+    Response, SettingsPatch, content,
+};
+use futures::future::join_all;
 
-use crate::{AdminHandle, ClientError};
+use crate::{AdminHandle, ClientError, Cluster};
 
 /// Returns whether a request was not sent, because its node lacks protocol 5.
 pub(crate) fn is_cause_of(error: &ClientError) -> bool {
@@ -65,4 +69,48 @@ pub(crate) async fn change_settings(
         changed.map_err(|error| if done > 0 { after_a_change(error) } else { error })?;
     }
     Ok(after)
+}
+
+/// Asks a node for each part of its report. If one answer is missing, there is no report.
+pub(crate) async fn report(cluster: &Cluster, node: NodeId) -> Result<NodeReport, ClientError> {
+    let queries = [
+        Query::Status,
+        Query::Problems,
+        Query::Topology,
+        Query::Upgrade,
+        Query::Peers,
+        Query::Nodes,
+        Query::Certificates,
+        Query::Usage(None),
+        Query::Storage(None),
+        Query::ConflictCounts,
+        Query::LastSnapshot,
+    ];
+    let mut report = NodeReport::default();
+    for answer in join_all(queries.map(|query| cluster.ask(node, query.into()))).await {
+        let Some(part) = or_lacking(answer.map(Some))? else { continue };
+        match part {
+            Response::Status(status) => report.status = *status,
+            Response::Problems(problems) => report.problems = problems,
+            Response::Topology(topology) => report.topology = Some(topology),
+            Response::Upgrade(upgrade) => report.upgrade = Some(*upgrade),
+            Response::Peers(peers) => report.peers = peers,
+            Response::Nodes(nodes) => report.nodes = nodes,
+            Response::Certificates(ends) => report.certificates = ends,
+            Response::Usage(usage) => report.usage = usage,
+            Response::Storage(storage) => report.storage = storage,
+            Response::ConflictCounts(counts) => report.conflicts = counts,
+            Response::LastSnapshot(time_ms) => report.last_snapshot_ms = time_ms,
+            _ => {
+                return Err(ClientError::Unexpected {
+                    from: format!("node {node}"),
+                    what: "no part of a report".into(),
+                });
+            }
+        }
+    }
+    if report.status.disk_full {
+        report.problems.push(Problem::new(ProblemKind::DiskFull, "the disk is full"));
+    }
+    Ok(report)
 }

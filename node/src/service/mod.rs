@@ -10,6 +10,7 @@
 
 mod forwarder;
 mod host;
+mod queries;
 
 use std::pin::pin;
 
@@ -18,7 +19,7 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
-    Query, Request, Response, Role, Topology, WatchStart, limits, readable::span,
+    Query, Request, Response, Role, WatchStart, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use futures::future::BoxFuture;
@@ -130,7 +131,7 @@ impl<'a> Service<'a> {
         let Request::Data(data) = request else {
             // Rare steps are boxed, because the future of each request has room for the largest step.
             let response = Box::pin(self.handle_control(client, request, route, deadline)).await?;
-            return Ok(filter_visible(client, response));
+            return Ok(queries::filter_visible(client, response));
         };
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
         let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
@@ -281,31 +282,14 @@ impl<'a> Service<'a> {
 
     /// Answers a request that needs neither a namespace's data nor the client's name.
     async fn answer(self, request: &Request, deadline: Deadline) -> Result<Response, Error> {
-        let (node, router) = (self.node, self.node.router());
-        Ok(match request {
+        match request {
             Request::Timestamps(count) => {
-                Response::Timestamps { first: router.timestamps(*count, deadline.at).await? }
+                let first = self.node.router().timestamps(*count, deadline.at).await?;
+                Ok(Response::Timestamps { first })
             }
-            Request::Query(Query::Topology) => Response::Topology(router.topology()),
-            Request::Query(Query::Status) => Response::Status(Box::new(node.status().await)),
-            Request::Query(Query::Upgrade) => Response::Upgrade(Box::new(router.upgrade())),
-            Request::Query(Query::Certificates) => Response::Certificates(node.certificates().ends()),
-            Request::Query(Query::Peers) => Response::Peers(node.endpoint().peers().status()),
-            Request::Query(Query::EtcdUrls(name)) => Response::Urls(node.etcd_urls(name)),
-            Request::Query(Query::Term(name)) => Response::Term(node.term_for_peer(name)?),
-            Request::Query(Query::Storage(name)) => Response::Storage(router.storage(name.as_ref()).await?),
-            Request::Query(Query::LastSnapshot) => Response::LastSnapshot(router.metrics().last_snapshot_ms),
-            Request::Query(Query::ConflictCounts) => Response::ConflictCounts(router.conflict_counts()),
-            Request::Query(Query::RecentRequests(name)) => {
-                Response::RecentRequests(router.gate().recent_requests(name))
-            }
-            Request::Query(Query::Nodes) => Response::Nodes(router.nodes()),
-            Request::Query(Query::Problems) => Response::Problems(node.problems()),
-            Request::Query(Query::Usage(name)) => Response::Usage(router.usage(name.as_ref())),
-            Request::Query(Query::Whoami) | Request::Admin(..) | Request::Data(..) => {
-                return Err(self.internal("the request has no client"));
-            }
-        })
+            Request::Query(query) => queries::answer(self.node, query).await,
+            Request::Admin(..) | Request::Data(..) => Err(self.internal("the request has no client")),
+        }
     }
 
     /// Returns one lease or all leases in the namespace of a request.
@@ -352,23 +336,4 @@ fn reveals_no_data(request: &Request) -> bool {
         Request::Data(DataRequest { op: Op::Watch(watch), .. }) => watch.start == WatchStart::Now,
         Request::Data(..) | Request::Admin(..) | Request::Timestamps(_) => false,
     }
-}
-
-/// Removes the namespaces that a client may not know of.
-fn filter_visible(client: &ClientContext, mut response: Response) -> Response {
-    match &mut response {
-        Response::Topology(Topology { namespaces, .. }) | Response::Namespaces(namespaces) => {
-            namespaces.retain(|info| client.sees(&info.name));
-        }
-        Response::Status(status) => {
-            status.namespaces.retain(|replica| client.sees(&replica.name));
-            status.expected.retain(|(name, _)| client.sees(name));
-            status.answered.retain(|answered| client.sees(&answered.namespace));
-        }
-        Response::Storage(all) => all.retain(|storage| client.sees(&storage.namespace)),
-        Response::ConflictCounts(all) => all.retain(|(name, _)| client.sees(name)),
-        Response::Usage(usage) => usage.retain(|usage| client.sees(&usage.namespace)),
-        _ => {}
-    }
-    response
 }

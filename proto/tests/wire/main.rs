@@ -8,7 +8,7 @@
 use std::error::Error as StdError;
 
 use duet_proto::{
-    Error, Request, Response, frame,
+    Error, Problem, ProblemKind, Request, Response, frame,
     wire::{self, ReplyFormat},
 };
 use goldenscript::{Command, Context, Runner};
@@ -70,4 +70,10 @@ fn released_answers() {
 #[test]
 fn version_5() {
     goldenscript::run(&mut Codec { version: 5 }, "tests/wire/version_5").unwrap();
+}
+
+#[test]
+fn a_problem_of_a_later_release_keeps_its_effect() {
+    let problem: Problem = frame::decode(&[2, 1, 1, 99, 3, 1, 1]).unwrap();
+    assert_eq!(problem, Problem { kind: ProblemKind::Other, stops_writes: true, ..Problem::default() });
 }

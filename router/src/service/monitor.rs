@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use duet_engine_eventual::MachineGossip;
-use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, recovery::Generation};
+use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, Problem, recovery::Generation};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -27,8 +27,8 @@ pub trait Sensors: Send + Sync {
     fn connected(&self) -> Vec<NodeId>;
     /// Returns the free bytes on the disk beyond the reserve.
     fn free(&self) -> u64;
-    /// Returns whether the node is stopping, or its disk is slow.
-    fn is_sick(&self) -> bool;
+    /// Returns the problems in the report of the node.
+    fn problems(&self) -> Vec<Problem>;
     /// Returns the number of requests that each namespace has had since the start.
     fn requests(&self) -> Vec<(NamespaceName, u64)>;
     /// Disconnects and refuses the lost nodes of a generation.

@@ -66,7 +66,8 @@ pub(super) async fn inventory(inner: &RouterState) -> Option<Inventory> {
             leads,
         })
     });
-    Some(Inventory { sick: sensors.is_sick(), full: sensors.free() == 0, replicas: replicas.collect() })
+    let sick = sensors.problems().iter().any(|problem| problem.stops_writes);
+    Some(Inventory { sick, full: sensors.free() == 0, replicas: replicas.collect() })
 }
 
 /// Returns the followers to which a leader can hand over.

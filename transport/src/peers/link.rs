@@ -24,6 +24,7 @@ use super::{
     Inner, Lane,
     dial::{DIAL_TIMEOUT, Introduction},
     disks::{Beginning, Position},
+    loss::{Packets, RecentLoss},
     streams::{self, Streams},
 };
 use crate::{
@@ -96,9 +97,16 @@ pub(super) struct Link {
     renewals: u64,
     /// The number of received datagrams, and when it last increased.
     heard: (u64, Instant),
+    loss: RecentLoss,
 }
 
 impl Link {
+    /// Returns the packets that were sent and lost recently.
+    pub(super) fn measure_loss(&mut self) -> Packets {
+        let path = self.connection.stats().path;
+        self.loss.update(Packets { sent: path.sent_packets, lost: path.lost_packets }, Instant::now())
+    }
+
     fn is(&self, connection: &Connection) -> bool {
         self.connection.stable_id() == connection.stable_id()
     }
@@ -194,6 +202,7 @@ impl Inner {
             checked: since,
             renewals: self.config.tls.renewals(),
             heard: (0, since),
+            loss: RecentLoss::new(since),
         };
         peer.links.extract_if(.., |old| old.process != process).for_each(Link::close_later);
         let dial_time = DIAL_TIMEOUT + 2 * self.distances.to(node);
@@ -273,6 +282,7 @@ impl Inner {
             None => LinkState::Down,
             Some(link) => {
                 self.distances.note(node, link.connection.rtt());
+                link.measure_loss();
                 LinkState::Up { renew: link.renewal_time(&self.config.limits, self.distances.to(node)) }
             }
         }

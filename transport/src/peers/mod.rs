@@ -9,6 +9,7 @@ mod dial;
 mod disks;
 mod distances;
 mod link;
+mod loss;
 mod streams;
 
 use std::{
@@ -440,23 +441,16 @@ impl Peers {
     /// was refused for good are included, unless a later start has been accepted.
     #[must_use]
     pub fn status(&self) -> Vec<PeerStatus> {
-        let state = self.0.state();
+        let mut state = self.0.state();
         let nodes: BTreeSet<_> = state.peers.keys().chain(state.refused.keys()).copied().collect();
         let status = |node: NodeId| {
-            let Some(link) = state.peers.get(&node).and_then(|peer| peer.links.last()) else {
+            let Some(link) = state.peers.get_mut(&node).and_then(|peer| peer.links.last_mut()) else {
                 let refused = state.refused.get(&node).map(ToString::to_string);
                 return PeerStatus { node, refused, ..PeerStatus::default() };
             };
-            let path = link.connection.stats().path;
-            let rtt_us = u64::try_from(path.rtt.as_micros()).unwrap_or(u64::MAX);
-            PeerStatus {
-                node,
-                connected: true,
-                refused: None,
-                rtt_us,
-                sent: path.sent_packets,
-                lost: path.lost_packets,
-            }
+            let rtt_us = u64::try_from(link.connection.rtt().as_micros()).unwrap_or(u64::MAX);
+            let loss::Packets { sent, lost } = link.measure_loss();
+            PeerStatus { node, connected: true, refused: None, rtt_us, sent, lost }
         };
         nodes.into_iter().map(status).collect()
     }

@@ -103,8 +103,8 @@ fn text(width: u16, height: u16, shown: &Shown<'_>) -> String {
 async fn look(client: &Client, begun: Instant) -> Result<Sample, Failure> {
     let mut report = collect::report(client).await?;
     let at = begun.elapsed();
-    if let Ok(switches) = timeout(ASIDE, collect::switches(client, &report)).await {
-        report.add_switches(&switches);
+    if timeout(ASIDE, collect::add_switches(client, &mut report)).await.is_err() {
+        report.notes.push("switches and late writes are missing, because the catalog does not answer".into());
     }
     Ok(Sample { at, report })
 }

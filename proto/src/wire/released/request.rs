@@ -126,7 +126,7 @@ impl OldRequest {
                 None => OldRequest::Admin(OldAdmin::of(admin)?),
             },
             Request::Timestamps(count) => OldRequest::Timestamps(count),
-            Request::Query(query) => convert_query!(query, Query => OldRequest, {}),
+            Request::Query(query) => convert_query!(query, Query => OldRequest, { _ => return None }),
         };
         (!options.has_mandatory_fields()).then_some(old)
     }

@@ -7,9 +7,9 @@ use super::{add_types_mark, convert, take_types_mark};
 use crate::{
     Age, Amount, Answer, Balance, CertificateEnd, DefaultQuota, Epoch, Error, LateWrite, Meta, Mode,
     NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeFacts, NodeId, NodeInfo, NodeStatus,
-    Outcome, PeerStatus, Placement, RecentClient, RecentRequests, Response, Retention, Safeguards, SettingGroup,
-    Storage, SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame, recovery::Inventory,
-    snapshot::SnapshotAnswer, wire::ReplyFormat,
+    Outcome, PeerStatus, Placement, Problem, ProblemKind, RecentClient, RecentRequests, Response, Retention,
+    Safeguards, SettingGroup, Storage, SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame,
+    recovery::Inventory, snapshot::SnapshotAnswer, wire::ReplyFormat,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -95,7 +95,6 @@ macro_rules! convert_response {
             Safeguards(value),
             Clients(value),
             Storage(value),
-            Problems(value),
             DefaultQuotas(value),
             Nodes(value),
             Balance(value),
@@ -113,6 +112,7 @@ pub(crate) fn encode_response(format: ReplyFormat, response: Response) -> Bytes 
     let old = convert_response!(response, Response => OldResponse, {
         Response::Data(Answer { outcome, meta }) => OldResponse::Data(outcome, OldMeta::of(meta, format.version)),
         Response::Error(error) => OldResponse::Error(error.for_version(format.version)),
+        Response::Problems(all) => OldResponse::Problems(all.into_iter().filter_map(problem_as_text).collect()),
         Response::Settings(settings, safeguards) if let Some(group) = format.group => match group {
             SettingGroup::History => OldResponse::History(settings.retention),
             SettingGroup::Quota | SettingGroup::Recording => OldResponse::Policy(settings.policy().into()),
@@ -131,6 +131,7 @@ pub(crate) fn decode_response(body: &[u8]) -> Result<(u64, Response), Error> {
     let response = convert_response!(old, OldResponse => Response, {
         OldResponse::Data(outcome, meta) => Response::Data(Answer { outcome, meta: meta.into_current() }),
         OldResponse::Error(error) => Response::Error(error),
+        OldResponse::Problems(all) => Response::Problems(all.into_iter().map(problem_of_text).collect()),
     });
     Ok((id, response))
 }
@@ -161,5 +162,25 @@ impl OldMeta {
         // Only eventual replicas send tokens. The answers of watches and of conflicts do not show the mode.
         let mode = if token.is_some() { Mode::Eventual } else { Mode::Strong };
         Meta { epoch, mode, position, leader, token, age, used_types, ..Meta::default() }
+    }
+}
+
+/// The end of the text for a node that has failed, or whose disk is slow. The only other text is about memory.
+const SICK: &str = ", so the node refuses writes";
+
+fn problem_as_text(problem: Problem) -> Option<String> {
+    match problem.kind {
+        ProblemKind::Failed | ProblemKind::SlowDisk => Some(problem.message + SICK),
+        // A released client finds these in the status.
+        ProblemKind::DiskFull | ProblemKind::Certificate => None,
+        _ => problem.stops_writes.then_some(problem.message),
+    }
+}
+
+fn problem_of_text(text: String) -> Problem {
+    match text.strip_suffix(SICK) {
+        Some(cause) if cause.starts_with("the disk") => Problem::new(ProblemKind::SlowDisk, cause),
+        Some(cause) => Problem::new(ProblemKind::Failed, cause),
+        None => Problem::new(ProblemKind::Memory, text),
     }
 }

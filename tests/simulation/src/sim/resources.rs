@@ -13,9 +13,9 @@ use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
 ///
 /// # Errors
 /// If the node looks healthy, or a write of a new client fails.
-pub fn run_sick_disk(seed: u64) -> Result<(), Finding> {
+pub fn run_sick_disk(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let mut world = World::start(&Plan::scripted(seed), None).await?;
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
         // Packets that overtake each other count as lost, which the status would report.
         world.set_links(&Link { delay: Link::CALM.delay.start..Link::CALM.delay.start, ..Link::CALM });
         let (mode, sick) = ([Mode::Eventual, Mode::Strong][seed as usize % 2], 1 + (seed % 3) as u32);
@@ -26,6 +26,14 @@ pub fn run_sick_disk(seed: u64) -> Result<(), Finding> {
         drop(namespace.put("second", "1").await);
         let node = world.machines[&sick].node.clone().ok_or("the node has ended")?;
         until(async || node.ready().err().ok_or("the sick node stays ready".into())).await?;
+
+        // The sick node is hardly behind yet, so only its problem shows that no other node may stop.
+        let other = NodeId(1 + sick % 3);
+        let verdict = duet_report::collect::stoppable(&client, other).await.map_err(text)?.render();
+        if !verdict.contains(&format!("node {sick}: the disk has not completed a write")) {
+            return Err(format!("beside a sick disk: {verdict}"));
+        }
+
         for number in 2..14 {
             let namespace = world.client(number, Role::Client).await?.namespace("orders").map_err(text)?;
             namespace.put(number.to_string(), "1").await.map_err(|error| format!("beside a sick disk: {error}"))?;

@@ -107,6 +107,7 @@ planted! {
     a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];
     a_patch_that_runs_in_the_client: settings, WayIn::PatchesInTheClient, ["an acknowledged setting is lost"];
     a_forwarder_that_drops_options: settings, WayIn::ForwardsWithoutOptions, ["an option is dropped"];
+    a_report_without_problems: sick_disk, WayIn::ReportsNoProblems, ["beside a sick disk"];
     a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }

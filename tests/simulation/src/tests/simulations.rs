@@ -77,7 +77,7 @@ simulations! {
     strong_copy, all 2: |seed, _| copy(seed, Mode::Strong), [2000 "kB/s"];
     eventual_copy, all 2: |seed, _| copy(seed, Mode::Eventual), [2000 "kB/s"];
     settings, first 1, all 6: |seed, bug| sim::run_settings(seed, bug).map(scripted), [];
-    sick_disk, first 1, all 6: |seed, _| sim::run_sick_disk(seed).map(scripted), [];
+    sick_disk, first 1, all 6: |seed, bug| sim::run_sick_disk(seed, bug).map(scripted), [];
     disk_quota, first 1, all 4: |seed, bug| sim::run_disk_quota(seed, bug).map(scripted), [];
     hidden_rows, first 1, all 3: |seed, _| sim::run_hidden_rows(seed).map(scripted), [];
     clean_stops, all 10: |seed, _| Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)])),

@@ -1,0 +1,64 @@
+//! The report of a cluster, from the reports of its nodes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use duet_proto::{NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology, readable::span};
+
+use super::Report;
+use crate::{Reports, statuses};
+
+/// Compares the reports of all nodes. `now` counts from 1970.
+pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) -> Report {
+    let statuses = statuses(reports);
+    let answered = || reports.values().flatten();
+    let mut cluster = Report::new(topology, &statuses);
+    cluster.add_links(&parts(reports, |report| report.peers.clone()));
+
+    // A node that is cut off takes all others for silent.
+    let heard = |report: &&NodeReport| report.nodes.iter().filter(|node| node.silent_ms.is_none()).count();
+    cluster.add_nodes(answered().max_by_key(heard).map_or(&[], |report| &report.nodes));
+    cluster.add_conflicts(answered().flat_map(|report| report.conflicts.clone()));
+
+    let usage = parts(reports, |report| Ok(report.usage.clone()));
+    let storage = parts(reports, |report| Ok(report.storage.clone()));
+    cluster.add_usage(&usage, &storage);
+
+    let exists = cluster.exists;
+    for report in answered() {
+        let lines = report.problems.iter().filter_map(|problem| describe(problem, exists));
+        cluster.add_problems(lines.map(|line| format!("node {}: {line}", report.status.node)));
+    }
+
+    cluster.last_snapshot_ms = answered().filter_map(|report| report.last_snapshot_ms).max();
+    if let Some(time_ms) = cluster.last_snapshot_ms {
+        let age = span((now.as_millis() as u64).saturating_sub(time_ms));
+        cluster.notes.push(format!("the last complete snapshot is {age} old"));
+    }
+    let lacks_quorum = cluster.namespaces.iter().any(|row| row.quorum == QuorumHealth::Lost);
+    if lacks_quorum && cluster.nodes.iter().any(|node| !node.reachable) {
+        cluster.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
+    }
+
+    // The first release does not tell these.
+    let mut ends = parts(reports, |report| report.certificates.clone());
+    ends.retain(|_, ends| !ends.is_empty());
+    cluster.add_certificates(&statuses, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+    cluster
+}
+
+/// Returns one part of each report.
+fn parts<T>(reports: &Reports, part: fn(&NodeReport) -> T) -> BTreeMap<NodeId, T> {
+    reports.iter().filter_map(|(node, report)| Some((*node, part(report.as_ref().ok()?)))).collect()
+}
+
+/// Returns the line for a problem of a node, unless another line says the same with more detail.
+fn describe(problem: &Problem, cluster_exists: bool) -> Option<String> {
+    match problem.kind {
+        ProblemKind::DiskFull | ProblemKind::Certificate | ProblemKind::NoMajority => None,
+        ProblemKind::Starting if !cluster_exists => None,
+        ProblemKind::Failed | ProblemKind::SlowDisk => {
+            Some(format!("{}, so the node refuses writes", problem.message))
+        }
+        _ => Some(problem.message.clone()),
+    }
+}

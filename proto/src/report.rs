@@ -1,0 +1,99 @@
+//! The report of a node about itself. Everything that judges a node reads this one report, or its list of problems.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    CertificateEnd, NamespaceName, NodeFacts, NodeStatus, PeerStatus, Storage, Topology, UpgradeInfo, Usage,
+    tagged::tagged,
+};
+
+tagged! {
+    /// Everything that a node tells about itself, in one answer.
+    pub struct NodeReport {
+        /// Its state, and that of its replicas.
+        optional 1 => status: NodeStatus,
+        /// Its problems, the most basic one first.
+        optional 2 => problems: Vec<Problem>,
+        /// The catalog, as it knows it.
+        optional 3 => topology: Option<Topology>,
+        /// The feature level and the builds in that catalog. The first release has none.
+        optional 4 => upgrade: Option<UpgradeInfo>,
+        /// Its connections to the other nodes.
+        optional 5 => peers: Vec<PeerStatus>,
+        /// All nodes, as it sees them.
+        optional 6 => nodes: Vec<NodeFacts>,
+        /// The expiry of its certificates.
+        optional 7 => certificates: Vec<CertificateEnd>,
+        /// The use of the namespaces that have quotas, or record their requests.
+        optional 8 => usage: Vec<Usage>,
+        /// Their disk space.
+        optional 9 => storage: Vec<Storage>,
+        /// The number of conflicts in each of its namespaces.
+        optional 10 => conflicts: Vec<(NamespaceName, u64)>,
+        /// The time of the last complete snapshot, in milliseconds since 1970.
+        optional 11 => last_snapshot_ms: Option<u64>,
+    }
+}
+
+tagged! {
+    /// A problem of a node. It states its own effects, so a reader judges it correctly without knowing its kind.
+    pub struct Problem {
+        /// The kind.
+        optional 1 => kind: ProblemKind = ProblemKind::Other,
+        /// The problem in words.
+        optional 2 => message: String,
+        /// Whether writes cannot count on the node.
+        optional 3 => stops_writes: bool,
+        /// Whether a load balancer should send its clients to other nodes.
+        optional 4 => unready: bool,
+    }
+}
+
+/// The kind of a [`Problem`]. New kinds go before `Other`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProblemKind {
+    /// A task or the store has failed.
+    Failed,
+    /// A sync of the disk takes too long.
+    SlowDisk,
+    /// The node is stopping.
+    Stopping,
+    /// Its certificate cannot be used.
+    Certificate,
+    /// It is not admitted yet, or has not read the catalog.
+    Starting,
+    /// It knows no leader of the catalog.
+    NoMajority,
+    /// The free disk space has fallen to the reserve.
+    DiskFull,
+    /// It is short of memory.
+    Memory,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl Problem {
+    /// Returns a problem with the usual effects of its kind.
+    #[must_use]
+    pub fn new(kind: ProblemKind, message: impl Into<String>) -> Problem {
+        use ProblemKind::*;
+        Problem {
+            kind,
+            message: message.into(),
+            // Without the catalog, the replicas that a node has still work.
+            stops_writes: !matches!(kind, Starting | NoMajority),
+            // These nodes still serve reads.
+            unready: !matches!(kind, DiskFull | Memory),
+            ..Problem::default()
+        }
+    }
+}
+
+impl NodeReport {
+    /// Returns the first problem because of which writes cannot count on the node.
+    #[must_use]
+    pub fn write_stopper(&self) -> Option<&Problem> {
+        self.problems.iter().find(|problem| problem.stops_writes)
+    }
+}
