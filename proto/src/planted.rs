@@ -26,6 +26,8 @@ pub enum WayInBug {
     ForwardsWithoutOptions,
     /// Leaves the problems out of the report of a node.
     ReportsNoProblems,
+    /// Asks the survivors to delete a namespace that has only fallback copies, as `duet recover` of 0.3.0 does.
+    RecoversWithoutFallbacks,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

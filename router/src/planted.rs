@@ -26,6 +26,8 @@ pub enum Planted {
     SettingsOfFirstLeader,
     /// Proposes a log command before the cluster's feature level allows it.
     CommandsBeforeLevel,
+    /// Takes the steps of a recovery without a survey of its own.
+    SurvivorsTrustTheCommand,
     /// Lets a node run that was started from a copy of another one's disk.
     CopiesRun,
     /// Lets a node run whose disk has gone back in time.

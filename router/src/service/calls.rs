@@ -19,6 +19,7 @@ use tokio::{
 use super::{
     RouterState, admission,
     conflicts::{self, Version},
+    recovery::{self, Remains},
     survey::{self, Inventory},
 };
 
@@ -44,6 +45,8 @@ pub(super) enum Question {
     /// Asks which entries of the sender's list the node lacks.
     OfferConflicts(NamespaceId, Vec<(ConflictId, Version)>),
     TakeConflicts(NamespaceId, Vec<Listed>),
+    /// Asks for the replicas that have survived. Only builds that support feature level 5 answer.
+    Remains,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +55,7 @@ pub(super) enum Reply {
     Inventory(Inventory),
     Frontier(Frontier),
     Wanted(Vec<ConflictId>),
+    Remains(Box<Remains>),
 }
 
 /// The calls of this node that wait for answers.
@@ -126,6 +130,7 @@ pub(super) async fn receive(inner: &RouterState, from: NodeId, message: Message)
 async fn answer(inner: &RouterState, question: Question) -> Option<Reply> {
     match question {
         Question::Survey => survey::inventory(inner).await.map(Reply::Inventory),
+        Question::Remains => Some(Reply::Remains(recovery::remains(inner).await.ok()?.into())),
         Question::Transfer(groups) => {
             for (namespace, epoch, to) in groups {
                 // The next survey shows whether it has worked.

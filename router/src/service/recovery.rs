@@ -1,22 +1,39 @@
-//! A survivor's part in `duet recover`. The command decides each step, so no node ever begins or continues one by itself.
+//! A survivor's part in `duet recover`. No node begins or continues a recovery by itself. But it checks each step that could lose
+//! data against a survey of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_engine_eventual::image::Image;
 use duet_engine_strong::{RecoveryStep, machine::image as strong};
 use duet_proto::{
-    Boot, EpochId, Error, Level, Mode, NamespaceName, Requester, Response, Stamp,
+    Boot, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Requester, Response, Stamp,
     audit::AuditEvent,
     limits, planted_bug,
     recovery::{Generation, GroupTerm, Inventory, RecoveryRequest, Replica, SurveyedNamespace},
     revision,
 };
+use duet_recovery::Survey;
 use duet_store::{StoreError, generation_batch};
 use futures::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{RouterState, audit};
-use crate::catalog::{NamespaceRecord, View, namespace_info, plan};
+use super::{
+    RouterState, audit,
+    calls::{self, Question, Reply},
+};
+use crate::{
+    catalog::{NamespaceRecord, View, namespace_info, plan},
+    fallback::Fallback,
+};
+
+/// The data that a survivor has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Remains {
+    inventory: Inventory,
+    /// The namespaces of which it has a fallback copy.
+    fallbacks: BTreeSet<NamespaceId>,
+}
 
 pub(super) async fn answer(
     inner: &RouterState,
@@ -26,7 +43,7 @@ pub(super) async fn answer(
 ) -> Result<Response, Error> {
     let (view, generation) = (inner.view(), inner.generation.lock().clone());
     plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
-    match request {
+    match &approve(inner, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
             return Ok(Response::Inventory(
                 inventory(inner).await.map_err(|error| error.at(inner.config.me))?.into(),
@@ -48,7 +65,7 @@ pub(super) async fn answer(
         }
         RecoveryRequest::Repair(copies) => {
             let lost = Vec::from_iter(
-                view.active().map(|(node, _)| node.0).filter(|node| generation.is_lost(duet_proto::NodeId(*node))),
+                view.active().map(|(node, _)| node.0).filter(|node| generation.is_lost(NodeId(*node))),
             );
             let event = AuditEvent {
                 detail: Some(format!("generation {}, lost nodes {lost:?}", generation.number)),
@@ -61,6 +78,82 @@ pub(super) async fn answer(
         }
     }
     Ok(Response::Done)
+}
+
+/// Returns the part of a request that this node finds due itself.
+async fn approve(
+    inner: &RouterState,
+    generation: &Generation,
+    request: &RecoveryRequest,
+    deadline: Instant,
+) -> Result<RecoveryRequest, Error> {
+    let view = inner.view();
+    let can_lose_data = match request {
+        RecoveryRequest::Force(_) => true,
+        RecoveryRequest::Repair(copies) => !copies.is_empty(),
+        _ => false,
+    };
+    // A survivor of 0.3.0 shows its replicas only to the command.
+    let survivors = BTreeSet::from_iter(view.started().filter(|node| !generation.is_lost(*node)));
+    let is_released = |node| view.builds.get(node).is_some_and(|entry| !entry.record.build.supports(Level::TAGGED));
+    if !can_lose_data || generation.number == 0 || survivors.iter().any(is_released) {
+        return Ok(request.clone());
+    }
+    planted_bug!(inner, SurvivorsTrustTheCommand, return Ok(request.clone()));
+
+    // This node's catalog may lack a survivor, and a survivor may have been removed since.
+    let declared =
+        generation.survivors.iter().copied().filter(|node| !view.nodes.contains_key(node) || view.is_active(*node));
+    let nodes = BTreeSet::from_iter(declared.chain(survivors).chain([inner.config.me]));
+    let (survey, fallbacks) = survey(inner, &nodes, deadline).await?;
+    let approved = survey.approve(generation, inner.config.me, request);
+
+    if let RecoveryRequest::Repair(all) = &approved
+        && let Some(orphan) =
+            all.iter().find(|copies| copies.whole.is_empty() && fallbacks.contains(&copies.namespace))
+    {
+        let name = &survey.newest().namespaces[&orphan.namespace].info.name;
+        let version = &inner.config.build.version;
+        let why = format!(
+            "this step would delete the fallback copy of {name}; recover with duet {version}, which restores it"
+        );
+        return Err(Error::InvalidRequest { why });
+    }
+    Ok(approved)
+}
+
+/// Asks the survivors for their replicas. Also returns the namespaces of which one has a fallback copy.
+async fn survey(
+    inner: &RouterState,
+    nodes: &BTreeSet<NodeId>,
+    deadline: Instant,
+) -> Result<(Survey, BTreeSet<NamespaceId>), Error> {
+    let replies = join_all(nodes.iter().map(|node| calls::ask(inner, *node, Question::Remains, deadline))).await;
+    let mut inventories = BTreeMap::new();
+    let mut fallbacks = BTreeSet::new();
+    for (node, reply) in nodes.iter().zip(replies) {
+        let Some(Reply::Remains(remains)) = reply else {
+            let why = format!("it cannot check a step of the recovery, because node {node} does not answer it");
+            return Err(Error::Unavailable { node: inner.config.me, why });
+        };
+        inventories.insert(*node, remains.inventory);
+        fallbacks.extend(remains.fallbacks);
+    }
+    Ok((Survey(inventories), fallbacks))
+}
+
+pub(super) async fn remains(inner: &RouterState) -> Result<Remains, StoreError> {
+    // A fallback copy is stored before its replica is deleted, so this order misses none.
+    let inventory = inventory(inner).await?;
+    let mut fallbacks = BTreeSet::new();
+    for (name, entry) in &inner.view().namespaces {
+        if entry.record.holds(inner.config.me)
+            && Fallback::find(&**inner.strong.store(), name, &entry.record)?.is_some()
+        {
+            fallbacks.insert(entry.record.id);
+        }
+    }
+    Ok(Remains { inventory, fallbacks })
 }
 
 /// Records a generation on the disk, and then refuses its lost nodes.
@@ -94,7 +187,7 @@ async fn take_step(inner: &RouterState, GroupTerm { namespace, epoch, term }: Gr
     }
 }
 
-fn connected(inner: &RouterState) -> Vec<duet_proto::NodeId> {
+fn connected(inner: &RouterState) -> Vec<NodeId> {
     inner.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
 }
 

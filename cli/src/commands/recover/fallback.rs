@@ -10,10 +10,10 @@ use duet_proto::{
     recovery::{Replica, SurveyedNamespace},
     snapshot::{Capture, Contents, Publication, Row, SavedNamespace, SavedTimeline, SnapshotAnswer, SnapshotRequest},
 };
+use duet_recovery::Survey;
 use duet_snapshot::block;
 use futures::future::try_join_all;
 
-use super::steps::Survey;
 use crate::{
     commands::snapshot::{Reservation, Source, ask, patient, unexpected},
     failure::Failure,
@@ -46,8 +46,7 @@ impl Fallbacks {
         survey: &Survey,
         entry: &SurveyedNamespace,
     ) -> Result<Option<Fallbacks>, ClientError> {
-        let holders = survey.holders(entry).filter(|(_, own)| own.replica != Replica::Failed);
-        let captures = try_join_all(holders.map(|(node, _)| capture(client, node, entry))).await?;
+        let captures = try_join_all(survey.holders(entry).map(|(node, own)| capture(client, node, own))).await?;
         let saved = captures.iter().flatten().map(|capture| &capture.saved);
         let Some(newest) = saved.max_by_key(|saved| saved.coverage.last).cloned() else { return Ok(None) };
         let sources = captures
@@ -153,14 +152,16 @@ fn contributes(copy: &SavedNamespace, newest: &SavedNamespace, owed: &BTreeSet<N
     copy.source == newest.source || has_own_writes
 }
 
-async fn capture(client: &Client, node: NodeId, entry: &SurveyedNamespace) -> Result<Option<Capture>, ClientError> {
-    let name = entry.info.name.clone();
+async fn capture(client: &Client, node: NodeId, own: &SurveyedNamespace) -> Result<Option<Capture>, ClientError> {
+    let name = own.info.name.clone();
     let open = SnapshotRequest::Open { name, history: false, local: true, frontiers: Vec::new() };
     match ask(&client.admin(), Some(node), open).await {
         Ok(SnapshotAnswer::Opened(capture)) => Ok(Some(*capture)),
         Ok(_) => Err(unexpected()),
         Err(ClientError::Cluster(Error::NotHere { .. })) => Ok(None),
         Err(ClientError::Cluster(Error::Unavailable { why, .. })) if EMPTY.contains(&&*why) => Ok(None),
+        // If it has a fallback copy after all, the survivors refuse the deletion.
+        Err(_) if own.replica == Replica::Failed => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -6,10 +6,11 @@ use duet_proto::{
     Mode, NamespaceId, NamespaceName, NodeId, Phase, origin,
     recovery::{Generation, Replica, SurveyedNamespace},
 };
+use duet_recovery::Survey;
 use duet_report::{past::nodes, text::some_of};
 use serde::Serialize;
 
-use super::{fallback::Outdated, steps::Survey};
+use super::fallback::Outdated;
 use crate::output::{count, moment, table};
 
 #[derive(Serialize)]

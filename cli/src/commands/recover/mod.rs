@@ -4,7 +4,6 @@
 mod compare;
 mod fallback;
 mod losses;
-mod steps;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,15 +12,16 @@ use std::{
 
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Class, Error, NodeId, Query, Response,
+    Admin, Class, Error, NodeId, Query, Response, WayInBug,
     recovery::{Copies, Generation, RecoveryRequest},
 };
+use duet_recovery::Survey;
 use duet_report::{past::nodes, text::some_of};
 use duet_routing::Routed;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use self::{fallback::Fallbacks, losses::Losses, steps::Survey};
+use self::{fallback::Fallbacks, losses::Losses};
 use super::snapshot::unexpected;
 use crate::{
     args::Recover,
@@ -216,6 +216,9 @@ impl Recovery<'_> {
 
     /// Restores the namespaces that have only fallback copies, because a repair would delete them. Returns the other ones.
     async fn fall_back(&mut self, survey: &Survey, leader: NodeId, all: Vec<Copies>) -> Result<Vec<Copies>, Failure> {
+        if WayInBug::RecoversWithoutFallbacks.is_planted() {
+            return Ok(all);
+        }
         let (orphans, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|copies| copies.whole.is_empty());
         if orphans.is_empty() {
             return Ok(others);

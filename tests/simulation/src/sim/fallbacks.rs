@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{Client, Lease, NewNamespace};
-use duet_proto::{Mode, NamespaceId, NodeId, Phase, Role, portion::Shrunk};
+use duet_proto::{Mode, NamespaceId, NodeId, Phase, Role, WayInBug, portion::Shrunk};
 use duet_store::{Family, View, layout};
 use tokio::time::sleep;
 
@@ -77,6 +77,14 @@ pub fn run_outdated_survivors(seed: u64, planted: Option<Bug>) -> Result<(), Fin
 
         let lost = Vec::from_iter(lost.iter().map(u32::to_string)).join(",");
         let recover = async |stop| duet(&operator, &["recover", "--yes", "--lost"], &lost, stop).await;
+        if seed.is_multiple_of(3) {
+            // The operator first tries a `duet` that would delete the fallback copies.
+            WayInBug::plant(Some(WayInBug::RecoversWithoutFallbacks));
+            let result = recover(None).await;
+            WayInBug::plant(None);
+            let is_refused = result.as_ref().is_err_and(|error| error.contains("would delete the fallback copy"));
+            check(is_refused, &format!("the last copy of a namespace is not protected: {result:?}"))?;
+        }
         drop(recover(Some(Duration::from_millis(seed * 2741 % 9000))).await);
         recover(None).await?;
 

@@ -86,6 +86,7 @@ planted! {
     a_recovery_that_keeps_its_revision: recovery, Router::RecoveriesKeepRevisions, ["timestamp fall"];
     lost_nodes_that_are_accepted: recovery, Router::LostNodesAccepted, ["is not refused"];
     a_survivor_that_deletes_the_last_copy: outdated_survivors, Router::DeletesBeforeCopy, ["the last copy of"];
+    a_survivor_that_trusts_the_command: outdated_survivors, Router::SurvivorsTrustTheCommand, ["not protected"];
     a_full_survivor_that_deletes_the_last_copy: outdated_and_full, Router::DeletesBeforeCopy, ["the last copy of"];
 
     a_bounded_read_of_any_age: freshness, Router::BoundIgnored, ["a read with Within"];

@@ -4,6 +4,11 @@
 //!   fence all survivors ─► revive the catalog's group ─► repair each entry ─► revive each group ─► remove the lost nodes
 //!   to revive:  suspend all replicas in one new term ─► force the one with the longest log
 //! ```
+//!
+//! `duet recover` asks for these steps. Before a survivor forces a log or repairs an entry, it surveys the others itself, and
+//! takes only the steps that it finds due. So the safety of a recovery does not depend on the operator's `duet`.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +21,10 @@ use duet_proto::{
 const TERM_GAP: u64 = 100;
 
 /// The inventory of each survivor. There is at least one.
-pub(super) struct Survey(pub(super) BTreeMap<NodeId, Inventory>);
+pub struct Survey(pub BTreeMap<NodeId, Inventory>);
 
 /// The logs of one group.
-pub(super) struct Logs<'a>(BTreeMap<NodeId, &'a LogState>);
+pub struct Logs<'a>(BTreeMap<NodeId, &'a LogState>);
 
 /// The next step for a group.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,12 +43,13 @@ struct Round {
 }
 
 impl Survey {
-    pub(super) fn newest(&self) -> &Inventory {
+    /// Returns the inventory with the newest catalog.
+    pub fn newest(&self) -> &Inventory {
         self.0.values().max_by_key(|inventory| inventory.version).expect("a survey has a survivor")
     }
 
     /// Returns the generation of these survivors. An interrupted recovery keeps its own.
-    pub(super) fn next_generation(&self) -> Generation {
+    pub fn next_generation(&self) -> Generation {
         let (mut known, survivors) = (Generation::default(), BTreeSet::from_iter(self.0.keys().copied()));
         self.0.values().for_each(|inventory| _ = known.advance(&inventory.generation));
         let newest = self.newest();
@@ -55,7 +61,7 @@ impl Survey {
     }
 
     /// Returns the requests that are due, and the namespaces that do not serve yet.
-    pub(super) fn steps(&self, generation: &Generation) -> (Vec<(NodeId, RecoveryRequest)>, Vec<String>) {
+    pub fn steps(&self, generation: &Generation) -> (Vec<(NodeId, RecoveryRequest)>, Vec<String>) {
         let (newest, mut round, catalog) =
             (self.newest(), Round::default(), || vec![NamespaceName::SYSTEM.to_owned()]);
         let unfenced = self.0.iter().filter(|(_, inventory)| inventory.generation != *generation);
@@ -111,24 +117,48 @@ impl Survey {
         (requests, waiting)
     }
 
+    /// Returns the part of a request that is due for a node, with the facts of this survey in the place of the sender's.
+    pub fn approve(&self, generation: &Generation, node: NodeId, asked: &RecoveryRequest) -> RecoveryRequest {
+        let mut forced = Vec::new();
+        let mut repairs = Vec::new();
+        for (to, due) in self.steps(generation).0 {
+            match due {
+                RecoveryRequest::Force(groups) if to == node => forced = groups,
+                RecoveryRequest::Repair(copies) => repairs = copies,
+                _ => {}
+            }
+        }
+        match asked {
+            RecoveryRequest::Force(_) => RecoveryRequest::Force(forced),
+            RecoveryRequest::Repair(asked) => {
+                let named = BTreeSet::from_iter(asked.iter().map(|copies| copies.namespace));
+                repairs.retain(|copies| named.contains(&copies.namespace));
+                RecoveryRequest::Repair(repairs)
+            }
+            harmless => harmless.clone(),
+        }
+    }
+
     /// Returns the survivors that should have a replica of a namespace, as far as they know its epoch.
-    pub(super) fn holders(&self, entry: &SurveyedNamespace) -> impl Iterator<Item = (NodeId, &SurveyedNamespace)> {
+    pub fn holders(&self, entry: &SurveyedNamespace) -> impl Iterator<Item = (NodeId, &SurveyedNamespace)> {
         let known =
             entry.involved.iter().filter_map(|node| Some((*node, self.0.get(node)?.namespaces.get(&entry.info.id)?)));
         known.filter(|(_, own)| own.info.epoch == entry.info.epoch)
     }
 
     /// Returns whether all these survivors have created their replicas.
-    pub(super) fn is_settled(&self, entry: &SurveyedNamespace) -> bool {
+    pub fn is_settled(&self, entry: &SurveyedNamespace) -> bool {
         self.holders(entry).filter(|(_, own)| own.replica != Replica::Missing).count()
             == entry.involved.iter().filter(|node| self.0.contains_key(node)).count()
     }
 
-    pub(super) fn logs(&self, entry: &SurveyedNamespace) -> Logs<'_> {
+    /// Returns the surviving logs of a strong namespace.
+    pub fn logs(&self, entry: &SurveyedNamespace) -> Logs<'_> {
         Logs(self.holders(entry).filter_map(|(node, own)| Some((node, own.log.as_ref()?))).collect())
     }
 
-    pub(super) fn copies(&self, entry: &SurveyedNamespace) -> Copies {
+    /// Returns the surviving replicas of a namespace.
+    pub fn copies(&self, entry: &SurveyedNamespace) -> Copies {
         let mut copies = Copies { namespace: entry.info.id, version: entry.version, ..Copies::default() };
         let mut frontiers: BTreeMap<Epoch, Token> = BTreeMap::new();
         for (node, own) in self.holders(entry) {
@@ -171,7 +201,7 @@ impl Round {
 
 impl Logs<'_> {
     /// Returns the longest of the logs that contain all entries that any survivor knows to be committed.
-    pub(super) fn source(&self) -> Option<(NodeId, &LogState)> {
+    pub fn source(&self) -> Option<(NodeId, &LogState)> {
         let known = self.0.values().max_by_key(|log| log.committed)?;
         let fit = self
             .0
@@ -181,7 +211,7 @@ impl Logs<'_> {
     }
 
     /// Returns how many of these voters have survived with a log.
-    pub(super) fn surviving(&self, voters: &BTreeSet<NodeId>) -> usize {
+    pub fn surviving(&self, voters: &BTreeSet<NodeId>) -> usize {
         voters.iter().filter(|node| self.0.get(node).is_some_and(|log| log.last > 0)).count()
     }
 
@@ -215,6 +245,8 @@ impl Logs<'_> {
 
 #[cfg(test)]
 mod tests {
+    use duet_proto::NamespaceInfo;
+
     use super::*;
 
     /// Returns a replica of five voters, whose entries have these terms.
@@ -245,6 +277,46 @@ mod tests {
     #[test]
     fn a_later_term_loses_against_an_entry_that_is_known_to_be_committed() {
         assert_eq!(revival(&[log(&[1, 2], 2, 104), log(&[1, 3, 3], 1, 104)]), Revival::Force(NodeId(1), 104));
+    }
+
+    fn inventory(generation: &Generation, log: LogState) -> Inventory {
+        let info = NamespaceInfo {
+            id: NamespaceId::SYSTEM,
+            name: NamespaceName::system(),
+            mode: Mode::Strong,
+            epoch: Epoch::FIRST,
+            phase: Phase::Stable,
+            members: Vec::new(),
+            copies: 1,
+            leader: None,
+        };
+        let catalog = SurveyedNamespace {
+            info,
+            version: 1,
+            involved: BTreeSet::new(),
+            owed: BTreeSet::new(),
+            repaired: 0,
+            replica: Replica::Missing,
+            log: Some(log),
+        };
+        Inventory {
+            generation: generation.clone(),
+            namespaces: [(NamespaceId::SYSTEM, catalog)].into(),
+            ..Inventory::default()
+        }
+    }
+
+    #[test]
+    fn a_survivor_with_the_shorter_log_does_not_force_it() {
+        let survivors = BTreeSet::from([NodeId(1), NodeId(2)]);
+        let generation = Generation { number: 1, survivors: survivors.clone(), first_new: NodeId(101) };
+        let inventories = [log(&[1, 2], 2, 104), log(&[1, 2, 2], 2, 104)].map(|log| inventory(&generation, log));
+        let survey = Survey(survivors.iter().copied().zip(inventories).collect());
+
+        let group = GroupTerm { namespace: NamespaceId::SYSTEM, epoch: Epoch::FIRST, term: 104 };
+        let asked = RecoveryRequest::Force(vec![(group, survivors)]);
+        assert_eq!(survey.approve(&generation, NodeId(1), &asked), RecoveryRequest::Force(Vec::new()));
+        assert_eq!(survey.approve(&generation, NodeId(2), &asked), asked);
     }
 
     #[test]
