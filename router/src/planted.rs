@@ -2,7 +2,7 @@
 //!
 //! Product code marks each bug with the macro `planted_bug!`.
 
-use crate::{catalog::plan::ReportTime, service::RouterState};
+use crate::catalog::plan::ReportTime;
 
 /// A bug that the simulation can plant. Each one breaks a rule of `specs/switch-rules.md`. It has an effect only in development builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,12 +82,6 @@ pub enum Planted {
     ConflictsNotSpread,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
-}
-
-impl RouterState {
-    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
-        cfg!(debug_assertions) && self.config.planted == Some(bug)
-    }
 }
 
 impl ReportTime {

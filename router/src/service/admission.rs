@@ -124,12 +124,12 @@ impl Roll {
 /// Waits until this node may have a replica of the catalog, and returns at once if it has one. If
 /// this node has founded the cluster, returns the founders.
 pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
-    let (me, start) = (inner.config.me, inner.started());
+    let (me, start) = (inner.config.me, inner.config.started());
     let before = inner.config.start.founders.clone();
     if before.is_some() || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
         return Ok(before);
     }
-    let mut roll = Roll::new(inner.founders(), me, start.disk);
+    let mut roll = Roll::new(inner.config.founder_ids(), me, start.disk);
     let waits_for =
         if roll.founders.contains(&me) { "all founders to start" } else { "an admin to run `duet node add`" };
     tracing::info!(
@@ -178,7 +178,7 @@ async fn store_founders(inner: &RouterState, founders: Founders) -> Result<Optio
 /// Answers the questions of other nodes, and asks whether this node still belongs to the cluster.
 /// Runs until the router ends.
 pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
-    let (start, mut due) = (inner.started(), Instant::now());
+    let (start, mut due) = (inner.config.started(), Instant::now());
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
     let mut open_calls = FuturesUnordered::new();
@@ -218,7 +218,7 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
                 continue;
             }
             Ok(Message::Report(report)) => {
-                inner.direct_reports.note(from, *report);
+                inner.replicas.direct_reports.note(from, *report);
                 continue;
             }
 

@@ -22,43 +22,49 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The entries in one transaction.
 pub(super) const ENTRIES_AT_ONCE: usize = 256;
 
-impl RouterState {
-    /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
-    /// client. Without one, this node takes a step of its own.
-    pub(super) fn audited(&self, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
-        let (op, view) = (plan.transaction()?, self.view());
-        planted_bug!(
-            self,
-            ChangesWithoutEntry,
-            if asked.is_some() {
-                return Some(op);
-            }
-        );
+/// Executes a plan of the reconciler. Returns false if the view was behind.
+pub(super) async fn execute(inner: &RouterState, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
+    match transaction(inner, plan, None) {
+        Some(op) => inner.catalog.commit(op, deadline).await,
+        None => Ok(true),
+    }
+}
 
-        if !exists(&view) {
+/// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
+/// client. Without one, this node takes a step of its own.
+pub(super) fn transaction(inner: &RouterState, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
+    let (op, view) = (plan.transaction()?, inner.view());
+    planted_bug!(
+        inner,
+        ChangesWithoutEntry,
+        if asked.is_some() {
             return Some(op);
         }
-        let Some((requester, admin)) = asked else { return with_entries(plan, vec![self.own_step(&view, plan)]) };
+    );
 
-        // The deletion of a cluster's user also changes the rights tables of namespaces.
-        let changed = plan.keys().find_map(|key| match Key::decode(key)? {
-            Key::Rights(id) => view.by_id.get(&id).filter(|name| !name.is_system()),
-            _ => None,
-        });
-        let name = admin.namespace().or(changed);
-        let event = |(action, detail)| AuditEvent { detail, ..self.gate.event(requester, name, action) };
-        with_entries(plan, actions(&view, admin).into_iter().map(event).collect())
+    if !exists(&view) {
+        return Some(op);
     }
+    let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(inner, &view, plan)]) };
 
-    fn own_step(&self, view: &View, plan: &Plan) -> AuditEvent {
-        let (name, action) = match plan.keys().next().and_then(|key| Key::decode(key)) {
-            Some(Key::Namespace(name)) => (Some(name), "report replica"),
-            Some(Key::Revision(id)) => (view.by_id.get(&id).cloned(), "report replica"),
-            Some(Key::Level) => (None, "advance level"),
-            _ => (None, "register node"),
-        };
-        self.gate.event(&Requester::node(self.config.me), name.as_ref(), action)
-    }
+    // The deletion of a cluster's user also changes the rights tables of namespaces.
+    let changed = plan.keys().find_map(|key| match Key::decode(key)? {
+        Key::Rights(id) => view.by_id.get(&id).filter(|name| !name.is_system()),
+        _ => None,
+    });
+    let name = admin.namespace().or(changed);
+    let event = |(action, detail)| AuditEvent { detail, ..inner.gate().event(requester, name, action) };
+    with_entries(plan, actions(&view, admin).into_iter().map(event).collect())
+}
+
+fn own_step(inner: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
+    let (name, action) = match plan.keys().next().and_then(|key| Key::decode(key)) {
+        Some(Key::Namespace(name)) => (Some(name), "report replica"),
+        Some(Key::Revision(id)) => (view.by_id.get(&id).cloned(), "report replica"),
+        Some(Key::Level) => (None, "advance level"),
+        _ => (None, "register node"),
+    };
+    inner.gate().event(&Requester::node(inner.config.me), name.as_ref(), action)
 }
 
 /// Returns whether the feature level of the cluster has an audit log.
@@ -73,13 +79,13 @@ pub(super) fn own_event(
     action: &str,
     detail: String,
 ) -> AuditEvent {
-    AuditEvent { detail: Some(detail), ..inner.gate.event(&Requester::node(inner.config.me), name, action) }
+    AuditEvent { detail: Some(detail), ..inner.gate().event(&Requester::node(inner.config.me), name, action) }
 }
 
 /// Executes a plan together with its entry. Returns whether it has changed the catalog.
 pub(super) async fn execute_as(inner: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
     let Some(op) = with_entries(plan, vec![event]) else { return Ok(false) };
-    inner.commit(op, Instant::now() + PLAN_TIMEOUT).await
+    inner.catalog.commit(op, Instant::now() + PLAN_TIMEOUT).await
 }
 
 /// Plans a change on the latest catalog and executes it with its entry, until it holds.
@@ -89,12 +95,12 @@ pub(super) async fn change(
     deadline: Instant,
     mut plan: impl FnMut(&View) -> Result<Plan, Error>,
 ) -> Result<(), Error> {
-    let _turn = inner.admin.lock().await;
+    let _turn = inner.catalog.turn().await;
     loop {
-        inner.refresh(deadline).await?;
+        inner.catalog.refresh(deadline).await?;
         let plan = plan(&inner.view())?;
         let Some(op) = with_entries(&plan, vec![event.clone()]) else { return Ok(()) };
-        if inner.commit(op, deadline).await? && plan.goal != Goal::Again {
+        if inner.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
             return Ok(());
         }
     }
@@ -137,10 +143,10 @@ fn with_entries(plan: &Plan, mut events: Vec<AuditEvent>) -> Option<Op> {
 /// Appends the refusals of this node's gate to the log. Runs until the router ends.
 pub(super) async fn write_refusals(inner: &RouterState) -> Error {
     loop {
-        for events in inner.gate.refusals().await.chunks(ENTRIES_AT_ONCE) {
+        for events in inner.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
             let op = entries(events);
             while exists(&inner.view()) {
-                let written = inner.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
+                let written = inner.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
                 sleep(PAUSE).await;
                 match written {
                     Ok(_) => break,

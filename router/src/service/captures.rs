@@ -21,7 +21,7 @@ use duet_store::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{RouterState, fallbacks};
+use super::{RouterState, dispatch, fallbacks, storage};
 use crate::{
     catalog::{NamespaceRecord, View},
     export::{Cursor, Export},
@@ -95,8 +95,7 @@ pub(super) async fn open(
         cursor: None,
     };
     let consistency = if local { Consistency::Local } else { Consistency::Linearizable };
-    let epoch = inner
-        .dispatch(&DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
+    let epoch = dispatch::run(inner, &DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
         .await?
         .meta
         .epoch;
@@ -113,15 +112,15 @@ pub(super) async fn open(
     if record.mode == Mode::Eventual {
         let seen = Frontier::from_iter(frontiers.iter().flat_map(|(_, frontier)| frontier.iter())).iter().collect();
         // If the time does not suffice, the snapshot says whose writes it may lack.
-        let _ = inner
-            .await_seen(
-                record,
-                name,
-                Some(Token { epoch, seen }),
-                consistency,
-                deadline.min(Instant::now() + CATCH_UP),
-            )
-            .await;
+        let _ = dispatch::await_seen(
+            inner,
+            record,
+            name,
+            Some(Token { epoch, seen }),
+            consistency,
+            deadline.min(Instant::now() + CATCH_UP),
+        )
+        .await;
     }
     let (store, id) = (inner.strong.store().snapshot(), EpochId { namespace: record.id, epoch });
     let export = match record.mode {
@@ -165,7 +164,7 @@ fn capture(
         saved: export.describe(view, (name, record), inner.config.me, covers, inner.clock.now_ms()),
         digest: export.digest.filter(|_| !inner.has_planted(crate::Planted::SnapshotsOfManyMoments)),
         recoveries: record.extension.recoveries.clone(),
-        cursor: frame::encode(&(inner.config.start.boot, inner.captures.add(export), Cursor::START)),
+        cursor: frame::encode(&(inner.config.start.boot, inner.replicas.captures.add(export), Cursor::START)),
     }
 }
 
@@ -174,11 +173,12 @@ pub(super) async fn read(inner: &RouterState, cursor: &[u8]) -> Result<(Bytes, O
     let (boot, number, from): (Boot, u64, Cursor) = frame::decode(cursor)?;
     let ended =
         || Error::Compacted { why: "the node no longer keeps the moment of this snapshot".into(), first: None };
-    let mut export = inner.captures.get(number).filter(|_| boot == inner.config.start.boot).ok_or_else(ended)?;
+    let mut export =
+        inner.replicas.captures.get(number).filter(|_| boot == inner.config.start.boot).ok_or_else(ended)?;
     planted_bug!(inner, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = inner.strong.store().snapshot());
-    let (block, next) = inner.off_thread(move |_| export.block(&from)).await?;
+    let (block, next) = storage::off_thread(inner, move |_| export.block(&from)).await?;
     if next.is_none() {
-        inner.captures.open.lock().remove(&number);
+        inner.replicas.captures.open.lock().remove(&number);
     }
     Ok((block, next.map(|next| frame::encode(&(boot, number, next)))))
 }

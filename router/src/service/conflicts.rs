@@ -165,7 +165,7 @@ async fn update_for_peer(inner: &RouterState, id: NamespaceId, entries: Vec<List
 /// Merges entries and the conflicts that the engines have found into the list, durably. Returns the list.
 async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
     let (shared, view, store, mut batch) =
-        (inner.conflicts.of(id), inner.view(), &**inner.strong.store(), Batch::new());
+        (inner.requests.conflicts.of(id), inner.view(), &**inner.strong.store(), Batch::new());
     let mut guard = shared.list.lock().await;
     if guard.is_none() {
         let mut list = List::default();
@@ -195,7 +195,7 @@ async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) 
 pub(super) async fn run(inner: &RouterState) -> Error {
     for id in inner.eventual.with_stash().unwrap_or_default() {
         if rows::exist(&**inner.strong.store(), id).unwrap_or(true) {
-            inner.conflicts.expect(id);
+            inner.requests.conflicts.expect(id);
         }
     }
     let (mut running, mut busy, mut due) = (FuturesUnordered::new(), BTreeSet::new(), Instant::now());
@@ -211,8 +211,8 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             }
             () = sleep_until(due) => due = Instant::now() + TICK,
         }
-        inner.eventual.take_conflicted().into_iter().for_each(|id| inner.conflicts.expect(id));
-        for id in inner.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
+        inner.eventual.take_conflicted().into_iter().for_each(|id| inner.requests.conflicts.expect(id));
+        for id in inner.requests.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
             running.push(async move { (id, maintain(inner, id).await) });
         }
     }
@@ -220,7 +220,7 @@ pub(super) async fn run(inner: &RouterState) -> Error {
 
 /// Sends a list to the members that may lack it. A former member then deletes its own.
 async fn maintain(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let (shared, view, me) = (inner.conflicts.of(id), inner.view(), inner.config.me);
+    let (shared, view, me) = (inner.requests.conflicts.of(id), inner.view(), inner.config.me);
     let Some((_, record)) = view.by_id(id) else {
         return if view.is_deleted(id) { remove(inner, id).await } else { Ok(()) };
     };
@@ -255,7 +255,7 @@ async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> 
             inner,
             to,
             question,
-            Instant::now() + PATIENCE + inner.catalog_margin() + TIME_PER_BYTE * bytes as u32,
+            Instant::now() + PATIENCE + inner.catalog.margin() + TIME_PER_BYTE * bytes as u32,
         )
     };
     let offered = Vec::from_iter(list.heads().into_iter().map(|(id, head)| (id, head.version)));
@@ -277,11 +277,11 @@ async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> 
 }
 
 async fn remove(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let (shared, mut batch) = (inner.conflicts.of(id), Batch::new());
+    let (shared, mut batch) = (inner.requests.conflicts.of(id), Batch::new());
     let mut list = shared.list.lock().await;
     rows::clear(&mut batch, id);
     inner.committer.submit(batch).await?;
     *list = None;
-    inner.conflicts.0.lock().remove(&id);
+    inner.requests.conflicts.0.lock().remove(&id);
     Ok(())
 }

@@ -17,7 +17,9 @@ use duet_proto::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{RouterState, conflicts, freshness, reconcile::has_current_replica, sessions};
+use super::{
+    RouterState, conflicts, freshness, past, reconcile::has_current_replica, reservations, sessions, storage, watch,
+};
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::other_mode};
 
 /// A held request is tried again after this time, even without a notification.
@@ -39,305 +41,302 @@ enum Fit {
     Ran(Box<Result<Answer, Error>>),
 }
 
-impl RouterState {
-    /// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
-    /// next epoch.
-    pub(crate) async fn dispatch(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        match self.attempt(request, deadline).await {
-            Err(Error::Changing { .. }) => {}
+/// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
+/// next epoch.
+pub(super) async fn run(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    match attempt(inner, request, deadline).await {
+        Err(Error::Changing { .. }) => {}
+        answer => return answer,
+    }
+    let begun = Instant::now();
+    // This is rare and contains another attempt. The box keeps the future of all other requests
+    // small.
+    let answer = Box::pin(hold(inner, request, deadline)).await;
+    if request.op.is_write() {
+        inner.metrics.count(|metrics| metrics.waited(begun.elapsed()));
+    }
+    answer
+}
+
+/// Repeats a request until the change of its namespace is complete.
+async fn hold(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    let begun = Instant::now();
+    loop {
+        // Subscribe before the attempt, so that no change after it is missed.
+        let (view_changed, replicas_changed) = (inner.catalog.view.changed(), inner.replicas.wakeups.changed());
+        tokio::pin!(view_changed, replicas_changed);
+        view_changed.as_mut().enable();
+        replicas_changed.as_mut().enable();
+        let error = match attempt(inner, request, deadline).await {
+            Err(error @ Error::Changing { .. }) => error,
             answer => return answer,
-        }
-        let begun = Instant::now();
-        // This is rare and contains another attempt. The box keeps the future of all other requests
-        // small.
-        let answer = Box::pin(self.hold(request, deadline)).await;
-        if request.op.is_write() {
-            self.count(|metrics| metrics.waited(begun.elapsed()));
-        }
-        answer
-    }
-
-    /// Repeats a request until the change of its namespace is complete.
-    async fn hold(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        let begun = Instant::now();
-        loop {
-            // Subscribe before the attempt, so that no change after it is missed.
-            let (view_changed, replicas_changed) = (self.local_view.changed(), self.replicas_changed.notified());
-            tokio::pin!(view_changed, replicas_changed);
-            view_changed.as_mut().enable();
-            replicas_changed.as_mut().enable();
-            let error = match self.attempt(request, deadline).await {
-                Err(error @ Error::Changing { .. }) => error,
-                answer => return answer,
-            };
-            let view = self.view();
-            let record = view.namespace(&request.namespace).map(|entry| &entry.record);
-            if begun.elapsed() >= MISSING_REPLICA_WAIT
-                && record.is_some_and(|record| !has_current_replica(self, record))
-            {
-                let why = "its replica of the namespace is not ready yet".into();
-                return Err(Error::Unavailable { node: self.config.me, why });
-            }
-            let change = async {
-                tokio::select! {
-                    biased;
-                    () = view_changed => {}
-                    () = replicas_changed => {}
-                }
-            };
-            let retry = deadline.min(Instant::now() + RETRY_AFTER);
-            if timeout_at(retry, change).await.is_err() && retry == deadline {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Sends a request once. After [`Error::Changing`] it is worth another attempt.
-    async fn attempt(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        let (view, record) = self.find(request, deadline).await?;
-        let name = &request.namespace;
-        if let NamespaceState::Deleting { .. } = record.state {
-            return Err(Error::NamespaceNotFound { name: name.clone() });
-        }
-        if !self.serves(&record) {
-            return Err(Error::NotHere { members: view.members(&record) });
-        }
-        let token = match self.fit(&record, request)? {
-            Fit::Serve(token) => token,
-            Fit::Ran(answer) => return *answer,
         };
-        if let Some(watch) = request.op.watch() {
-            let watched = self.watch(&record, request, watch, token, deadline);
-            return Box::pin(watched).await;
-        }
-        if let Op::Past { range, limit, revision, count } = &request.op {
-            return Box::pin(self.past(&record, range, *limit, *revision, *count, deadline)).await;
-        }
-        if let Op::Items(scan) = &request.op
-            && let Some(revision) = scan.revision
+        let view = inner.view();
+        let record = view.namespace(&request.namespace).map(|entry| &entry.record);
+        if begun.elapsed() >= MISSING_REPLICA_WAIT && record.is_some_and(|record| !has_current_replica(inner, record))
         {
-            return Box::pin(self.past_items(&record, scan, revision, deadline)).await;
+            let why = "its replica of the namespace is not ready yet".into();
+            return Err(Error::Unavailable { node: inner.config.me, why });
         }
-        if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
-            return Box::pin(conflicts::answer(self, &record, &request.op)).await;
+        let change = async {
+            tokio::select! {
+                biased;
+                () = view_changed => {}
+                () = replicas_changed => {}
+            }
+        };
+        let retry = deadline.min(Instant::now() + RETRY_AFTER);
+        if timeout_at(retry, change).await.is_err() && retry == deadline {
+            return Err(error);
         }
-        if request.options.copies as usize > record.members.len() {
-            let why = format!(
-                "the write asks for {} copies, but {name} has only {} members",
-                request.options.copies,
-                record.members.len()
-            );
-            return Err(Error::InvalidRequest { why });
+    }
+}
+
+/// Sends a request once. After [`Error::Changing`] it is worth another attempt.
+async fn attempt(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    let (view, record) = find(inner, request, deadline).await?;
+    let name = &request.namespace;
+    if let NamespaceState::Deleting { .. } = record.state {
+        return Err(Error::NamespaceNotFound { name: name.clone() });
+    }
+    if !serves(inner, &record) {
+        return Err(Error::NotHere { members: view.members(&record) });
+    }
+    let token = match fit(inner, &record, request)? {
+        Fit::Serve(token) => token,
+        Fit::Ran(answer) => return *answer,
+    };
+    if let Some(watch) = request.op.watch() {
+        let watched = watch::answer(inner, &record, request, watch, token, deadline);
+        return Box::pin(watched).await;
+    }
+    if let Op::Past { range, limit, revision, count } = &request.op {
+        return Box::pin(past::entries(inner, &record, range, *limit, *revision, *count, deadline)).await;
+    }
+    if let Op::Items(scan) = &request.op
+        && let Some(revision) = scan.revision
+    {
+        return Box::pin(past::items(inner, &record, scan, revision, deadline)).await;
+    }
+    if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
+        return Box::pin(conflicts::answer(inner, &record, &request.op)).await;
+    }
+    if request.options.copies as usize > record.members.len() {
+        let why = format!(
+            "the write asks for {} copies, but {name} has only {} members",
+            request.options.copies,
+            record.members.len()
+        );
+        return Err(Error::InvalidRequest { why });
+    }
+    let (id, has_freshness) =
+        (EpochId { namespace: record.id, epoch: record.epoch }, freshness::applies(record.mode, request));
+    if record.mode == Mode::Eventual
+        && !has_freshness
+        && let Some(answer) = inner.eventual.try_get(id, &request.op, token.as_ref())
+    {
+        return Ok(answer);
+    }
+    // A removal removes what this member has seen. That must include the additions that its session knows.
+    if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
+        Box::pin(await_seen(inner, &record, name, token.clone(), request.consistency, deadline)).await?;
+    }
+    let settings = request.op.is_write().then(|| view.settings_of(record.id));
+    if let Some(limit) = settings.and_then(|settings| settings.max_disk) {
+        Box::pin(storage::check_disk_quota(inner, &record, limit, request)).await?;
+    }
+    let quota = settings.map(|settings| settings.quota());
+    let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some()) {
+        Some(quota) => Some(Box::pin(reservations::reserve(inner, &record, quota, request, deadline)).await?),
+        None => None,
+    };
+    // The engine gets a copy, because a switch may require another attempt.
+    let copy = Box::new(DataRequest {
+        namespace: name.clone(),
+        op: request.op.clone(),
+        tokens: Vec::from_iter(token),
+        options: request.options.clone(),
+        ..*request
+    });
+    let answer = match has_freshness {
+        true => Box::pin(freshness::read(inner, &record, copy, deadline)).await,
+        false => call_engine(inner, &record, copy, deadline).await,
+    };
+    match answer {
+        // The next epoch uses the same records, so the read may have seen its writes. Only
+        // strong replicas need this check, because eventual ones are frozen before the next
+        // epoch begins.
+        Ok(_) if !request.op.is_write() && has_next_epoch(inner, &view, &record) => {
+            Err(changing(name, "this node has already ended the epoch"))
         }
-        let (id, has_freshness) =
-            (EpochId { namespace: record.id, epoch: record.epoch }, freshness::applies(record.mode, request));
-        if record.mode == Mode::Eventual
-            && !has_freshness
-            && let Some(answer) = self.eventual.try_get(id, &request.op, token.as_ref())
+        Ok(mut answer) if view.cluster_level().level >= Level::FINAL_DELETES => {
+            answer.meta.used_types = sessions::uses_types(&request.op, &answer);
+            Ok(answer)
+        }
+        answer => answer,
+    }
+}
+
+/// Waits until this member has everything that was acknowledged before the request, or that the session has seen.
+pub(super) async fn await_seen(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    name: &NamespaceName,
+    token: Option<Token>,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
+    let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
+    call_engine(inner, record, request.into(), deadline).await.map(drop)
+}
+
+/// Sends a request to the local replica of the current epoch. Without the box, each future on the way would store it twice.
+pub(super) async fn call_engine(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    request: Box<DataRequest>,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let name = request.namespace.clone();
+    let answer = match record.mode {
+        Mode::Strong => inner.strong.call(record.id, record.epoch, request, deadline).await,
+        Mode::Eventual => inner.eventual.call(record.id, record.epoch, request, deadline).await,
+    };
+    match answer {
+        Err(Error::NotHere { .. }) => Err(changing(&name, "this node is creating its replica")),
+        answer => answer,
+    }
+}
+
+/// Returns whether the eventual epoch after a strong one has begun here. The view has then
+/// changed since the request was routed.
+fn has_next_epoch(inner: &RouterState, view: &Arc<View>, record: &NamespaceRecord) -> bool {
+    planted_bug!(inner, ReadsOfNextEpoch, return false);
+    let next = EpochId { namespace: record.id, epoch: Epoch(record.epoch.0 + 1) };
+    record.mode == Mode::Strong && !inner.catalog.view.is_current(view) && inner.eventual.replica(next).is_some()
+}
+
+/// Returns the entry of a namespace. If the view is behind the request, updates it first. If
+/// the catalog does not know the epoch of the request either, the client means an earlier
+/// namespace of this name.
+async fn find(
+    inner: &RouterState,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<(Arc<View>, Arc<NamespaceRecord>), Error> {
+    let id = request.options.namespace_id;
+    let token = request.tokens.iter().map(|token| token.epoch).max().unwrap_or(request.epoch);
+    let attempt = request.attempt.map_or(request.epoch, |attempt| attempt.epoch);
+    let epoch = request.epoch.max(token).max(attempt);
+    for fresh in [false, true] {
+        if fresh {
+            let known = inner.view().namespace(&request.namespace).is_some();
+            let patience =
+                if known { deadline.min(Instant::now() + CATALOG_WAIT + inner.catalog.margin()) } else { deadline };
+            if let Err(error) = Box::pin(inner.catalog.refresh(patience)).await {
+                // The catalog has no quorum, which says nothing about the namespace.
+                let why =
+                    format!("it does not know epoch {epoch} of the namespace and cannot read the catalog: {error}");
+                return Err(if known { Error::Unavailable { node: inner.config.me, why } } else { error });
+            }
+        }
+        let view = inner.view();
+        match view.namespace(&request.namespace).map(|entry| entry.record.clone()) {
+            // Ids only rise.
+            Some(record) if id.is_some_and(|id| id < record.id) => {
+                let why = "the namespace was deleted, and its name belongs to another one now".into();
+                return Err(Error::Compacted { why, first: None });
+            }
+            Some(record) if record.epoch >= epoch && id.is_none_or(|id| id == record.id) => {
+                return Ok((view, record));
+            }
+            _ => {}
+        }
+    }
+    Err(Error::NamespaceNotFound { name: request.namespace.clone() })
+}
+
+/// Returns whether this node serves a namespace. In eventual mode, nodes that receive their
+/// first copy or are leaving have a replica, but only members serve requests.
+pub(super) fn serves(inner: &RouterState, record: &NamespaceRecord) -> bool {
+    match record.mode {
+        Mode::Strong => record.id == NamespaceId::SYSTEM || record.holds(inner.config.me),
+        Mode::Eventual => record.members.contains(&inner.config.me),
+    }
+}
+
+/// Compares a request with the current epoch.
+fn fit(inner: &RouterState, record: &NamespaceRecord, request: &DataRequest) -> Result<Fit, Error> {
+    let token = current_token(record, &request.tokens)?;
+    let mut covered = request.tokens.iter().try_for_each(|token| check_covered(record, token));
+    planted_bug!(inner, TokenOfAnyEpoch, covered = Ok(()));
+    covered?;
+    if !request.op.is_write() {
+        return Ok(Fit::Serve(token));
+    }
+    let changed = || {
+        let (namespace, epoch, mode) = (request.namespace.clone(), record.epoch, record.mode);
+        Err(Error::EpochChanged { namespace, epoch, mode })
+    };
+    match &request.attempt {
+        // If the write has run, then in a namespace that a restore has replaced.
+        Some(attempt)
+            if record.extension.restored.as_ref().is_some_and(|restored| attempt.epoch < restored.epoch) =>
         {
-            return Ok(answer);
+            changed()
         }
-        // A removal removes what this member has seen. That must include the additions that its session knows.
-        if token.is_some() && record.mode == Mode::Eventual && sessions::removes_elements(request) {
-            Box::pin(self.await_seen(&record, name, token.clone(), request.consistency, deadline)).await?;
-        }
-        let settings = request.op.is_write().then(|| view.settings_of(record.id));
-        if let Some(limit) = settings.and_then(|settings| settings.max_disk) {
-            Box::pin(self.check_disk_quota(&record, limit, request)).await?;
-        }
-        let quota = settings.map(|settings| settings.quota());
-        let _space = match quota.filter(|quota| quota.bytes.or(quota.keys).is_some()) {
-            Some(quota) => Some(Box::pin(self.reserve(&record, quota, request, deadline)).await?),
-            None => None,
-        };
-        // The engine gets a copy, because a switch may require another attempt.
-        let copy = Box::new(DataRequest {
-            namespace: name.clone(),
-            op: request.op.clone(),
-            tokens: Vec::from_iter(token),
-            options: request.options.clone(),
-            ..*request
-        });
-        let answer = match has_freshness {
-            true => Box::pin(freshness::read(self, &record, copy, deadline)).await,
-            false => self.call_engine(&record, copy, deadline).await,
-        };
-        match answer {
-            // The next epoch uses the same records, so the read may have seen its writes. Only
-            // strong replicas need this check, because eventual ones are frozen before the next
-            // epoch begins.
-            Ok(_) if !request.op.is_write() && self.has_next_epoch(&view, &record) => {
-                Err(changing(name, "this node has already ended the epoch"))
-            }
-            Ok(mut answer) if view.cluster_level().level >= Level::FINAL_DELETES => {
-                answer.meta.used_types = sessions::uses_types(&request.op, &answer);
-                Ok(answer)
-            }
-            answer => answer,
-        }
-    }
-
-    /// Waits until this member has everything that was acknowledged before the request, or that the session has seen.
-    pub(super) async fn await_seen(
-        &self,
-        record: &NamespaceRecord,
-        name: &NamespaceName,
-        token: Option<Token>,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
-        let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
-        self.call_engine(record, request.into(), deadline).await.map(drop)
-    }
-
-    /// Sends a request to the local replica of the current epoch. Without the box, each future on the way would store it twice.
-    pub(super) async fn call_engine(
-        &self,
-        record: &NamespaceRecord,
-        request: Box<DataRequest>,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        let name = request.namespace.clone();
-        let answer = match record.mode {
-            Mode::Strong => self.strong.call(record.id, record.epoch, request, deadline).await,
-            Mode::Eventual => self.eventual.call(record.id, record.epoch, request, deadline).await,
-        };
-        match answer {
-            Err(Error::NotHere { .. }) => Err(changing(&name, "this node is creating its replica")),
-            answer => answer,
-        }
-    }
-
-    /// Returns whether the eventual epoch after a strong one has begun here. The view has then
-    /// changed since the request was routed.
-    fn has_next_epoch(&self, view: &Arc<View>, record: &NamespaceRecord) -> bool {
-        planted_bug!(self, ReadsOfNextEpoch, return false);
-        let next = EpochId { namespace: record.id, epoch: Epoch(record.epoch.0 + 1) };
-        record.mode == Mode::Strong && !self.local_view.is_current(view) && self.eventual.replica(next).is_some()
-    }
-
-    /// Returns the entry of a namespace. If the view is behind the request, updates it first. If
-    /// the catalog does not know the epoch of the request either, the client means an earlier
-    /// namespace of this name.
-    async fn find(
-        &self,
-        request: &DataRequest,
-        deadline: Instant,
-    ) -> Result<(Arc<View>, Arc<NamespaceRecord>), Error> {
-        let id = request.options.namespace_id;
-        let token = request.tokens.iter().map(|token| token.epoch).max().unwrap_or(request.epoch);
-        let attempt = request.attempt.map_or(request.epoch, |attempt| attempt.epoch);
-        let epoch = request.epoch.max(token).max(attempt);
-        for fresh in [false, true] {
-            if fresh {
-                let known = self.view().namespace(&request.namespace).is_some();
-                let patience = if known {
-                    deadline.min(Instant::now() + CATALOG_WAIT + self.catalog_margin())
-                } else {
-                    deadline
-                };
-                if let Err(error) = Box::pin(self.refresh(patience)).await {
-                    // The catalog has no quorum, which says nothing about the namespace.
-                    let why = format!(
-                        "it does not know epoch {epoch} of the namespace and cannot read the catalog: {error}"
-                    );
-                    return Err(if known { Error::Unavailable { node: self.config.me, why } } else { error });
-                }
-            }
-            let view = self.view();
-            match view.namespace(&request.namespace).map(|entry| entry.record.clone()) {
-                // Ids only rise.
-                Some(record) if id.is_some_and(|id| id < record.id) => {
-                    let why = "the namespace was deleted, and its name belongs to another one now".into();
-                    return Err(Error::Compacted { why, first: None });
-                }
-                Some(record) if record.epoch >= epoch && id.is_none_or(|id| id == record.id) => {
-                    return Ok((view, record));
-                }
-                _ => {}
-            }
-        }
-        Err(Error::NamespaceNotFound { name: request.namespace.clone() })
-    }
-
-    /// Returns whether this node serves a namespace. In eventual mode, nodes that receive their
-    /// first copy or are leaving have a replica, but only members serve requests.
-    pub(super) fn serves(&self, record: &NamespaceRecord) -> bool {
-        match record.mode {
-            Mode::Strong => record.id == NamespaceId::SYSTEM || record.holds(self.config.me),
-            Mode::Eventual => record.members.contains(&self.config.me),
-        }
-    }
-
-    /// Compares a request with the current epoch.
-    fn fit(&self, record: &NamespaceRecord, request: &DataRequest) -> Result<Fit, Error> {
-        let token = current_token(record, &request.tokens)?;
-        let mut covered = request.tokens.iter().try_for_each(|token| check_covered(record, token));
-        planted_bug!(self, TokenOfAnyEpoch, covered = Ok(()));
-        covered?;
-        if !request.op.is_write() {
-            return Ok(Fit::Serve(token));
-        }
-        let changed = || {
-            let (namespace, epoch, mode) = (request.namespace.clone(), record.epoch, record.mode);
-            Err(Error::EpochChanged { namespace, epoch, mode })
-        };
-        match &request.attempt {
-            // If the write has run, then in a namespace that a restore has replaced.
-            Some(attempt)
-                if record.extension.restored.as_ref().is_some_and(|restored| attempt.epoch < restored.epoch) =>
-            {
-                changed()
-            }
-            Some(attempt) if attempt.epoch < record.epoch => match mode_of(record, attempt) {
-                // Eventual epochs have no exactly-once table.
-                Mode::Eventual => changed(),
-                // The table has the result if the write was executed. Otherwise the write must not
-                // run: this may be a delayed copy, and the client may have sent the write again in
-                // the new epoch.
-                Mode::Strong => {
-                    planted_bug!(
-                        self,
-                        EarlierTriesRun,
-                        if record.mode == Mode::Strong {
-                            return Ok(Fit::Serve(token));
-                        }
-                    );
-                    match self.recall(record, attempt)? {
-                        Some(answer) => Ok(Fit::Ran(Box::new(answer))),
-                        None => changed(),
+        Some(attempt) if attempt.epoch < record.epoch => match mode_of(record, attempt) {
+            // Eventual epochs have no exactly-once table.
+            Mode::Eventual => changed(),
+            // The table has the result if the write was executed. Otherwise the write must not
+            // run: this may be a delayed copy, and the client may have sent the write again in
+            // the new epoch.
+            Mode::Strong => {
+                planted_bug!(
+                    inner,
+                    EarlierTriesRun,
+                    if record.mode == Mode::Strong {
+                        return Ok(Fit::Serve(token));
                     }
+                );
+                match recall(inner, record, attempt)? {
+                    Some(answer) => Ok(Fit::Ran(Box::new(answer))),
+                    None => changed(),
                 }
-            },
-            // The client numbered the write for an earlier, strong namespace of this name. It would
-            // rely on a write that is executed only once, which an eventual namespace does not
-            // guarantee.
-            Some(_) if record.mode == Mode::Eventual => changed(),
-            None if request.epoch.0 > 0 && request.epoch < record.epoch => changed(),
-            _ => Ok(Fit::Serve(token)),
-        }
+            }
+        },
+        // The client numbered the write for an earlier, strong namespace of this name. It would
+        // rely on a write that is executed only once, which an eventual namespace does not
+        // guarantee.
+        Some(_) if record.mode == Mode::Eventual => changed(),
+        None if request.epoch.0 > 0 && request.epoch < record.epoch => changed(),
+        _ => Ok(Fit::Serve(token)),
     }
+}
 
-    /// Returns the result of a write that was first sent in an earlier strong epoch, or `None` if
-    /// it was not executed and never will be.
-    fn recall(&self, record: &NamespaceRecord, attempt: &Try) -> Result<Option<Result<Answer, Error>>, Error> {
-        let table = if record.mode == Mode::Strong { record.epoch } else { Epoch(record.epoch.0 - 1) };
-        let recalled = self.strong.recall(record.id, table, attempt).map_err(|error| error.at(self.config.me))?;
-        match recalled {
-            Recall::Ran(result) => {
-                let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
-                Ok(Some(result.map(|outcome| Answer { outcome, meta })))
-            }
-            Recall::Never => Ok(None),
-            // A new member has no table, but the others do.
-            Recall::Unknown if attempt.epoch.0 + 1 == record.epoch.0 => {
-                let why = "the epoch has ended, and this member does not know whether the write was done".into();
-                Err(Error::OutcomeUnknown { why })
-            }
-            // This copy does not run. Only the client knows whether it has sent another one.
-            Recall::Unknown | Recall::Forgotten => Err(Error::SessionExpired { floor: 0, seen: attempt.seen }),
+/// Returns the result of a write that was first sent in an earlier strong epoch, or `None` if
+/// it was not executed and never will be.
+fn recall(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    attempt: &Try,
+) -> Result<Option<Result<Answer, Error>>, Error> {
+    let table = if record.mode == Mode::Strong { record.epoch } else { Epoch(record.epoch.0 - 1) };
+    let recalled = inner.strong.recall(record.id, table, attempt).map_err(|error| error.at(inner.config.me))?;
+    match recalled {
+        Recall::Ran(result) => {
+            let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
+            Ok(Some(result.map(|outcome| Answer { outcome, meta })))
         }
+        Recall::Never => Ok(None),
+        // A new member has no table, but the others do.
+        Recall::Unknown if attempt.epoch.0 + 1 == record.epoch.0 => {
+            let why = "the epoch has ended, and this member does not know whether the write was done".into();
+            Err(Error::OutcomeUnknown { why })
+        }
+        // This copy does not run. Only the client knows whether it has sent another one.
+        Recall::Unknown | Recall::Forgotten => Err(Error::SessionExpired { floor: 0, seen: attempt.seen }),
     }
 }
 

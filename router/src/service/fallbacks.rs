@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{
     RouterState,
     reconcile::{EngineError, LATER},
-    staging, survey,
+    staging, storage, survey,
 };
 use crate::{
     catalog::{NamespaceRecord, View},
@@ -139,9 +139,9 @@ async fn store(inner: &RouterState, mut copy: Fallback, export: Arc<Export>) -> 
     let mut blocks = 0;
     while let Some(cursor) = next {
         // The namespaces take turns, so the node has only one block in memory.
-        let _turn = inner.staging.lock().await;
+        let _turn = inner.replicas.block_turn.lock().await;
         let export = export.clone();
-        let (block, after) = inner.off_thread(move |_| export.block(&cursor)).await?;
+        let (block, after) = storage::off_thread(inner, move |_| export.block(&cursor)).await?;
         check_space(inner, block.len() as u64)?;
 
         fallback::put_block(&mut batch, namespace, blocks, &block);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use duet_proto::{Epoch, Error, Level, NamespaceId, planted_bug};
+use duet_proto::{Epoch, Error, Level, NamespaceId};
 use duet_store::{NodeIdentity, StoreError, level_batch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{
     RouterState,
@@ -28,14 +28,14 @@ pub(super) async fn run(inner: &RouterState) -> Error {
     }
     let mut ready = inner.config.start.level;
     loop {
-        let changed = inner.local_view.changed();
+        let changed = inner.catalog.view.changed();
         tokio::pin!(changed);
         changed.as_mut().enable();
         let view = inner.view();
         let ClusterLevel { level, raising, .. } = view.cluster_level();
         let wanted = raising.unwrap_or(level);
         // Refuse peers that do not support the level before this disk requires it.
-        inner.require(wanted.max(ready));
+        inner.registration.require(wanted.max(ready));
         if ready < wanted && inner.config.build.supports(wanted) {
             if let Err(error) = record_level(inner, wanted).await {
                 return inner.fatal(&error.into());
@@ -53,10 +53,12 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             Some(plan) => Some(plan::nodes::with_site(plan, &view, me, &inner.config.site)),
             // A process with a copy of this disk may have registered its address before it was
             // refused.
-            None if has_other_address(inner, &view) => match plan::register(&view, me, &inner.started(), &[]) {
-                Registration::Due(plan) => Some(plan),
-                _ => None,
-            },
+            None if has_other_address(inner, &view) => {
+                match plan::register(&view, me, &inner.config.started(), &[]) {
+                    Registration::Due(plan) => Some(plan),
+                    _ => None,
+                }
+            }
             None if leads() == Some(me) => plan::level::advance(&view, &inner.config.secret),
             None => None,
         };
@@ -66,20 +68,6 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             None => CHECK_INTERVAL,
         };
         timeout(pause, changed).await.ok();
-    }
-}
-
-impl RouterState {
-    /// Refuses a feature that needs a higher level than the cluster has.
-    pub(super) async fn needs(&self, level: Level, what: &str, deadline: Instant) -> Result<(), Error> {
-        let mut allowed = plan::level::needs(&self.view(), level, what).is_ok();
-        planted_bug!(self, CommandsBeforeLevel, allowed = true);
-        if !allowed {
-            // The view may be behind. The box keeps the future of all other requests small.
-            Box::pin(self.refresh(deadline)).await?;
-            plan::level::needs(&self.view(), level, what)?;
-        }
-        Ok(())
     }
 }
 

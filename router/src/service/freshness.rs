@@ -25,7 +25,11 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use super::{RouterState, dispatch::changing, read_quorum};
+use super::{
+    RouterState,
+    dispatch::{self, changing},
+    read_quorum,
+};
 use crate::catalog::NamespaceRecord;
 
 /// The time that nodes nearby get for a confirmation. It suffices for an election.
@@ -112,12 +116,12 @@ pub(super) async fn read(
     request: Box<DataRequest>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let tracker = inner.freshness.all.lock().entry(record.id).or_default().clone();
+    let tracker = inner.requests.freshness.all.lock().entry(record.id).or_default().clone();
     let replica = Replica { inner, record, tracker: &tracker };
     match request.options.freshness {
         Freshness::Default => replica.read_locally(request, deadline).await,
         Freshness::Within(mut bound) => {
-            inner.freshness.demand(record.id, &tracker, bound / 4);
+            inner.requests.freshness.demand(record.id, &tracker, bound / 4);
             planted_bug!(inner, BoundIgnored, bound = Duration::MAX);
             match replica.confirmed_age() <= Age::AtMost(bound) {
                 true => replica.read_locally(request, deadline).await,
@@ -129,13 +133,13 @@ pub(super) async fn read(
             let state = *tracker.state.lock();
             if !state.is_failing || state.demand.is_none() {
                 let patience =
-                    (PATIENCE + inner.catalog_margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
+                    (PATIENCE + inner.catalog.margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
                 match replica.read_current(request.clone(), Instant::now() + patience).await {
                     Err(error) if lacks_quorum(&error) => {}
                     answer => return answer,
                 }
             }
-            inner.freshness.demand(record.id, &tracker, LONGEST / 4);
+            inner.requests.freshness.demand(record.id, &tracker, LONGEST / 4);
             let mut answer = replica.read_locally(request, deadline).await?;
             planted_bug!(inner, FallbackUnmarked, answer.meta.age = Age::Current);
             Ok(answer)
@@ -183,7 +187,7 @@ impl Replica<'_> {
             age = age.min(self.age_of_last_write());
         }
         request.consistency = Consistency::Local;
-        let mut answer = inner.call_engine(record, request, deadline).await?;
+        let mut answer = dispatch::call_engine(inner, record, request, deadline).await?;
         answer.meta.age = if record.mode == Mode::Strong || is_bounded { age } else { age.min(answer.meta.age) };
         Ok(answer)
     }
@@ -198,7 +202,7 @@ impl Replica<'_> {
                 request.tokens = vec![Token { epoch: record.epoch, seen: needed.iter().collect() }];
             }
             request.consistency = Consistency::Linearizable;
-            inner.call_engine(record, request, deadline).await
+            dispatch::call_engine(inner, record, request, deadline).await
         };
         let mut answer = read.await;
         let mut state = tracker.state.lock();
@@ -224,7 +228,7 @@ impl Replica<'_> {
             None => {}
         }
         let (number, limit) =
-            (tracker.rounds.fetch_add(1, SeqCst) + 1, Instant::now() + PATIENCE + inner.catalog_margin());
+            (tracker.rounds.fetch_add(1, SeqCst) + 1, Instant::now() + PATIENCE + inner.catalog.margin());
         let result = read_quorum::frontier(inner, name, record, limit.min(deadline)).await;
         // The short deadline of one reader must not fail the others.
         if result.is_ok() || limit <= deadline {
@@ -238,12 +242,12 @@ impl Replica<'_> {
 pub(super) async fn run(inner: &RouterState) -> Error {
     let mut running = FuturesUnordered::new();
     loop {
-        for (id, tracker) in std::mem::take(&mut *inner.freshness.demanded.lock()) {
+        for (id, tracker) in std::mem::take(&mut *inner.requests.freshness.demanded.lock()) {
             running.push(confirm_ahead(inner, id, tracker));
         }
         tokio::select! {
             biased;
-            () = inner.freshness.wake.notified() => {}
+            () = inner.requests.freshness.wake.notified() => {}
             Some(()) = running.next() => {}
         }
     }
@@ -257,9 +261,9 @@ async fn confirm_ahead(inner: &RouterState, id: NamespaceId, tracker: Arc<Tracke
     };
     while let Some(period) = period() {
         let (view, began) = (inner.view(), Instant::now());
-        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| inner.serves(record)) {
+        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| dispatch::serves(inner, record)) {
             let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
-            let deadline = began + 2 * (PATIENCE + inner.catalog_margin());
+            let deadline = began + 2 * (PATIENCE + inner.catalog.margin());
             // The tracker keeps the result.
             let _ = Replica { inner, record, tracker: &tracker }.read_current(nothing.into(), deadline).await;
         }

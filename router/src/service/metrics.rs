@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::RouterState;
+use parking_lot::Mutex;
 
 /// Counters since the start of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,9 +52,16 @@ impl Metrics {
     }
 }
 
-impl RouterState {
-    /// Changes the counters.
-    pub(crate) fn count(&self, change: impl FnOnce(&mut Metrics)) {
-        change(&mut self.metrics.lock());
+/// The metrics of a running router.
+#[derive(Default)]
+pub(super) struct Counters(Mutex<Metrics>);
+
+impl Counters {
+    pub(super) fn count(&self, change: impl FnOnce(&mut Metrics)) {
+        change(&mut self.0.lock());
+    }
+
+    pub(super) fn read(&self) -> Metrics {
+        *self.0.lock()
     }
 }

@@ -4,13 +4,15 @@
 //! | module | task |
 //! | --- | --- |
 //! | `router` | the public interface |
-//! | `state` | the state of a running router, and its changes of the catalog |
-//! | `local_view` | the catalog as this node's replica has applied it |
+//! | `config`, `state` | the configuration, and the parts of a running router |
+//! | `local_catalog`, `local_view` | transactions on the catalog, and the catalog as this node has applied it |
+//! | `administration` | the changes that administrators ask for |
+//! | `registration`, `generations` | the standing of this node, and the nodes that are lost |
 //! | `dispatch` | the way of a request to a replica, also during a switch |
 //! | `freshness`, `read_quorum` | reads that choose their freshness |
 //! | `conflicts` | the lists of conflicts |
 //! | `calls` | questions to the routers of other nodes |
-//! | `reconcile` | makes the local replicas match the catalog |
+//! | `reconcile`, `wakeups` | makes the local replicas match the catalog |
 //! | `direct_reports` | the reports between distant members during a switch |
 //! | `system_group` | the catalog's own replica on this node |
 //! | `voters` | the members of the catalog's group, and the end of a node's removal |
@@ -29,16 +31,20 @@
 //! | `switch_status`, `metrics` | reports for operators |
 //! | `write_ids` | makes retries of the router's own writes safe |
 
+mod administration;
 mod admission;
 mod audit;
 mod calls;
 mod captures;
+mod config;
 mod conflicts;
 mod direct_reports;
 mod dispatch;
 mod fallbacks;
 mod feature_level;
 mod freshness;
+mod generations;
+mod local_catalog;
 mod local_view;
 mod metrics;
 mod monitor;
@@ -47,6 +53,7 @@ mod placement_driver;
 mod read_quorum;
 mod reconcile;
 mod recovery;
+mod registration;
 mod reservations;
 mod router;
 mod sessions;
@@ -60,6 +67,7 @@ mod system_group;
 mod tie_breaker;
 mod timestamps;
 mod voters;
+mod wakeups;
 mod watch;
 mod write_ids;
 
@@ -72,9 +80,10 @@ pub(crate) use self::state::RouterState;
 use self::timestamps::TimestampRequest;
 pub use self::{
     admission::PeerLink,
+    config::{Config, Founder},
     metrics::Metrics,
     monitor::Sensors,
-    router::{Config, Founder, Router},
+    router::Router,
 };
 
 /// Runs the router's tasks. Ends only with an error that an operator must see.
@@ -84,7 +93,7 @@ async fn run(
     requests: mpsc::UnboundedReceiver<TimestampRequest>,
     mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send,
 ) -> Error {
-    peers(&inner.peers(&inner.view()));
+    peers(&inner.config.peers(&inner.view()));
     let founders = match admission::wait(&inner, &mut link).await {
         Ok(founders) => founders.unwrap_or_default(),
         Err(error) => return error,
@@ -117,6 +126,6 @@ async fn run(
 async fn count_periods(inner: &RouterState) -> Error {
     loop {
         tokio::time::sleep(duet_gate::RECENT_PERIOD).await;
-        inner.gate.begin_period();
+        inner.gate().begin_period();
     }
 }

@@ -85,9 +85,9 @@ pub(super) async fn run(inner: &RouterState) -> Error {
                 *inner.monitor.machine.lock() = Some(machine.clone());
             }
             let view = inner.view();
-            inner.eventual.set_gossip(inner.peers(&view).into_keys().collect(), machine.clone());
+            inner.eventual.set_gossip(inner.config.peers(&view).into_keys().collect(), machine.clone());
             let silent = nodes(inner, &view).values().filter(|node| node.is_silent()).count();
-            inner.count(|metrics| metrics.silent_nodes = silent as u64);
+            inner.metrics.count(|metrics| metrics.silent_nodes = silent as u64);
         }
         sleep(LATER).await;
     }

@@ -10,84 +10,82 @@ use duet_proto::{
 use duet_store::StoreError;
 use tokio::time::{Instant, sleep};
 
-use super::RouterState;
+use super::{RouterState, storage};
 use crate::catalog::NamespaceRecord;
 
 /// The pause between two looks for a revision that this member does not have yet.
 const PAUSE: Duration = Duration::from_millis(2);
 
-impl RouterState {
-    /// Returns a page of the entries as of a revision.
-    pub(super) async fn past(
-        &self,
-        record: &NamespaceRecord,
-        range: &KeyRange,
-        limit: ScanLimit,
-        revision: u64,
-        count: bool,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        let (id, epoch, range) = (record.id, record.epoch, range.clone());
-        let is_long = count && range.only_key().is_none();
-        let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
-        self.as_of(record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
-            let mut read = ActionResult::read(records, more, limit.keys_only);
-            if let ActionResult::Read { total: counted, .. } = &mut read {
-                *counted = total;
-            }
-            Ok(Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] }))
-        })
-        .await
-    }
-
-    /// Returns a page of the elements of typed values as of a revision.
-    pub(super) async fn past_items(
-        &self,
-        record: &NamespaceRecord,
-        scan: &ItemScan,
-        revision: u64,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        let (id, scan) = (EpochId { namespace: record.id, epoch: record.epoch }, scan.clone());
-        let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
-        self.as_of(record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
-    }
-
-    /// Reads the past, as soon as this member has the revision.
-    async fn as_of<T: Send + 'static>(
-        &self,
-        record: &NamespaceRecord,
-        revision: u64,
-        deadline: Instant,
-        is_long: bool,
-        read: impl Fn(&Strong) -> Result<Past<T>, StoreError> + Clone + Send + 'static,
-        outcome: impl FnOnce(T) -> Result<Outcome, Error>,
-    ) -> Result<Answer, Error> {
-        if record.mode == Mode::Eventual {
-            return Err(no_history(record.mode));
+/// Returns a page of the entries as of a revision.
+pub(super) async fn entries(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    range: &KeyRange,
+    limit: ScanLimit,
+    revision: u64,
+    count: bool,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let (id, epoch, range) = (record.id, record.epoch, range.clone());
+    let is_long = count && range.only_key().is_none();
+    let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
+    as_of(inner, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
+        let mut read = ActionResult::read(records, more, limit.keys_only);
+        if let ActionResult::Read { total: counted, .. } = &mut read {
+            *counted = total;
         }
-        let (id, epoch) = (record.id, record.epoch);
-        loop {
-            let past = match is_long {
-                true => self.long_read(id, read.clone()).await?,
-                false => read(&self.strong).map_err(|error| error.at(self.config.me))?,
-            };
-            match past {
-                Past::Found(found) => {
-                    let leader = self.strong.leader(id, epoch).and_then(|(leader, _)| leader);
-                    return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
-                }
-                Past::None if self.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
-                // Right after a switch to strong, the leader begins the history.
-                Past::Later | Past::None if Instant::now() < deadline => sleep(PAUSE).await,
-                Past::Later | Past::None => {
-                    let why = format!("it does not have revision {revision} yet");
-                    return Err(Error::Unavailable { node: self.config.me, why });
-                }
-                Past::Compacted(first) => {
-                    let why = format!("the first revision is {first}");
-                    return Err(Error::Compacted { why, first: Some(first) });
-                }
+        Ok(Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] }))
+    })
+    .await
+}
+
+/// Returns a page of the elements of typed values as of a revision.
+pub(super) async fn items(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    scan: &ItemScan,
+    revision: u64,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let (id, scan) = (EpochId { namespace: record.id, epoch: record.epoch }, scan.clone());
+    let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
+    as_of(inner, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
+}
+
+/// Reads the past, as soon as this member has the revision.
+async fn as_of<T: Send + 'static>(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    revision: u64,
+    deadline: Instant,
+    is_long: bool,
+    read: impl Fn(&Strong) -> Result<Past<T>, StoreError> + Clone + Send + 'static,
+    outcome: impl FnOnce(T) -> Result<Outcome, Error>,
+) -> Result<Answer, Error> {
+    if record.mode == Mode::Eventual {
+        return Err(no_history(record.mode));
+    }
+    let (id, epoch) = (record.id, record.epoch);
+    loop {
+        let past = match is_long {
+            true => storage::long_read(inner, id, read.clone()).await?,
+            false => read(&inner.strong).map_err(|error| error.at(inner.config.me))?,
+        };
+        match past {
+            Past::Found(found) => {
+                let leader = inner.strong.leader(id, epoch).and_then(|(leader, _)| leader);
+                return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
+            }
+            Past::None if inner.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
+            // Right after a switch to strong, the leader begins the history.
+            Past::Later | Past::None if Instant::now() < deadline => sleep(PAUSE).await,
+            Past::Later | Past::None => {
+                let why = format!("it does not have revision {revision} yet");
+                return Err(Error::Unavailable { node: inner.config.me, why });
+            }
+            Past::Compacted(first) => {
+                let why = format!("the first revision is {first}");
+                return Err(Error::Compacted { why, first: Some(first) });
             }
         }
     }

@@ -18,7 +18,7 @@ use super::{
     calls::{self, Question},
     monitor,
     reconcile::{PLAN_TIMEOUT, execute},
-    survey, voters,
+    storage, survey, voters,
 };
 use crate::{
     catalog::{NamespaceState, View, phase, plan},
@@ -45,7 +45,7 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         let round = if is_due {
             driver.round(&view).await
         } else {
-            inner.count(|metrics| metrics.blocked_moves = 0);
+            inner.metrics.count(|metrics| metrics.blocked_moves = 0);
             Ok(false)
         };
         let is_busy = round
@@ -55,7 +55,7 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         sleep(pause).await;
         if !is_busy {
             let has_orders = |now: &View| now.balance_held != view.balance_held || now.placements != view.placements;
-            inner.local_view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
+            inner.catalog.view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
         }
     }
 }
@@ -78,19 +78,19 @@ impl Driver<'_> {
             planted_bug!(inner, FixedMembersMove, namespace.rules.automatic = true);
         }
         let (facts, moves) = plan_moves(inner, facts, Horizon::Now).await?;
-        inner.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
+        inner.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
         planted_bug!(inner, DeadMembersForgotten, forget_blocked(inner, &moves).await);
         self.transfer(&facts, &moves.leaders).await?;
         for step in &moves.replicas {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
-            let _turn = inner.admin.lock().await;
+            let _turn = inner.catalog.turn().await;
             let Some(plan) = plan::placement::move_replica(&inner.view(), view, name, step.from, step.to) else {
                 continue;
             };
             if audit::execute_as(inner, &plan, self.event(&facts, step, "move replica")).await? {
                 tracing::info!(namespace = %name, from = %step.from, to = %step.to, reason = %step.reason, "moving a replica");
-                inner.count(|metrics| metrics.replica_moves += 1);
+                inner.metrics.count(|metrics| metrics.replica_moves += 1);
             }
         }
         let is_copying = facts.namespaces.iter().any(|namespace| namespace.newcomers().next().is_some());
@@ -103,7 +103,7 @@ impl Driver<'_> {
             return Ok(());
         }
         let events = Vec::from_iter(steps.iter().map(|step| self.event(facts, step, "move leader")));
-        self.inner.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
+        self.inner.catalog.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
         let mut by_leader: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for step in steps {
             let record = &facts.namespaces[step.namespace].record;
@@ -113,7 +113,7 @@ impl Driver<'_> {
         for (leader, groups) in by_leader {
             calls::notify(self.inner, leader, Question::Transfer(groups)).await;
         }
-        self.inner.count(|metrics| metrics.leader_moves += steps.len() as u64);
+        self.inner.metrics.count(|metrics| metrics.leader_moves += steps.len() as u64);
         Ok(())
     }
 
@@ -133,12 +133,11 @@ impl Driver<'_> {
 
 /// Runs the planner, beside the threads that serve requests.
 async fn plan_moves(inner: &RouterState, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
-    inner
-        .off_thread(move |_| {
-            let moves = placement::plan(&facts, horizon);
-            Ok((facts, moves))
-        })
-        .await
+    storage::off_thread(inner, move |_| {
+        let moves = placement::plan(&facts, horizon);
+        Ok((facts, moves))
+    })
+    .await
 }
 
 /// Gives up the writes for which moves wait. Only a planted bug does that.
@@ -153,7 +152,7 @@ async fn forget_blocked(inner: &RouterState, moves: &Moves) {
 
 /// Returns the plan and the progress. Any node can compute them.
 pub(super) async fn show(inner: &RouterState, deadline: Instant) -> Result<Balance, Error> {
-    inner.refresh(deadline).await?;
+    inner.catalog.refresh(deadline).await?;
     let view = inner.view();
     plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
     let (facts, moves) = plan_moves(inner, survey::facts(inner, &view).await, Horizon::All).await?;

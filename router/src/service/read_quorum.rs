@@ -24,7 +24,8 @@ pub(super) async fn frontier(
     record: &NamespaceRecord,
     deadline: Instant,
 ) -> Result<Frontier, Error> {
-    let (joined, catalog) = tokio::join!(biased; ask_members(inner, name, record, deadline), inner.refresh(deadline));
+    let (joined, catalog) =
+        tokio::join!(biased; ask_members(inner, name, record, deadline), inner.catalog.refresh(deadline));
     if inner.view().by_id(record.id).is_none_or(|(_, now)| (now.epoch, now.version) != (record.epoch, record.version))
     {
         return Err(changing(name, "its mode or its members have just changed"));

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::Queue;
 pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{RouterState, fallbacks, staging, system_group};
+use super::{RouterState, audit, fallbacks, staging, system_group};
 use crate::{
     catalog::{
         Entry, NamespaceRecord, View,
@@ -137,9 +137,9 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
     let mut steps = FuturesUnordered::new();
     loop {
         let now = Instant::now();
-        inner.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
-        inner.gate.set_catalog_margin(inner.catalog_margin());
-        let current_peers = inner.peers(&inner.view());
+        inner.replicas.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
+        inner.gate().set_catalog_margin(inner.catalog.margin());
+        let current_peers = inner.config.peers(&inner.view());
         if known_peers.as_ref() != Some(&current_peers) {
             peers(&current_peers);
             known_peers = Some(current_peers);
@@ -157,7 +157,7 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
         let wake = queue.next().filter(|_| has_room).map_or(now + LATER, |at| at.min(now + LATER));
         tokio::select! {
             biased;
-            () = inner.work.notified() => {}
+            () = inner.replicas.wakeups.work() => {}
             Some((id, mut track, result)) = steps.next() => {
                 let pace = match result {
                     Ok(pace) => pace,
@@ -176,7 +176,7 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
 
 /// Takes the next step for one namespace. Returns when to compare it again.
 async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    inner.count(|metrics| metrics.looks += 1);
+    inner.metrics.count(|metrics| metrics.looks += 1);
     if id == NamespaceId::SYSTEM {
         return Ok(Pace::settled(system_group::campaign_for_catalog(inner, track).await?));
     }
@@ -200,7 +200,7 @@ async fn reconcile_replicas(inner: &RouterState, id: NamespaceId, track: &mut Tr
     let record = &entry.record;
     if record.extension.restored.is_some() {
         // See `strong_replicas::reconcile`.
-        if inner.is_registered() {
+        if inner.registration.is_registered() {
             staging::settle(inner, id, Some((name, record))).await?;
         } else if staging::list(inner)?.contains(&id) && !has_current_replica(inner, record) {
             return Ok(Pace::Soon);
@@ -246,7 +246,7 @@ async fn may_remove(inner: &RouterState, view: &View, id: NamespaceId) -> bool {
     if !exists || !view.is_active(inner.config.me) {
         return true;
     }
-    if inner.refresh(Instant::now() + LATER + inner.catalog_margin()).await.is_err() {
+    if inner.catalog.refresh(Instant::now() + LATER + inner.catalog.margin()).await.is_err() {
         return false;
     }
     let view = inner.view();
@@ -263,8 +263,8 @@ async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), Eng
         tracing::info!(namespace = %replica.name, id = %replica.id, "removed an eventual replica");
     }
     inner.strong.end_feed(id);
-    inner.meters.forget(id);
-    inner.freshness.forget(id);
+    inner.requests.meters.forget(id);
+    inner.requests.freshness.forget(id);
     Ok(())
 }
 
@@ -283,7 +283,7 @@ async fn report_removal(inner: &RouterState, name: &NamespaceName, entry: &Entry
 /// Executes a plan. Returns false if it failed. The next comparison with the catalog then shows
 /// what to do.
 pub(super) async fn execute(inner: &RouterState, plan: &Plan) -> bool {
-    match inner.execute(plan, Instant::now() + PLAN_TIMEOUT).await {
+    match audit::execute(inner, plan, Instant::now() + PLAN_TIMEOUT).await {
         Ok(held) => held,
         Err(error) => {
             tracing::debug!(%error, "a change of the catalog has failed and will be tried again");

@@ -41,7 +41,7 @@ pub(super) async fn answer(
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<Response, Error> {
-    let (view, generation) = (inner.view(), inner.generation.lock().clone());
+    let (view, generation) = (inner.view(), inner.generations.latest());
     plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
     match &approve(inner, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
@@ -69,7 +69,7 @@ pub(super) async fn answer(
             );
             let event = AuditEvent {
                 detail: Some(format!("generation {}, lost nodes {lost:?}", generation.number)),
-                ..inner.gate.event(requester, None, "recover")
+                ..inner.gate().event(requester, None, "recover")
             };
             audit::change(inner, event, deadline, |view| {
                 plan::recovery::repair(view, &generation, copies, inner.clock.now_ms())
@@ -158,8 +158,8 @@ pub(super) async fn remains(inner: &RouterState) -> Result<Remains, StoreError> 
 
 /// Records a generation on the disk, and then refuses its lost nodes.
 async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
-    let (_turn, me) = (inner.fencing.lock().await, inner.config.me);
-    let known = inner.generation.lock().clone();
+    let (_turn, me) = (inner.generations.turn().await, inner.config.me);
+    let known = inner.generations.latest();
     let refuse = |why: String| Err(Error::InvalidRequest { why });
     if known == *next {
         return Ok(());
@@ -176,7 +176,7 @@ async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) ->
     }
     async { inner.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
     tracing::warn!(by = %requester, generation = next.number, survivors = ?next.survivors, "an administrator has declared the other nodes lost");
-    inner.advance_generation(next);
+    inner.generations.advance(next);
     Ok(())
 }
 
@@ -217,7 +217,7 @@ async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
         );
     }
     Ok(Inventory {
-        generation: inner.generation.lock().clone(),
+        generation: inner.generations.latest(),
         version: view.version,
         nodes: view.active().map(|(node, entry)| (node, entry.record.boot > Boot(0))).collect(),
         next_node: view.next.as_ref().map(|next| next.record.node).unwrap_or_default(),

@@ -20,7 +20,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::RouterState;
+use super::{RouterState, dispatch, storage};
 use crate::catalog::NamespaceRecord;
 
 /// The size of an element's row beside its key, its name and its value, in bytes.
@@ -108,126 +108,123 @@ impl Drop for Reserved<'_> {
     }
 }
 
-impl RouterState {
-    /// Returns how much data this node has of a namespace.
-    pub(super) fn amount(&self, id: NamespaceId) -> Amount {
-        self.strong.feed(id).amount()
-    }
+/// Returns how much data this node has of a namespace.
+pub(super) fn amount(inner: &RouterState, id: NamespaceId) -> Amount {
+    inner.strong.feed(id).amount()
+}
 
-    /// Reserves the space of a write until its answer.
-    pub(super) async fn reserve(
-        &self,
-        record: &NamespaceRecord,
-        quota: Quota,
-        request: &DataRequest,
-        deadline: Instant,
-    ) -> Result<(Reserved<'_>, WriteTurn), Error> {
-        let writes = self.meters.of(record.id).writes.clone();
-        let mut turn = (Some(writes.clone().read_owned().await), None);
-        let stored = || {
-            let amount = self.amount(record.id);
-            // While the replica measures its size, the last known one must do.
-            Amount { bytes: amount.bytes.or_else(|| self.strong.stored_size(record.id)), ..amount }
-        };
-        let mut replaced = Vec::new();
-        let most = growth(&request.op, &mut |read| {
-            replaced.push(read);
+/// Reserves the space of a write until its answer.
+pub(super) async fn reserve<'a>(
+    inner: &'a RouterState,
+    record: &NamespaceRecord,
+    quota: Quota,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<(Reserved<'a>, WriteTurn), Error> {
+    let writes = inner.requests.meters.of(record.id).writes.clone();
+    let mut turn = (Some(writes.clone().read_owned().await), None);
+    let stored = || {
+        let amount = amount(inner, record.id);
+        // While the replica measures its size, the last known one must do.
+        Amount { bytes: amount.bytes.or_else(|| inner.strong.stored_size(record.id)), ..amount }
+    };
+    let mut replaced = Vec::new();
+    let most = growth(&request.op, &mut |read| {
+        replaced.push(read);
+        None
+    });
+    if let Ok(reserved) = inner.requests.reservations.reserve(record.id, quota, most, stored) {
+        planted_bug!(
+            inner,
+            SpaceNotReserved,
+            return Ok((
+                Reserved { reservations: &inner.requests.reservations, id: record.id, growth: Growth::default() },
+                turn
+            ))
+        );
+        return Ok((reserved, turn));
+    }
+    let mut values = replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_) | Replaced::Receipt(..)));
+    if values.next().is_some_and(|first| values.any(|other| other != first)) {
+        drop(turn);
+        turn = (None, Some(writes.write_owned().await));
+    }
+    let mut sizes = Vec::with_capacity(replaced.len());
+    for (at, read) in replaced.iter().enumerate() {
+        // A second write of a key must not count the freed space again.
+        let is_first = !replaced[..at].contains(read);
+        sizes.push(if is_first {
+            size(inner, record, &request.namespace, read.clone(), deadline).await?
+        } else {
             None
         });
-        if let Ok(reserved) = self.reservations.reserve(record.id, quota, most, stored) {
-            planted_bug!(
-                self,
-                SpaceNotReserved,
-                return Ok((
-                    Reserved { reservations: &self.reservations, id: record.id, growth: Growth::default() },
-                    turn
-                ))
-            );
-            return Ok((reserved, turn));
-        }
-        let mut values =
-            replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_) | Replaced::Receipt(..)));
-        if values.next().is_some_and(|first| values.any(|other| other != first)) {
-            drop(turn);
-            turn = (None, Some(writes.write_owned().await));
-        }
-        let mut sizes = Vec::with_capacity(replaced.len());
-        for (at, read) in replaced.iter().enumerate() {
-            // A second write of a key must not count the freed space again.
-            let is_first = !replaced[..at].contains(read);
-            sizes.push(if is_first {
-                self.size(record, &request.namespace, read.clone(), deadline).await?
-            } else {
-                None
-            });
-        }
-        let mut sizes = sizes.into_iter();
-        let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-        let hidden = self.hidden(record).await?;
-        let reserved = self.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
-        reserved
-            .map(|reserved| (reserved, turn))
-            .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
     }
+    let mut sizes = sizes.into_iter();
+    let exact = growth(&request.op, &mut |_| sizes.next().flatten());
+    let hidden = storage::hidden(inner, record).await?;
+    let reserved = inner.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+    reserved
+        .map(|reserved| (reserved, turn))
+        .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
+}
 
-    /// Returns the size of a replaced value, if it exists.
-    async fn size(
-        &self,
-        record: &NamespaceRecord,
-        name: &NamespaceName,
-        replaced: Replaced,
-        deadline: Instant,
-    ) -> Result<Option<usize>, Error> {
-        let action = match replaced {
-            Replaced::Key(key) => Action::get(key),
-            Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
-            Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
-            Replaced::Lifetime(key) => return Ok(self.has_lifetime(record, name, key, deadline).await?.then_some(0)),
-        };
-        Ok(match self.read_latest(record, name, action, deadline).await? {
-            Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
-            _ => None,
-        })
-    }
+/// Returns the size of a replaced value, if it exists.
+async fn size(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    name: &NamespaceName,
+    replaced: Replaced,
+    deadline: Instant,
+) -> Result<Option<usize>, Error> {
+    let action = match replaced {
+        Replaced::Key(key) => Action::get(key),
+        Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
+        Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
+        Replaced::Lifetime(key) => return Ok(has_lifetime(inner, record, name, key, deadline).await?.then_some(0)),
+    };
+    Ok(match read_latest(inner, record, name, action, deadline).await? {
+        Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
+        _ => None,
+    })
+}
 
-    /// Returns whether a typed value has a lifetime. Each of its elements tells that.
-    async fn has_lifetime(
-        &self,
-        record: &NamespaceRecord,
-        name: &NamespaceName,
-        key: Bytes,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        for kind in Kind::ALL {
-            let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
-            match self.read_latest(record, name, Action::Typed(first), deadline).await {
-                Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
-                    return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
-                }
-                Ok(_) | Err(Error::WrongType { .. }) => {}
-                Err(error) => return Err(error),
+/// Returns whether a typed value has a lifetime. Each of its elements tells that.
+async fn has_lifetime(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    name: &NamespaceName,
+    key: Bytes,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    for kind in Kind::ALL {
+        let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
+        match read_latest(inner, record, name, Action::Typed(first), deadline).await {
+            Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
+                return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
             }
+            Ok(_) | Err(Error::WrongType { .. }) => {}
+            Err(error) => return Err(error),
         }
-        Ok(false)
     }
+    Ok(false)
+}
 
-    /// Runs one read. It also lets this replica catch up with earlier deletes.
-    async fn read_latest(
-        &self,
-        record: &NamespaceRecord,
-        name: &NamespaceName,
-        read: Action,
-        deadline: Instant,
-    ) -> Result<Option<ActionResult>, Error> {
-        let request = DataRequest {
-            consistency: Consistency::Linearizable,
-            ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
-        };
-        Ok(match self.call_engine(record, request.into(), deadline).await?.outcome {
-            Outcome::Batch(mut result) => result.results.pop(),
-            _ => None,
-        })
-    }
+/// Runs one read. It also lets this replica catch up with earlier deletes.
+async fn read_latest(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    name: &NamespaceName,
+    read: Action,
+    deadline: Instant,
+) -> Result<Option<ActionResult>, Error> {
+    let request = DataRequest {
+        consistency: Consistency::Linearizable,
+        ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
+    };
+    Ok(match dispatch::call_engine(inner, record, request.into(), deadline).await?.outcome {
+        Outcome::Batch(mut result) => result.results.pop(),
+        _ => None,
+    })
 }
 
 /// A value that a write replaces.

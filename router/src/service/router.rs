@@ -1,67 +1,23 @@
 //! The public interface of the router: requests by namespace name, administration, and status.
 
-use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc};
 
 use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, Build, ClusterName, DataRequest, DiskId, Error, Level, NamespaceId, NamespaceInfo,
-    NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response, RoundTrips, Site,
-    Storage, Topology, UpgradeInfo, Usage, limits, planted_bug,
+    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
+    NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response, Storage, Topology, UpgradeInfo,
+    Usage, limits, planted_bug,
 };
-use duet_store::{Committer, NodeClock, Start};
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
+use duet_store::{Committer, NodeClock};
+use tokio::{sync::watch, time::Instant};
+
+use super::{
+    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, monitor, placement_driver,
+    reservations, storage, switch_status, tie_breaker, timestamps::Timestamps,
 };
-
-use super::{Metrics, PeerLink, RouterState, Sensors, monitor, placement_driver, tie_breaker};
-use crate::catalog::{Entry, NamespaceRecord, Secret, View, namespace_info, phase, plan};
-
-/// One of the nodes with which the cluster begins.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
-    /// Its id.
-    pub id: NodeId,
-    /// The address for its peers: a host name or IP address, and a port.
-    pub address: String,
-}
-
-/// The router's configuration.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The cluster.
-    pub cluster: ClusterName,
-    /// This node.
-    pub me: NodeId,
-    /// The identity of this start of the node.
-    pub start: Start,
-    /// The address for peers and clients, as it will appear in the catalog.
-    pub address: String,
-    /// The founders: the cluster begins as soon as all of them have started. The list is the same
-    /// on every node. A node that is not in the list joins the cluster and needs an id from the
-    /// catalog (`AddNode`).
-    pub founders: Vec<Founder>,
-    /// The place of this node.
-    pub site: Site,
-    /// The time of silence after which the replicas of a node are replaced.
-    pub dead_after: Duration,
-    /// The largest value that is accepted, in bytes.
-    pub value_max: usize,
-    /// The build of this program.
-    pub build: Build,
-    /// The identity of this process.
-    pub process: Process,
-    /// Random bytes. They become the secret of the cluster if this node is the one to create it.
-    pub secret: Secret,
-    /// The settings of the gate for clients.
-    pub gate: duet_gate::Config,
-    /// The round trips to distant nodes.
-    pub round_trips: RoundTrips,
-    /// The bug that the simulation has planted.
-    pub planted: Option<crate::Planted>,
-}
+use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
 /// Routes requests and administers the catalog. Clones share one router.
 #[derive(Clone)]
@@ -90,11 +46,9 @@ impl Router {
         link: PeerLink,
         peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
-        let (timestamp_requests, requests) = mpsc::unbounded_channel();
-        let inner = Arc::new_cyclic(|me| {
-            RouterState::new(config, (strong, eventual), &link, clock, committer, timestamp_requests, me.clone())
-        });
-        if let Err(error) = inner.catch_up(u64::MAX) {
+        let (timestamps, requests) = Timestamps::new();
+        let inner = Arc::new(RouterState::new(config, strong, eventual, clock, committer, &link, timestamps));
+        if let Err(error) = inner.catalog.catch_up(u64::MAX) {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
         }
@@ -104,7 +58,7 @@ impl Router {
 
     /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
     pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
-        sensors.fence(&self.inner.generation.lock().clone());
+        sensors.fence(&self.inner.generations.latest());
         let _ = self.inner.monitor.sensors.set(Box::new(sensors));
     }
 
@@ -125,17 +79,17 @@ impl Router {
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
         request.validate(self.inner.config.value_max)?;
         if request.op.version() > 1 {
-            self.inner.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
+            self.inner.catalog.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
         }
         if request.op.version() > 2 {
-            self.inner.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
+            self.inner.catalog.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
         }
         if let Some(feature) = request.feature_of_level_4() {
-            Box::pin(self.inner.needs(Level::ABORTS, feature, deadline)).await?;
+            Box::pin(self.inner.catalog.needs(Level::ABORTS, feature, deadline)).await?;
         }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
-            Box::pin(self.inner.needs(Level::CLOCKS, &what, deadline)).await?;
+            Box::pin(self.inner.catalog.needs(Level::CLOCKS, &what, deadline)).await?;
         }
         if request.op.is_write() {
             plan::protect(&request.namespace)?;
@@ -143,7 +97,7 @@ impl Router {
         if self.inner.config.site.tie_breaker {
             tie_breaker::redirect(&self.inner, request)?;
         }
-        self.inner.dispatch(request, deadline).await
+        dispatch::run(&self.inner, request, deadline).await
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
@@ -174,17 +128,17 @@ impl Router {
     ) -> Result<Response, Error> {
         match &admin {
             Admin::ListNamespaces => {
-                self.inner.refresh(deadline).await?;
+                self.inner.catalog.refresh(deadline).await?;
                 return Ok(Response::Namespaces(self.namespaces()));
             }
             Admin::ShowSwitch { name } => {
-                self.inner.refresh(deadline).await?;
-                return self.inner.show_switch(name);
+                self.inner.catalog.refresh(deadline).await?;
+                return switch_status::show_switch(&self.inner, name);
             }
-            Admin::ListLate { name, limit } => return self.inner.list_late(name, *limit),
+            Admin::ListLate { name, limit } => return switch_status::list_late(&self.inner, name, *limit),
             Admin::ShowRights { name } => {
                 // Without a quorum, this is the table by which the node decides. A backup needs it, too.
-                self.inner.gate.catch_up().await;
+                self.inner.gate().catch_up().await;
                 let view = self.view();
                 // Others must not learn which names exist.
                 if let Some(name) =
@@ -195,13 +149,13 @@ impl Router {
                 return Ok(Response::Rights(duet_gate::shown(&*view, requester, name.as_ref())));
             }
             Admin::ListUngranted { name } => {
-                self.inner.gate.catch_up().await;
-                return Ok(Response::Ungranted(self.inner.gate.ungranted(name.as_ref())));
+                self.inner.gate().catch_up().await;
+                return Ok(Response::Ungranted(self.inner.gate().ungranted(name.as_ref())));
             }
-            Admin::ListComparing { name } => return Ok(Response::Clients(self.inner.gate.comparing(name))),
+            Admin::ListComparing { name } => return Ok(Response::Clients(self.inner.gate().comparing(name))),
             Admin::NoteBackup { .. } => {
                 // Like a login, this needs no quorum: a backup matters most when there is none.
-                let (gate, (action, detail)) = (&self.inner.gate, duet_gate::describe(&admin));
+                let (gate, (action, detail)) = (self.inner.gate(), duet_gate::describe(&admin));
                 let event = || duet_proto::audit::AuditEvent { detail, ..gate.event(requester, None, action) };
                 gate.note(requester, None, "ok", event);
                 return Ok(Response::Done);
@@ -220,8 +174,8 @@ impl Router {
             Admin::Recount { name } => return self.recount(name).await,
             _ => {}
         }
-        let changed = match self.inner.change(requester, &admin, id, deadline).await {
-            Ok(goal) => self.inner.await_goal(goal, deadline).await,
+        let changed = match administration::change(&self.inner, requester, &admin, id, deadline).await {
+            Ok(goal) => administration::await_goal(&self.inner, goal, deadline).await,
             Err(error) => Err(error),
         };
         match &changed {
@@ -234,9 +188,32 @@ impl Router {
         changed
     }
 
+    /// Returns the first of `count` consecutive numbers. Each number is given out only once, and is
+    /// higher than all numbers that any node gave out before the call.
+    ///
+    /// # Errors
+    /// [`Error::NoQuorum`] of the system namespace, [`Error::NeedsUpgrade`] below
+    /// [`Level::TIMESTAMPS`], or a count that is zero or above [`limits::TIMESTAMPS`].
+    pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
+        super::timestamps::take(&self.inner, count, deadline).await
+    }
+
+    /// Returns the term of Raft in a strong epoch of a namespace, if this node has a replica.
+    #[must_use]
+    pub fn term(&self, namespace: NamespaceId, epoch: Epoch) -> Option<u64> {
+        self.inner.strong.leader(namespace, epoch).map(|(_, term)| term)
+    }
+
+    /// Returns `false` if this node has a strong replica of a namespace that has no contact with a leader. Its watches
+    /// may then miss changes.
+    #[must_use]
+    pub fn in_contact(&self, name: &NamespaceName) -> bool {
+        self.inner.view().namespace(name).is_none_or(|entry| super::watch::has_contact(&self.inner, &entry.record))
+    }
+
     async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
         let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        Ok(Response::Recount(Box::new(self.inner.long_read(id, move |strong| strong.recount(id)).await?)))
+        Ok(Response::Recount(Box::new(storage::long_read(&self.inner, id, move |strong| strong.recount(id)).await?)))
     }
 
     /// Returns the disk space of a namespace on this node, or that of all namespaces with a quota.
@@ -244,30 +221,29 @@ impl Router {
     /// # Errors
     /// If the store cannot be read.
     pub async fn storage(&self, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
-        self.inner.storage(&self.view(), only).await
+        storage::list(&self.inner, &self.view(), only).await
     }
 
     /// Returns the last known disk space of the namespaces with a quota for it, without waiting for the disk.
     #[must_use]
     pub fn last_storage(&self) -> Vec<Storage> {
-        self.inner.last_storage()
+        storage::last_known(&self.inner)
     }
 
     /// Returns the number of listed conflicts of each namespace that this node serves.
     #[must_use]
     pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
         let view = self.view();
-        let served = view
-            .namespaces
-            .iter()
-            .filter(|(_, entry)| entry.record.id != NamespaceId::SYSTEM && self.inner.serves(&entry.record));
-        served.map(|(name, entry)| (name.clone(), self.inner.conflicts.count(entry.record.id))).collect()
+        let served = view.namespaces.iter().filter(|(_, entry)| {
+            entry.record.id != NamespaceId::SYSTEM && dispatch::serves(&self.inner, &entry.record)
+        });
+        served.map(|(name, entry)| (name.clone(), self.inner.requests.conflicts.count(entry.record.id))).collect()
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.
     #[must_use]
     pub fn gate(&self) -> &Arc<Gate> {
-        &self.inner.gate
+        self.inner.gate()
     }
 
     /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
@@ -281,8 +257,8 @@ impl Router {
         let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
             namespace: name.clone(),
             terms: view.namespace_policy(record.id),
-            amount: (self.inner.serves(record) && record.holds(self.inner.config.me))
-                .then(|| self.inner.amount(record.id)),
+            amount: (dispatch::serves(&self.inner, record) && record.holds(self.inner.config.me))
+                .then(|| reservations::amount(&self.inner, record.id)),
             watches: gate.watches(name),
             unrecorded: gate.fails_to_record(name),
         };
@@ -293,7 +269,7 @@ impl Router {
     /// it is being raised.
     #[must_use]
     pub fn required_level(&self) -> watch::Receiver<Level> {
-        self.inner.required.subscribe()
+        self.inner.registration.required_level()
     }
 
     /// Returns the cluster's feature level and the builds of the nodes, as far as this node knows.
@@ -345,7 +321,7 @@ impl Router {
     pub fn metrics(&self) -> Metrics {
         Metrics {
             last_snapshot_ms: self.view().last_snapshot.as_ref().map(|entry| *entry.record),
-            ..*self.inner.metrics.lock()
+            ..self.inner.metrics.read()
         }
     }
 
@@ -359,12 +335,12 @@ impl Router {
     /// for that.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.inner.is_registered()
+        self.inner.registration.is_registered()
     }
 
     /// Waits until the catalog contains this start of the node.
     pub async fn registered(&self) {
-        self.inner.registered().await;
+        self.inner.registration.registered().await;
     }
 
     /// Records on the disk that it has gone back in time, so that no further start uses it. Returns

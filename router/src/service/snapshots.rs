@@ -28,13 +28,13 @@ pub(super) async fn answer(
     deadline: Instant,
 ) -> Result<Answer, Error> {
     let inner = &*router.inner;
-    let event = |name, action| inner.gate.event(requester, name, action);
+    let event = |name, action| inner.gate().event(requester, name, action);
     let now_ms = inner.clock.now_ms();
     match request {
         Request::Describe => {
             // A snapshot matters most when the catalog has no quorum.
-            inner.gate.catch_up().await;
-            inner.gate.note(requester, None, "ok", || event(None, "begin snapshot"));
+            inner.gate().catch_up().await;
+            inner.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
             let (view, node) = (inner.view(), inner.config.me);
             let state = inner
                 .strong
@@ -88,7 +88,7 @@ pub(super) async fn answer(
                 .await?
         }
         Request::Place { name, members, staged } => {
-            inner.refresh(deadline).await?;
+            inner.catalog.refresh(deadline).await?;
             let view = inner.view();
             return restore::place(&view, name, *members, staged, &monitor::away(inner, &view)).map(Answer::Members);
         }
@@ -133,7 +133,7 @@ pub(super) async fn clean_up(inner: &RouterState) -> Error {
     let mut seen: BTreeMap<Stamp, Instant> = BTreeMap::new();
     loop {
         sleep(CLEAN_UP).await;
-        inner.captures.drop_idle();
+        inner.replicas.captures.drop_idle();
         let (view, before) = (inner.view(), std::mem::take(&mut seen));
         if voters::led_group(inner).is_none() {
             continue;

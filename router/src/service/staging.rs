@@ -13,11 +13,14 @@ use duet_store::{Batch, Family, StoreError, layout};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{RouterState, fallbacks, reconcile::EngineError};
+use super::{RouterState, fallbacks, reconcile::EngineError, storage};
 use crate::{
     catalog::{NamespaceRecord, plan},
     export::Export,
 };
+
+/// The turn to store a block of a restore or of a fallback copy. So the node has only one block in memory.
+pub(super) type BlockTurn = tokio::sync::Mutex<()>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Progress {
@@ -34,9 +37,9 @@ pub(super) async fn load(
     deadline: Instant,
 ) -> Result<(), Error> {
     if inner.view().restore_of(id).is_none() {
-        inner.refresh(deadline).await?;
+        inner.catalog.refresh(deadline).await?;
     }
-    let (_turn, view, node) = (inner.staging.lock().await, inner.view(), inner.config.me);
+    let (_turn, view, node) = (inner.replicas.block_turn.lock().await, inner.view(), inner.config.me);
     // All members must store the same time with a lease.
     let time_ms = plan::restore::running(&view, id)?.1.record.began_ms;
     let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
@@ -49,7 +52,7 @@ pub(super) async fn load(
         if inner.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
             return Err(refuse("its disk is full"));
         }
-        let loading = inner.off_thread(move |strong| {
+        let loading = storage::off_thread(inner, move |strong| {
             let rows = duet_snapshot::block::decode(&block)
                 .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
             let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, time_ms)?;
@@ -93,7 +96,7 @@ pub(super) async fn settle(
     let has_replica = || !inner.strong.groups_of(id).is_empty() || !inner.eventual.replicas_of(id).is_empty();
     if !has_replica() {
         // No block is accepted any more, but one may still be on its way to the store.
-        drop(inner.staging.lock().await);
+        drop(inner.replicas.block_turn.lock().await);
         inner.committer.submit(Batch::new()).await?;
     }
     let Some(progress) = progress(inner, id)? else { return Ok(()) };
@@ -171,7 +174,7 @@ async fn found(
                 .await?
         }
     }
-    inner.replicas_changed.notify_waiters();
+    inner.replicas.wakeups.announce_change();
     Ok(())
 }
 

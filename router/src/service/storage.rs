@@ -23,7 +23,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::RouterState;
+use super::{RouterState, dispatch, reservations};
 use crate::catalog::{NamespaceRecord, View};
 
 /// Long reads of one namespace that run at the same time.
@@ -104,119 +104,118 @@ impl<T: Copy> Cached<T> {
     }
 }
 
-impl RouterState {
-    /// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
-    pub(super) async fn long_read<T: Send + 'static>(
-        &self,
-        id: NamespaceId,
-        read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, Error> {
-        let turn = self.meters.of(id).long_reads.clone().acquire_owned().await;
-        // The turn lasts as long as the read, also if its client leaves.
-        self.off_thread(move |strong| read(strong).inspect(|_| drop(turn))).await
-    }
+/// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
+pub(super) async fn long_read<T: Send + 'static>(
+    inner: &RouterState,
+    id: NamespaceId,
+    read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Error> {
+    let turn = inner.requests.meters.of(id).long_reads.clone().acquire_owned().await;
+    // The turn lasts as long as the read, also if its client leaves.
+    off_thread(inner, move |strong| read(strong).inspect(|_| drop(turn))).await
+}
 
-    /// Runs long work beside the threads that serve requests, except in a simulation.
-    pub(super) async fn off_thread<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, Error> {
-        let (strong, node) = (self.strong.clone(), self.config.me);
-        if !strong.store().reads_block() {
-            return read(&strong).map_err(|error| error.at(node));
+/// Runs long work beside the threads that serve requests, except in a simulation.
+pub(super) async fn off_thread<T: Send + 'static>(
+    inner: &RouterState,
+    read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Error> {
+    let (strong, node) = (inner.strong.clone(), inner.config.me);
+    if !strong.store().reads_block() {
+        return read(&strong).map_err(|error| error.at(node));
+    }
+    let done = tokio::task::spawn_blocking(move || read(&strong)).await;
+    done.map_err(|error| Error::Internal { node, why: error.to_string() })?.map_err(|error| error.at(node))
+}
+
+/// Refuses a write if the namespace has reached its quota of disk space.
+pub(super) async fn check_disk_quota(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    limit: u64,
+    request: &DataRequest,
+) -> Result<(), Error> {
+    let (op, live) = (&request.op, reservations::amount(inner, record.id));
+    let mut used = disk_space(inner, record.id, limit).await?;
+    planted_bug!(inner, HistoryNotCounted, used = live.bytes.unwrap_or_default());
+    let most = match record.mode {
+        _ if !only_deletes(op) => limit,
+        // While a member is away, even the delete of a missing key leaves a tombstone.
+        Mode::Eventual if !matches!(op, Op::Lease { .. }) => {
+            limit.saturating_add(live.bytes.unwrap_or(used) + live.keys * ROW_BYTES).saturating_mul(4)
         }
-        let done = tokio::task::spawn_blocking(move || read(&strong)).await;
-        done.map_err(|error| Error::Internal { node, why: error.to_string() })?.map_err(|error| error.at(node))
+        _ => u64::MAX,
+    };
+    if used >= most {
+        return Err(Error::QuotaExceeded { namespace: request.namespace.clone(), quota: QuotaLimit::Disk(limit) });
     }
+    inner.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
+    Ok(())
+}
 
-    /// Refuses a write if the namespace has reached its quota of disk space.
-    pub(super) async fn check_disk_quota(
-        &self,
-        record: &NamespaceRecord,
-        limit: u64,
-        request: &DataRequest,
-    ) -> Result<(), Error> {
-        let (op, live) = (&request.op, self.amount(record.id));
-        let mut used = self.disk_space(record.id, limit).await?;
-        planted_bug!(self, HistoryNotCounted, used = live.bytes.unwrap_or_default());
-        let most = match record.mode {
-            _ if !only_deletes(op) => limit,
-            // While a member is away, even the delete of a missing key leaves a tombstone.
-            Mode::Eventual if !matches!(op, Op::Lease { .. }) => {
-                limit.saturating_add(live.bytes.unwrap_or(used) + live.keys * ROW_BYTES).saturating_mul(4)
-            }
-            _ => u64::MAX,
-        };
-        if used >= most {
-            return Err(Error::QuotaExceeded {
-                namespace: request.namespace.clone(),
-                quota: QuotaLimit::Disk(limit),
-            });
+/// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
+/// limit.
+async fn disk_space(inner: &RouterState, id: NamespaceId, limit: u64) -> Result<u64, Error> {
+    let meter = inner.requests.meters.of(id);
+    let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
+    let measure = async {
+        let admitted = meter.admitted.load(Relaxed);
+        let space = off_thread(inner, move |strong| disk_space::measure(&**strong.store(), id)).await?;
+        meter.admitted.fetch_sub(admitted, Relaxed);
+        // Replaced rows must not keep a namespace at its quota.
+        let (mut reclaimed, pause) =
+            (meter.reclaimed.lock(), RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE));
+        if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
+            *reclaimed = Some(Instant::now());
+            inner.strong.store().reclaim_ranges(&disk_space::ranges(id));
         }
-        self.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
-        Ok(())
-    }
+        Ok(space.bytes)
+    };
+    meter.space.get(suffices, measure).await
+}
 
-    /// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
-    /// limit.
-    async fn disk_space(&self, id: NamespaceId, limit: u64) -> Result<u64, Error> {
-        let meter = self.meters.of(id);
-        let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
-        let measure = async {
-            let admitted = meter.admitted.load(Relaxed);
-            let space = self.off_thread(move |strong| disk_space::measure(&**strong.store(), id)).await?;
-            meter.admitted.fetch_sub(admitted, Relaxed);
-            // Replaced rows must not keep a namespace at its quota.
-            let (mut reclaimed, pause) =
-                (meter.reclaimed.lock(), RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE));
-            if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
-                *reclaimed = Some(Instant::now());
-                self.strong.store().reclaim_ranges(&disk_space::ranges(id));
-            }
-            Ok(space.bytes)
-        };
-        meter.space.get(suffices, measure).await
-    }
+/// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
+pub(super) fn last_known(inner: &Arc<RouterState>) -> Vec<Storage> {
+    let view = inner.view();
+    let last = view.namespaces.iter().filter_map(|(name, entry)| {
+        let (id, state) = (entry.record.id, inner.clone());
+        let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(inner, &entry.record))?;
+        tokio::spawn(async move { disk_space(&state, id, limit).await });
+        let disk = inner.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
+        Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
+    });
+    last.collect()
+}
 
-    /// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
-    pub(super) fn last_storage(self: &Arc<Self>) -> Vec<Storage> {
-        let view = self.view();
-        let last = view.namespaces.iter().filter_map(|(name, entry)| {
-            let (id, state) = (entry.record.id, self.clone());
-            let limit = view.settings_of(id).max_disk.filter(|_| self.serves(&entry.record))?;
-            tokio::spawn(async move { state.disk_space(id, limit).await });
-            let disk = self.meters.of(id).space.last.lock().map(|(used, _)| used);
-            Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
-        });
-        last.collect()
+/// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
+pub(super) async fn hidden(inner: &RouterState, record: &NamespaceRecord) -> Result<Hidden, Error> {
+    if record.mode == Mode::Strong {
+        return Ok(Hidden::default());
     }
+    let id = record.id;
+    inner.requests.meters.of(id).hidden.get(|_| true, off_thread(inner, move |strong| strong.hidden(id))).await
+}
 
-    /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
-    pub(super) async fn hidden(&self, record: &NamespaceRecord) -> Result<Hidden, Error> {
-        if record.mode == Mode::Strong {
-            return Ok(Hidden::default());
+/// Returns the space of one namespace, or of all with a quota of space.
+pub(super) async fn list(
+    inner: &RouterState,
+    view: &View,
+    only: Option<&NamespaceName>,
+) -> Result<Vec<Storage>, Error> {
+    let mut all = Vec::new();
+    for (name, entry) in &view.namespaces {
+        let (record, quota) = (&entry.record, view.settings_of(entry.record.id).max_disk);
+        if only.map_or(!view.settings_of(record.id).is_metered(), |only| only != name) {
+            continue;
         }
-        let id = record.id;
-        self.meters.of(id).hidden.get(|_| true, self.off_thread(move |strong| strong.hidden(id))).await
-    }
-
-    /// Returns the space of one namespace, or of all with a quota of space.
-    pub(super) async fn storage(&self, view: &View, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
-        let mut all = Vec::new();
-        for (name, entry) in &view.namespaces {
-            let (record, quota) = (&entry.record, view.settings_of(entry.record.id).max_disk);
-            if only.map_or(!view.settings_of(record.id).is_metered(), |only| only != name) {
-                continue;
+        let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
+        if dispatch::serves(inner, record) {
+            storage.hidden = hidden(inner, record).await?;
+            if only.is_some() || quota.is_some() {
+                storage.disk = Some(disk_space(inner, record.id, quota.unwrap_or(u64::MAX)).await?);
             }
-            let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
-            if self.serves(record) {
-                storage.hidden = self.hidden(record).await?;
-                if only.is_some() || quota.is_some() {
-                    storage.disk = Some(self.disk_space(record.id, quota.unwrap_or(u64::MAX)).await?);
-                }
-            }
-            all.push(storage);
         }
-        Ok(all)
+        all.push(storage);
     }
+    Ok(all)
 }

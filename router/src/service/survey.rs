@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{
     RouterState,
     calls::{self, Question, Reply},
-    monitor,
+    monitor, reservations,
 };
 use crate::{
     catalog::View,
@@ -58,7 +58,7 @@ pub(super) async fn inventory(inner: &RouterState) -> Option<Inventory> {
     let replicas = all.filter_map(|(namespace, epoch, leads)| {
         let (name, _) =
             view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(inner.config.me))?;
-        let amount = inner.amount(namespace);
+        let amount = reservations::amount(inner, namespace);
         Some(Replica {
             namespace,
             bytes: amount.bytes.unwrap_or(amount.keys * RECORD_BYTES),
@@ -80,7 +80,7 @@ pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
 async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
-    let (away, deadline) = (monitor::away(inner, view), Instant::now() + PATIENCE + inner.catalog_margin());
+    let (away, deadline) = (monitor::away(inner, view), Instant::now() + PATIENCE + inner.catalog.margin());
     let ask = |node| async move {
         match calls::ask(inner, node, Question::Survey, deadline).await? {
             Reply::Inventory(inventory) => Some((node, inventory)),
@@ -109,7 +109,7 @@ pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
             .into_iter()
             .for_each(|replica| reported.entry(replica.namespace).or_default().push((node, replica)));
     }
-    let mut sizes = inner.surveyed_sizes.0.lock();
+    let mut sizes = inner.replicas.surveyed_sizes.0.lock();
     let namespaces =
         Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
             let (record, replicas) = (entry.record.clone(), reported.remove(&entry.record.id).unwrap_or_default());

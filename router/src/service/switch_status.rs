@@ -5,58 +5,58 @@ use duet_proto::{Error, NamespaceName, NodeId, Response, SwitchInfo, SwitchProgr
 use super::RouterState;
 use crate::catalog::{NamespaceRecord, NamespaceState, StepRecord, Switch, namespace_info, plan::other_mode};
 
-impl RouterState {
-    /// Returns the answer to `ShowSwitch`.
-    pub(super) fn show_switch(&self, name: &NamespaceName) -> Result<Response, Error> {
-        let view = self.view();
-        let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        let record = &entry.record;
-        let leader = self.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-        let now_ms = entry.stamp.hlc.millis();
-        let info = SwitchInfo {
-            namespace: namespace_info(name, record, leader),
-            progress: progress(record, now_ms),
-            base: record.base.as_ref().map(|base| base.data),
-            owed: record.owed.clone(),
-            history: record.history.clone(),
-        };
-        Ok(Response::Switch(Box::new(info)))
-    }
+/// Returns the answer to `ShowSwitch`.
+pub(super) fn show_switch(inner: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
+    let view = inner.view();
+    let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
+    let record = &entry.record;
+    let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let now_ms = entry.stamp.hlc.millis();
+    let info = SwitchInfo {
+        namespace: namespace_info(name, record, leader),
+        progress: progress(record, now_ms),
+        base: record.base.as_ref().map(|base| base.data),
+        owed: record.owed.clone(),
+        history: record.history.clone(),
+    };
+    Ok(Response::Switch(Box::new(info)))
+}
 
-    /// Returns the answer to `ListLate`, with the late writes on this node.
-    pub(super) fn list_late(&self, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
-        let view = self.view();
-        let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        let late = self.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(self.config.me))?;
-        Ok(Response::Late(late))
-    }
+/// Returns the answer to `ListLate`, with the late writes on this node.
+pub(super) fn list_late(inner: &RouterState, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
+    let view = inner.view();
+    let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
+    let late = inner.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(inner.config.me))?;
+    Ok(Response::Late(late))
+}
 
-    /// Logs and counts a step of a switch that this node has taken.
-    pub(super) fn log_step(&self, name: &NamespaceName, before: &NamespaceRecord) {
-        let view = self.view();
-        let Some(after) = view.namespace(name).map(|entry| &entry.record) else { return };
-        let to = other_mode(before.mode);
-        if after.epoch > before.epoch {
-            let past = after.history.iter().rfind(|past| past.epoch == before.epoch);
-            let stopped_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.sealed_ms));
-            let took_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.asked_ms));
-            let owed = after.owed.len();
-            self.count(|metrics| (metrics.steps, metrics.completed) = (metrics.steps + 1, metrics.completed + 1));
-            tracing::info!(namespace = %name, epoch = %after.epoch, mode = %to, took_ms, stopped_ms, owed, "switched");
-        } else if let (Some(step), Some(was)) = (step_of(after), step_of(before)) {
-            let given_up = step == SwitchStep::Gathering && was != SwitchStep::Gathering;
-            self.count(|metrics| {
-                metrics.steps += 1;
-                metrics.given_up += u64::from(given_up);
-            });
-            if given_up {
-                tracing::warn!(
-                    namespace = %name, attempt = after.fence_generation,
-                    "an attempt to switch took too long; clients can write until the next attempt"
-                );
-            } else if step != was {
-                tracing::info!(namespace = %name, ?step, attempt = after.fence_generation, %to, "switching");
-            }
+/// Logs and counts a step of a switch that this node has taken.
+pub(super) fn log_step(inner: &RouterState, name: &NamespaceName, before: &NamespaceRecord) {
+    let view = inner.view();
+    let Some(after) = view.namespace(name).map(|entry| &entry.record) else { return };
+    let to = other_mode(before.mode);
+    if after.epoch > before.epoch {
+        let past = after.history.iter().rfind(|past| past.epoch == before.epoch);
+        let stopped_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.sealed_ms));
+        let took_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.asked_ms));
+        let owed = after.owed.len();
+        inner
+            .metrics
+            .count(|metrics| (metrics.steps, metrics.completed) = (metrics.steps + 1, metrics.completed + 1));
+        tracing::info!(namespace = %name, epoch = %after.epoch, mode = %to, took_ms, stopped_ms, owed, "switched");
+    } else if let (Some(step), Some(was)) = (step_of(after), step_of(before)) {
+        let given_up = step == SwitchStep::Gathering && was != SwitchStep::Gathering;
+        inner.metrics.count(|metrics| {
+            metrics.steps += 1;
+            metrics.given_up += u64::from(given_up);
+        });
+        if given_up {
+            tracing::warn!(
+                namespace = %name, attempt = after.fence_generation,
+                "an attempt to switch took too long; clients can write until the next attempt"
+            );
+        } else if step != was {
+            tracing::info!(namespace = %name, ?step, attempt = after.fence_generation, %to, "switching");
         }
     }
 }

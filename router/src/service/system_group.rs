@@ -6,7 +6,7 @@ use duet_store::{Founders, refusal_batch};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    RouterState,
+    RouterState, audit,
     reconcile::{CAMPAIGNS, PLAN_TIMEOUT, SOON, Track},
 };
 use crate::catalog::plan::{self, Registration};
@@ -31,7 +31,7 @@ pub(super) async fn create(inner: &RouterState, founders: &Founders) -> Result<(
 pub(super) async fn follow(inner: &RouterState) -> Error {
     let mut changes = inner.strong.subscribe(NamespaceId::SYSTEM);
     loop {
-        if let Err(error) = inner.catch_up(u64::MAX) {
+        if let Err(error) = inner.catalog.catch_up(u64::MAX) {
             return error;
         }
         if changes.changed().await.is_none() {
@@ -43,16 +43,16 @@ pub(super) async fn follow(inner: &RouterState) -> Error {
 /// Registers this start of the node in the catalog. Each attempt uses a fresh view: if the disk is
 /// an old copy, the catalog on it may contain this start.
 pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error {
-    let (me, start) = (inner.config.me, inner.started());
+    let (me, start) = (inner.config.me, inner.config.started());
     let founders: Vec<_> = founders.keys().copied().collect();
     loop {
-        let done = match inner.refresh(Instant::now() + PLAN_TIMEOUT).await {
+        let done = match inner.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await {
             Ok(()) if let Some(why) = plan::level::refuse_copy(&inner.view(), me, inner.config.process) => {
                 return refuse(inner, why).await;
             }
             Ok(()) => match plan::register(&inner.view(), me, &start, &founders) {
                 Registration::Done => break,
-                Registration::Due(plan) => inner.execute(&plan, Instant::now() + PLAN_TIMEOUT).await,
+                Registration::Due(plan) => audit::execute(inner, &plan, Instant::now() + PLAN_TIMEOUT).await,
                 Registration::Refused(why) => return refuse(inner, why).await,
                 Registration::Unknown => Ok(false),
             },
@@ -73,7 +73,7 @@ pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error 
         }
         sleep(SOON).await;
     }
-    inner.set_registered();
+    inner.registration.set_registered();
     tracing::info!(node = %me, boot = %start.boot, "registered this start in the catalog");
     std::future::pending().await
 }
@@ -95,7 +95,7 @@ pub(super) async fn refuse(inner: &RouterState, why: String) -> Error {
 pub(super) async fn campaign_for_catalog(inner: &RouterState, track: &mut Track) -> Result<bool, GroupError> {
     let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
     let vacant = group.is_none_or(|group| group.leader.is_none());
-    if !vacant || inner.founders().first() != Some(&inner.config.me) || track.campaigns() >= CAMPAIGNS {
+    if !vacant || inner.config.founder_ids().first() != Some(&inner.config.me) || track.campaigns() >= CAMPAIGNS {
         return Ok(true);
     }
     if !track.may_campaign() {

@@ -35,7 +35,8 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         for events in events.chunks(audit::ENTRIES_AT_ONCE) {
             if !audit::exists(&view)
                 || inner
-                    .commit(audit::entries(events), Instant::now() + LATER + inner.catalog_margin())
+                    .catalog
+                    .commit(audit::entries(events), Instant::now() + LATER + inner.catalog.margin())
                     .await
                     .is_err()
             {

@@ -18,7 +18,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Router, RouterState};
+use super::RouterState;
 
 /// A request for timestamps that waits.
 #[derive(Debug)]
@@ -28,28 +28,31 @@ pub(super) struct TimestampRequest {
     reply: oneshot::Sender<Result<u64, Error>>,
 }
 
-impl Router {
-    /// Returns the first of `count` consecutive numbers. Each number is given out only once, and is
-    /// higher than all numbers that any node gave out before the call.
-    ///
-    /// # Errors
-    /// [`Error::NoQuorum`] of the system namespace, [`Error::NeedsUpgrade`] below
-    /// [`Level::TIMESTAMPS`], or a count that is zero or above [`limits::TIMESTAMPS`].
-    pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
-        if count == 0 {
-            return Err(Error::InvalidRequest { why: "no timestamps are asked for: the count is at least 1".into() });
-        }
-        if count > limits::TIMESTAMPS {
-            let (what, limit) = (Resource::Timestamps, limits::TIMESTAMPS);
-            return Err(Error::TooLarge { what, size: count.into(), limit: limit.into() });
-        }
-        let inner = &self.inner;
-        inner.needs(Level::TIMESTAMPS, "timestamps", deadline).await?;
-        let (reply, answer) = oneshot::channel();
-        let stopped = || Error::Unavailable { node: inner.config.me, why: "it is stopping".into() };
-        inner.timestamp_requests.send(TimestampRequest { count, deadline, reply }).map_err(|_| stopped())?;
-        answer.await.unwrap_or_else(|_| Err(stopped()))
+/// The queue of requests for timestamps.
+pub(super) struct Timestamps(mpsc::UnboundedSender<TimestampRequest>);
+
+impl Timestamps {
+    /// Returns the queue, and its end for [`serve`].
+    pub(super) fn new() -> (Timestamps, mpsc::UnboundedReceiver<TimestampRequest>) {
+        let (queue, requests) = mpsc::unbounded_channel();
+        (Timestamps(queue), requests)
     }
+}
+
+/// Returns the first of `count` consecutive numbers.
+pub(super) async fn take(inner: &RouterState, count: u32, deadline: Instant) -> Result<u64, Error> {
+    if count == 0 {
+        return Err(Error::InvalidRequest { why: "no timestamps are asked for: the count is at least 1".into() });
+    }
+    if count > limits::TIMESTAMPS {
+        let (what, limit) = (Resource::Timestamps, limits::TIMESTAMPS);
+        return Err(Error::TooLarge { what, size: count.into(), limit: limit.into() });
+    }
+    inner.catalog.needs(Level::TIMESTAMPS, "timestamps", deadline).await?;
+    let (reply, answer) = oneshot::channel();
+    let stopped = || Error::Unavailable { node: inner.config.me, why: "it is stopping".into() };
+    inner.requests.timestamps.0.send(TimestampRequest { count, deadline, reply }).map_err(|_| stopped())?;
+    answer.await.unwrap_or_else(|_| Err(stopped()))
 }
 
 /// Serves requests for timestamps until the router ends.

@@ -28,7 +28,8 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         // During a removal, this node may be about to take over.
         let pause = if step == Ok(MembersChange::Done) && leaving(&view).is_none() { LATER } else { SOON };
         inner
-            .local_view
+            .catalog
+            .view
             .until(Instant::now() + pause, |now| now.nodes != view.nodes || now.placements != view.placements)
             .await;
     }
@@ -49,7 +50,7 @@ async fn step(inner: &RouterState) -> Result<MembersChange, Error> {
         return Ok(MembersChange::Done);
     }
     // An earlier leader may have proposed to remove a node that an older view would give a vote.
-    inner.refresh(Instant::now() + PLAN_TIMEOUT).await?;
+    inner.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await?;
     let view = inner.view();
     let change = inner.strong.set_membership(group.id, membership(inner, &view, &group)).await;
     let change = change.map_err(|error| Error::Changing { namespace: group.name, why: error.to_string() })?;
@@ -99,7 +100,8 @@ async fn retire_replaced(inner: &RouterState) -> Result<(), Error> {
 
 /// Waits until a node that is leaving has been removed.
 pub(super) async fn await_removal(inner: &RouterState, node: NodeId, deadline: Instant) -> Result<(), Error> {
-    while inner.local_view.until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node)).await.is_none() {
+    while inner.catalog.view.until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node)).await.is_none()
+    {
         // The others may disconnect this node before it learns of its own removal.
         if node == inner.config.me
             && inner

@@ -18,14 +18,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NamespaceId,
-    NamespaceName, NodeId, Op, Outcome, Place, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits,
-    planted_bug, portion::PAGE_BYTES,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NodeId, Op,
+    Outcome, Place, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits, planted_bug,
+    portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{RouterState, router::Router};
+use super::{RouterState, dispatch};
 use crate::catalog::NamespaceRecord;
 
 /// While a request waits, the node checks this often whether it still gets all changes.
@@ -34,21 +34,6 @@ const CHECK: Duration = Duration::from_secs(3);
 const NEW: u64 = 1;
 /// The pause between two looks at the disk.
 const DISK_WAIT: Duration = Duration::from_millis(1);
-
-impl Router {
-    /// Returns the term of Raft in a strong epoch of a namespace, if this node has a replica.
-    #[must_use]
-    pub fn term(&self, namespace: NamespaceId, epoch: Epoch) -> Option<u64> {
-        self.inner.strong.leader(namespace, epoch).map(|(_, term)| term)
-    }
-
-    /// Returns `false` if this node has a strong replica of a namespace that has no contact with a leader. Its watches
-    /// may then miss changes.
-    #[must_use]
-    pub fn in_contact(&self, name: &NamespaceName) -> bool {
-        self.inner.view().namespace(name).is_none_or(|entry| self.inner.has_contact(&entry.record))
-    }
-}
 
 /// A watch that is being answered.
 struct Run<'a> {
@@ -59,28 +44,26 @@ struct Run<'a> {
     feed: Arc<Feed>,
 }
 
-impl RouterState {
-    /// Answers a request for changes: at once if there are some, otherwise when there are, or when
-    /// the time for holding the request is over.
-    pub(super) async fn watch(
-        &self,
-        record: &NamespaceRecord,
-        request: &DataRequest,
-        watch: &Watch,
-        token: Option<Token>,
-        deadline: Instant,
-    ) -> Result<Answer, Error> {
-        let run = Run { inner: self, request, record, watch, feed: self.strong.feed(record.id) };
-        let page = run.answer(token, deadline).await?;
-        let leader = self.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-        let meta = Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() };
-        Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
-    }
+/// Answers a request for changes: at once if there are some, otherwise when there are, or when
+/// the time for holding the request is over.
+pub(super) async fn answer(
+    inner: &RouterState,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+    watch: &Watch,
+    token: Option<Token>,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let run = Run { inner, request, record, watch, feed: inner.strong.feed(record.id) };
+    let page = run.answer(token, deadline).await?;
+    let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let meta = Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() };
+    Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
+}
 
-    fn has_contact(&self, record: &NamespaceRecord) -> bool {
-        let group = (record.mode == Mode::Strong).then(|| self.strong.leader(record.id, record.epoch)).flatten();
-        group.is_none_or(|(leader, _)| leader.is_some())
-    }
+pub(super) fn has_contact(inner: &RouterState, record: &NamespaceRecord) -> bool {
+    let group = (record.mode == Mode::Strong).then(|| inner.strong.leader(record.id, record.epoch)).flatten();
+    group.is_none_or(|(leader, _)| leader.is_some())
 }
 
 impl Run<'_> {
@@ -168,7 +151,7 @@ impl Run<'_> {
     async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
         let request =
             DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
-        self.inner.call_engine(self.record, request.into(), deadline).await
+        dispatch::call_engine(self.inner, self.record, request.into(), deadline).await
     }
 
     fn unexpected(&self) -> Error {
@@ -202,14 +185,14 @@ impl Run<'_> {
 
     /// Checks that this member still gets the changes of others.
     fn check_contact(&self) -> Result<(), Error> {
-        if self.inner.has_contact(self.record) {
+        if has_contact(self.inner, self.record) {
             return Ok(());
         }
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))
     }
 
     async fn catch_up(&self, token: Option<Token>, consistency: Consistency, deadline: Instant) -> Result<(), Error> {
-        self.inner.await_seen(self.record, &self.request.namespace, token, consistency, deadline).await
+        dispatch::await_seen(self.inner, self.record, &self.request.namespace, token, consistency, deadline).await
     }
 
     /// Finds the position of a cursor in the feed.
@@ -223,7 +206,7 @@ impl Run<'_> {
         }
         self.end()?;
         if cursor.place.epoch() > record.epoch && !record.extension.recoveries.is_empty() {
-            self.inner.refresh(deadline).await?;
+            self.inner.catalog.refresh(deadline).await?;
             if !self.has_moved() {
                 return Err(compacted("the watcher knows a switch that a recovery has given up"));
             }

@@ -193,7 +193,7 @@ async fn open_group(
     inner.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, keys = base.summary.keys, "switched the replica to strong");
     failpoint("switch.created");
-    inner.replicas_changed.notify_waiters();
+    inner.replicas.wakeups.announce_change();
     Ok(())
 }
 
@@ -239,7 +239,7 @@ async fn from_strong(
             "switched the replica to eventual"
         );
         failpoint("switch.opened");
-        inner.replicas_changed.notify_waiters();
+        inner.replicas.wakeups.announce_change();
         return Ok(Pace::Now);
     }
     if follows && track.in_epoch() < SEAL_WAIT {

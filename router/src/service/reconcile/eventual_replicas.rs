@@ -11,7 +11,7 @@ use crate::{
         plan::{self, MembershipReport, ReplicaReport, ReportTime},
     },
     failpoint::failpoint,
-    service::{RouterState, direct_reports::DirectReport, fallbacks},
+    service::{RouterState, direct_reports::DirectReport, fallbacks, switch_status},
 };
 
 /// The revision of everything that a namespace has before its first strong epoch.
@@ -29,7 +29,7 @@ pub(super) async fn reconcile(
     let record = &entry.record;
     let id = EpochId { namespace: record.id, epoch: record.epoch };
     let Some(replica) = inner.eventual.replica(id) else {
-        if !inner.is_registered() {
+        if !inner.registration.is_registered() {
             // See `strong_replicas::reconcile`.
             return Ok(Pace::Soon);
         }
@@ -115,7 +115,7 @@ async fn update_fence(
         }
         (None, Some(have)) if have <= record.fence_generation => {
             inner.eventual.lift(id, have).await?;
-            inner.replicas_changed.notify_waiters();
+            inner.replicas.wakeups.announce_change();
             changed = true;
         }
         _ => {}
@@ -124,7 +124,7 @@ async fn update_fence(
         && base.contains(&inner.config.me)
         && standing.converged != Some(record.fence_generation)
 // A member without its fence could still take writes after the session.
-&& short_attempt(inner, record).is_none_or(|base| inner.direct_reports.are_fenced(record, base))
+&& short_attempt(inner, record).is_none_or(|base| inner.replicas.direct_reports.are_fenced(record, base))
     {
         failpoint("switch.converging");
         inner.eventual.converge(id, record.fence_generation, record.origins(base)).await?;
@@ -158,10 +158,10 @@ fn exchange_reports(
         && fence == Some(generation)
     {
         let held = (converged == fence).then_some(*held);
-        inner.direct_reports.send(base, DirectReport { namespace: record.id, generation, held });
+        inner.replicas.direct_reports.send(base, DirectReport { namespace: record.id, generation, held });
         failpoint("switch.sealed");
     }
-    inner.direct_reports.converged(record, base).map_or(ReplicaReport::Nothing, ReplicaReport::BaseSet)
+    inner.replicas.direct_reports.converged(record, base).map_or(ReplicaReport::Nothing, ReplicaReport::BaseSet)
 }
 
 /// Returns the state of the replica for a report about a switch.
@@ -194,7 +194,7 @@ async fn wait_for_change(
     tokio::select! {
         biased;
         () = news => {}
-        _ = inner.local_view.until(Instant::now() + AT_ONCE, changed) => {}
+        _ = inner.catalog.view.until(Instant::now() + AT_ONCE, changed) => {}
     }
 }
 
@@ -245,14 +245,14 @@ pub(super) async fn report_switch(
     }
     // If a distant member was faster, this one need not wait a round trip for the failure of its own transaction.
     let outdated =
-        inner.local_view.until(Instant::now() + super::PLAN_TIMEOUT, |view| has_changed(view, name, entry));
+        inner.catalog.view.until(Instant::now() + super::PLAN_TIMEOUT, |view| has_changed(view, name, entry));
     let done = tokio::select! {
         biased;
         done = execute(inner, &plan) => done,
         _ = outdated, if !at.round_trip.is_zero() => false,
     };
     if done {
-        inner.log_step(name, &entry.record);
+        switch_status::log_step(inner, name, &entry.record);
         if inner.view().namespace(name).is_some_and(|now| now.record.epoch > entry.record.epoch) {
             failpoint("switch.activated");
         }
@@ -277,6 +277,6 @@ async fn create(
     };
     inner.eventual.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created an eventual replica");
-    inner.replicas_changed.notify_waiters();
+    inner.replicas.wakeups.announce_change();
     Ok(())
 }

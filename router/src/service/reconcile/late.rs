@@ -125,7 +125,7 @@ async fn deliver(
         failpoint("late.brought");
     }
     tracing::info!(namespace = %name, writes = stamps.len(), brought, "handled late writes");
-    inner.count(|metrics| metrics.late(stamps.len() as u64, brought));
+    inner.metrics.count(|metrics| metrics.late(stamps.len() as u64, brought));
     inner.eventual.unstash(record.id, stamps, brought, last).await?;
     Ok(if last { Pace::Soon } else { Pace::AtOnce })
 }
@@ -140,7 +140,7 @@ async fn merge(
     let bytes: usize = records.iter().map(|(key, late)| key.len() + late.body.size()).sum();
     let deadline = Instant::now()
         + PROPOSAL_TIMEOUT
-        + inner.catalog_margin()
+        + inner.catalog.margin()
         + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
     if record.mode == Mode::Eventual {
         // Each base set has a member of a majority. After the report, any member answers the sessions of these writes.
@@ -160,7 +160,7 @@ async fn merge(
         }
     };
     let merged = inner.strong.propose(record.id, record.epoch, late, deadline).await;
-    inner.conflicts.expect(record.id);
+    inner.requests.conflicts.expect(record.id);
     merged.map(drop)
 }
 

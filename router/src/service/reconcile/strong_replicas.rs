@@ -37,7 +37,7 @@ pub(super) async fn reconcile(
     let (record, me) = (&entry.record, inner.config.me);
     let id = record.id;
     let Some(group) = inner.strong.group(id, record.epoch) else {
-        if !inner.is_registered() {
+        if !inner.registration.is_registered() {
             // If the disk is an old copy, this node may have lost a replica that it had. It must
             // not create that one again.
             return Ok(Pace::Soon);
@@ -142,7 +142,7 @@ async fn create(
     };
     inner.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created a strong replica");
-    inner.replicas_changed.notify_waiters();
+    inner.replicas.wakeups.announce_change();
     Ok(())
 }
 
