@@ -4,7 +4,6 @@ mod bench;
 mod conflicts;
 mod contexts;
 mod disasters;
-mod formats;
 pub(crate) mod help;
 mod ns;
 mod placement;
@@ -12,34 +11,34 @@ pub(crate) mod reference;
 mod teams;
 mod typed;
 
-use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use bytes::Bytes;
 use clap::{
-    Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint,
+    Args, CommandFactory, Parser, Subcommand, ValueHint,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use duet_cli_common::args::{Escapes, Globals, Range, Reading, Writing};
 use duet_client::WatchCursor;
+use duet_demo::args::{Demo, Playground};
 use duet_proto::{
     ClusterName, Mode, NamespaceName, NodeId, Retention, Role, Stamp, limits,
     readable::{parse_lifetime, parse_span},
 };
+use duet_transfer::args::{Backup, Export, Import, Restore, Snapshot};
 use rustls_pki_types::ServerName;
 
 pub(crate) use self::{
     bench::Bench,
     conflicts::Conflicts,
     contexts::Context,
-    disasters::{Recover, RestoreSnapshot, SaveSnapshot, Snapshot},
-    formats::{ExportFormat, ImportFormat},
+    disasters::Recover,
     ns::{Ns, Switch, Verify},
     placement::{Balance, Node, Place},
     teams::{
         Audit, DefaultQuota, Grant, Limit, Limits, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole,
     },
-    typed::{Add, Addition, Ends, Expire, Map, Reading, Set, Target, Writing},
+    typed::{Add, Addition, Ends, Expire, Map, Set, Target},
 };
-use crate::{contexts::ContextName, text::unescape};
 
 /// Read, write and manage a Duet cluster
 #[derive(Debug, Parser)]
@@ -59,64 +58,6 @@ const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 unreachable, 
 
 const TOP_KEYS: &str = "Keys: q quits; s sorts the namespaces by name, lag, requests, p99, writes or keys; r \
                         reverses the order; / filters by name; arrows, page up and page down scroll.";
-
-const RECORDS: &str = "A record in JSON lines:  {\"key\":\"order/1\",\"value\":\"two coffees\"}\n\
-                       A record in TSV:         order/1<TAB>two coffees\n\
-                       A record in CSV:         order/1,two coffees\n\n\
-                       A counter in JSON lines: {\"key\":\"visits\",\"counter\":\"5\"}\n\
-                       A member of a set:       {\"key\":\"tags\",\"member\":\"red\"}\n\
-                       A field of a map:        {\"key\":\"cart\",\"field\":\"tea\",\"field_value\":\"2\"}\n\n\
-                       duet also reads exports of Consul, etcdctl, redis-dump and redis-cli in JSON, and all of these \
-                       compressed by gzip. It checks the whole file before it writes the first record.";
-
-/// The options for the connection and the output.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Cluster")]
-pub(crate) struct Globals {
-    /// Use the addresses and certificates of this context [default: the one from `duet context use`]
-    #[arg(long, global = true, env = "DUET_CONTEXT", value_name = "NAME")]
-    pub(crate) context: Option<ContextName>,
-    /// Addresses of one or more nodes, separated by commas; the client finds the others itself
-    #[arg(long, global = true, env = "DUET_ENDPOINTS", value_delimiter = ',', value_name = "HOST:PORT")]
-    pub(crate) endpoints: Vec<String>,
-    /// Certificate of the cluster's authority (PEM file)
-    #[arg(long, global = true, env = "DUET_CACERT", value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// Certificate of this client (PEM file)
-    #[arg(long, global = true, env = "DUET_CERT", value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Private key of the client's certificate (PEM file)
-    #[arg(long = "key", global = true, env = "DUET_KEY", value_name = "FILE")]
-    pub(crate) private_key: Option<PathBuf>,
-    /// Time limit for one request, such as 500ms, 5s or 2m
-    #[arg(long, global = true, env = "DUET_TIMEOUT", default_value = "5s", value_parser = parse_span, value_name = "TIME")]
-    pub(crate) timeout: Duration,
-    /// Read an eventual namespace from any replica at once, even if it lacks this command's own
-    /// writes
-    #[arg(long, global = true, env = "DUET_NO_SESSION", value_parser = clap::builder::FalseyValueParser::new())]
-    pub(crate) no_session: bool,
-    /// Let reads of eventual namespaces see what earlier commands with this file wrote and read
-    #[arg(long, global = true, env = "DUET_SESSION", value_name = "FILE")]
-    pub(crate) session: Option<PathBuf>,
-    /// Zone of this client; eventual requests and local reads prefer replicas there
-    #[arg(long, global = true, env = "DUET_ZONE", value_name = "ZONE")]
-    pub(crate) zone: Option<String>,
-    /// Output format
-    #[arg(short, long, global = true, env = "DUET_OUTPUT", default_value = "table", value_name = "FORMAT")]
-    pub(crate) output: Output,
-    /// The same as --output json
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
-}
-
-/// The form of the answer on standard output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
-    /// Text and tables for people
-    Table,
-    /// One JSON document, also for errors
-    Json,
-}
 
 /// The definition of the command line, for manual pages and completion scripts.
 #[must_use]
@@ -281,24 +222,6 @@ pub(crate) struct Timestamp {
     pub(crate) count: u32,
 }
 
-impl Import {
-    /// The import of a file that `duet` wrote or ships.
-    pub(crate) fn own(namespace: NamespaceName, file: PathBuf, format: ImportFormat, concurrency: u32) -> Import {
-        Import {
-            namespace,
-            file,
-            format: Some(format),
-            delimiter: None,
-            columns: None,
-            heading: false,
-            no_heading: false,
-            dry_run: false,
-            state: None,
-            concurrency,
-        }
-    }
-}
-
 impl Command {
     /// Makes `-` an ordinary value instead of standard input.
     pub(crate) fn take_literally(&mut self) {
@@ -329,28 +252,6 @@ impl Command {
             Command::Export(verb) => &verb.namespace,
             _ => return None,
         })
-    }
-}
-
-/// The spelling of keys and values on the command line.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct Escapes {
-    /// Decode the escapes \\ \t \n \r and \xNN in keys and values on the command line
-    #[arg(short, long)]
-    pub(crate) escaped: bool,
-    /// A value of `-` is an ordinary value, because the arguments contain `--`.
-    #[arg(skip)]
-    pub(crate) literal: bool,
-}
-
-impl Escapes {
-    /// Converts an argument to bytes.
-    ///
-    /// # Errors
-    /// If an escape is invalid.
-    pub(crate) fn bytes(self, argument: &OsString) -> Result<Bytes, crate::text::InvalidEscape> {
-        let bytes = argument.clone().into_vec();
-        if self.escaped { unescape(&bytes).map(Bytes::from) } else { Ok(bytes.into()) }
     }
 }
 
@@ -480,22 +381,6 @@ pub(crate) struct Del {
     pub(crate) yes: bool,
 }
 
-/// A range of keys.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Range {
-    /// Select the keys that start with PREFIX
-    #[arg(long, conflicts_with_all = ["from", "to"])]
-    pub(crate) prefix: Option<OsString>,
-    /// Start at this key
-    #[arg(long, value_name = "KEY")]
-    pub(crate) from: Option<OsString>,
-    /// Stop before this key
-    #[arg(long, value_name = "KEY")]
-    pub(crate) to: Option<OsString>,
-    #[command(flatten)]
-    pub(crate) escapes: Escapes,
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct Scan {
     /// The namespace
@@ -559,86 +444,10 @@ pub(crate) struct Txn {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = RECORDS)]
-pub(crate) struct Import {
-    /// The namespace
-    pub(crate) namespace: NamespaceName,
-    /// The file, or `-` to read standard input
-    pub(crate) file: PathBuf,
-    /// Format of the file [default: known from its name and its contents]
-    #[arg(long)]
-    pub(crate) format: Option<ImportFormat>,
-    /// Character between key and value in CSV and TSV files [default: found in the file]
-    #[arg(long, value_parser = delimiter, value_name = "CHAR")]
-    pub(crate) delimiter: Option<u8>,
-    /// Columns of key and value in a CSV file that has more, such as 1,3
-    #[arg(long, value_parser = columns, value_name = "KEY,VALUE")]
-    pub(crate) columns: Option<(usize, usize)>,
-    /// Leave out the first row of a CSV or TSV file [default: if it is "key" and "value"]
-    #[arg(long)]
-    pub(crate) heading: bool,
-    /// Store the first row, whatever it is
-    #[arg(long, conflicts_with = "heading")]
-    pub(crate) no_heading: bool,
-    /// Store nothing; print the records as JSON lines. Needs no cluster
-    #[arg(long, conflicts_with = "state")]
-    pub(crate) dry_run: bool,
-    /// Save the progress in this file, so that running the same command again resumes the import
-    #[arg(long, value_name = "FILE")]
-    pub(crate) state: Option<PathBuf>,
-    /// Number of records to write at the same time
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=8192))]
-    pub(crate) concurrency: u32,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Export {
-    /// The namespace
-    pub(crate) namespace: NamespaceName,
-    /// The file, or `-` to write to standard output
-    pub(crate) file: PathBuf,
-    /// Format of the file [default: tsv for .tsv, .tab and .txt, csv for .csv, else jsonl; .gz
-    /// compresses]
-    #[arg(long)]
-    pub(crate) format: Option<ExportFormat>,
-    #[command(flatten)]
-    pub(crate) range: Range,
-    /// Resume an interrupted export after the last complete record in the file
-    #[arg(long)]
-    pub(crate) resume: bool,
-    /// Read from any replica of a strong namespace; the answer may be out of date
-    #[arg(long)]
-    pub(crate) local: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Backup {
-    /// The directory, which must be empty or not exist yet
-    pub(crate) dir: PathBuf,
-    /// Read from any replica, also without a quorum; records may be out of date
-    #[arg(long)]
-    pub(crate) local: bool,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct Web {
     /// The TCP port on 127.0.0.1; 0 chooses a free one [default: 7480, or a free one]
     #[arg(long)]
     pub(crate) port: Option<u16>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Restore {
-    /// The directory of the backup
-    pub(crate) dir: PathBuf,
-    /// Namespaces to restore [default: all]
-    pub(crate) namespaces: Vec<NamespaceName>,
-    /// Number of records to write at the same time
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=8192))]
-    pub(crate) concurrency: u32,
-    /// Write into namespaces that already contain data without asking
-    #[arg(short, long)]
-    pub(crate) yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -696,33 +505,6 @@ pub(crate) struct Issue {
     pub(crate) out: Option<PathBuf>,
 }
 
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Playground {
-    /// Number of nodes, 1 to 9 [default: 3, or as many as the directory already has]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
-    pub(crate) nodes: Option<u32>,
-    /// Directory for configuration, certificates, logs and data
-    #[arg(long, default_value = ".playground", value_name = "DIR")]
-    pub(crate) dir: PathBuf,
-    /// Let node N listen on PORT + N; 0 selects free ports [default: the ports in the directory,
-    /// else the first free ones from 7400]
-    #[arg(long, value_name = "PORT")]
-    pub(crate) base_port: Option<u16>,
-    /// Serve etcd clients, too: the namespace `default` answers as an etcd
-    #[arg(long)]
-    pub(crate) etcd: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Demo {
-    /// File with records of the form KEY;VALUE [default: 30,000 Unicode characters]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) data: Option<PathBuf>,
-    /// Directory for the cluster's data [default: a temporary directory that is deleted afterwards]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-}
-
 /// How long a namespace keeps earlier values: a time, or a number of revisions. `None` is `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct History(pub(crate) Option<Retention>);
@@ -735,23 +517,6 @@ fn history(text: &str) -> Result<History, String> {
         Err(_) => Some(Retention::Millis(parse_lifetime(text)?.as_millis() as u64)),
     };
     Ok(History(keep))
-}
-
-fn delimiter(text: &str) -> Result<u8, String> {
-    match unescape(text.as_bytes()).map_err(|e| e.to_string())?[..] {
-        [b'\n' | b'\\'] => Err("a newline or a backslash cannot separate key and value".into()),
-        [byte] => Ok(byte),
-        _ => Err("expected one character of one byte, such as ';' or '\\t'".into()),
-    }
-}
-
-/// The numbers of two columns, from 0.
-fn columns(text: &str) -> Result<(usize, usize), String> {
-    let columns: Vec<usize> = text.split(',').filter_map(|number| number.trim().parse().ok()).collect();
-    match columns[..] {
-        [key @ 1..=64, value @ 1..=64] if key != value && text.split(',').count() == 2 => Ok((key - 1, value - 1)),
-        _ => Err("expected the numbers of two columns from 1 to 64, as in 1,3".into()),
-    }
 }
 
 /// Modes, known to completion.
@@ -782,13 +547,6 @@ mod tests {
     }
 
     #[test]
-    fn a_delimiter_is_one_byte() {
-        assert_eq!(delimiter("\\t"), Ok(b'\t'));
-        assert_eq!(delimiter(";"), Ok(b';'));
-        assert!(delimiter("").is_err() && delimiter("ab").is_err() && delimiter("\\n").is_err());
-    }
-
-    #[test]
     fn a_lifetime_may_have_days() {
         assert_eq!(parse_lifetime("30d"), Ok(Duration::from_secs(30 * 86_400)));
         assert_eq!(parse_lifetime("90s"), Ok(Duration::from_secs(90)));
@@ -801,15 +559,6 @@ mod tests {
         assert_eq!(history("1000"), Ok(History(Some(Retention::Revisions(1000)))));
         assert_eq!(history("10m"), Ok(History(Some(Retention::Millis(600_000)))));
         assert!(history("0").is_err() && history("").is_err() && history("-1").is_err());
-    }
-
-    #[test]
-    fn columns_count_from_one() {
-        assert_eq!(columns("1,3"), Ok((0, 2)));
-        assert_eq!(columns("2, 1"), Ok((1, 0)));
-        for bad in ["", "1", "0,1", "1,1", "1,2,3", "a,b", "1,2,x", "1,65"] {
-            assert!(columns(bad).is_err(), "{bad}");
-        }
     }
 
     #[test]

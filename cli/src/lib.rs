@@ -1,15 +1,13 @@
 //! `duet`: the command line.
 //!
 //! ```text
-//! arguments ── args ──▶ run ──▶ commands/… ── connection, duet-client ──▶ cluster
-//!                                   │
-//!                                   ├─▶ output    a table or one JSON document
-//!                                   └─▶ failure   a message and an exit code
+//! arguments ── args ──▶ run ──┬─▶ commands/…      data, administration, monitoring
+//!                             ├─▶ duet-transfer   imports, exports, backups, snapshots
+//!                             └─▶ duet-demo       the playground and the demo
 //! ```
 //!
-//! Each command has a module in `commands`. The modules beside that folder help several commands:
-//! `entries` selects and prints keys and values, `prompt` reads standard input, `session`
-//! keeps sessions in a file. The crate `duet-report` makes the documents about the cluster's state.
+//! `duet-cli-common` has the connection, the output and the exit codes of all commands. `duet-report` makes the documents
+//! about the cluster's state.
 //!
 //! Scripts rely on the names of commands, the exit codes and the JSON documents, which
 //! `docs/command-line.md` describes. Retries, leaders and sessions are the task of the client
@@ -19,19 +17,7 @@
 
 mod args;
 mod commands;
-mod connection;
-mod contexts;
-mod entries;
-mod failure;
-mod files;
-mod output;
-mod prompt;
-mod reading;
 mod run;
-mod session;
-mod signals;
-
-use duet_report::text;
 
 pub use self::{
     args::{command, reference::reference},

@@ -7,12 +7,15 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
     parser::ValueSource,
 };
-
-use crate::{
-    args::{Cli, Command, Output, help},
-    commands,
+use duet_cli_common::{
+    args::Output,
     failure::{Exit, Failure},
     output::{Printer, say},
+};
+
+use crate::{
+    args::{Cli, Command, help},
+    commands,
 };
 
 /// Everything that `duet` does.
@@ -30,7 +33,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     // The records of an export or a dry run are data, which needs no document around it.
     let data = match &cli.command {
         Command::Export(export) => export.file == Path::new("-"),
-        Command::Snapshot(crate::args::Snapshot::Save(save)) => save.file == Path::new("-"),
+        Command::Snapshot(duet_transfer::args::Snapshot::Save(save)) => save.file == Path::new("-"),
         Command::Import(import) => import.dry_run,
         _ => false,
     };
@@ -77,14 +80,9 @@ fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
 /// The message of the command.
 pub async fn simulate(client: &duet_client::Client, arguments: Vec<OsString>) -> Result<(), String> {
     let cli = Cli::try_parse_from(arguments).map_err(|error| error.to_string())?;
-    crate::output::SILENT.set(true);
+    duet_cli_common::output::SILENT.set(true);
     let done = commands::with_cluster(cli.command, client, &cli.globals, Printer { format: Output::Table }).await;
     done.map(drop).map_err(|failure| failure.to_string())
-}
-
-/// Returns whether the command runs in a simulation. `main` always has a runtime with several threads.
-pub(crate) fn is_simulated() -> bool {
-    tokio::runtime::Handle::current().runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread
 }
 
 fn failed(printer: Printer, failure: &Failure) -> ExitCode {

@@ -1,8 +1,7 @@
 //! The commands for contexts.
 
 use clap::Subcommand;
-
-use crate::contexts::ContextName;
+use duet_cli_common::contexts::ContextName;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Context {

@@ -3,7 +3,8 @@
 use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, Subcommand};
-use duet_proto::{Freshness, NamespaceName};
+use duet_cli_common::args::{Reading, Writing};
+use duet_proto::NamespaceName;
 
 use super::{Escapes, parse_lifetime};
 
@@ -30,14 +31,6 @@ pub(crate) struct Ends {
     pub(crate) window: Option<Duration>,
 }
 
-/// The replicas that must have a write.
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Writing {
-    /// Wait until so many replicas have the write, if an eventual namespace asks for fewer
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) copies: Option<u32>,
-}
-
 /// An addition to a counter or a field.
 #[derive(Debug, Args)]
 pub(crate) struct Addition {
@@ -49,20 +42,6 @@ pub(crate) struct Addition {
     pub(crate) id: Option<String>,
     #[command(flatten)]
     pub(crate) ends: Ends,
-}
-
-/// The data that a read sees.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct Reading {
-    /// How fresh the answer must be: quorum, if-possible, or its greatest age, such as 2s
-    #[arg(long, value_name = "LEVEL", conflicts_with_all = ["local", "at"])]
-    pub(crate) freshness: Option<Freshness>,
-    /// Read from any replica of a strong namespace; the answer may be out of date
-    #[arg(long)]
-    pub(crate) local: bool,
-    /// Read as of this revision, in a namespace with a history
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) at: Option<u64>,
 }
 
 #[derive(Debug, Args)]

@@ -8,6 +8,10 @@ use std::{
     time::Duration,
 };
 
+use duet_cli_common::{
+    failure::{Exit, Failure, about},
+    output::{Printer, count, moment, say},
+};
 use duet_client::Client;
 use duet_proto::{
     Class,
@@ -17,11 +21,7 @@ use duet_report::audit::is_step_of_node;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::{
-    args::Audit,
-    failure::{Exit, Failure, about},
-    output::{Printer, count, moment, say},
-};
+use crate::args::Audit;
 
 /// The entries that are shown by default.
 const LAST: u64 = 100;

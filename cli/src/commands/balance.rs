@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, say, table},
+};
 use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
 use duet_proto::{NodeId, NodePhase};
 use duet_report::{
@@ -12,11 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::{
-    args::{self, Place},
-    failure::{Exit, Failure},
-    output::{Printer, say, table},
-};
+use crate::{args, args::Place};
 
 /// The pause between two looks. Each one asks all nodes.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -1,22 +1,22 @@
 //! `duet bench`: measures the throughput and latency of a namespace with a load of `duet-bench`.
 
 use duet_bench::{Duet, Glimpse, Load, LoadError, Report, RequestStats};
-use duet_client::{Client, NewNamespace};
-use duet_proto::Error;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde::Serialize;
-use tokio::task::spawn_blocking;
-
-use crate::{
-    args::{Bench, Globals},
-    connection::connect,
-    connection::open,
+use duet_cli_common::{
+    args::Globals,
+    connection::{connect, open},
     entries::first_key,
     failure::{Exit, Failure},
     output::{Printer, count, counted, say, table},
     prompt::confirm,
     signals::Stop,
 };
+use duet_client::{Client, NewNamespace};
+use duet_proto::Error;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use tokio::task::spawn_blocking;
+
+use crate::args::Bench;
 
 /// The measurement and its namespace.
 #[derive(Debug, Serialize)]
@@ -97,12 +97,12 @@ async fn measure(client: &Client, verb: &Bench, globals: &Globals) -> Result<Rep
     let load = verb.load();
     if verb.workload.needs_keys() && !verb.filled {
         say(format!("writing {} keys …", count(verb.keys)));
-        duet_bench::fill(&load, &targets).await?;
+        duet_bench::fill(&load, &targets).await.map_err(load_failure)?;
     }
     let bar = Bar::new(&load);
     let report = duet_bench::run(&load, &targets, |glimpse| bar.show(glimpse)).await;
     bar.0.finish_and_clear();
-    Ok(report?)
+    report.map_err(load_failure)
 }
 
 /// The progress on a terminal.
@@ -136,10 +136,8 @@ fn line(glimpse: &Glimpse) -> String {
     )
 }
 
-impl From<LoadError> for Failure {
-    fn from(error: LoadError) -> Failure {
-        Failure::failed(error.to_string())
-    }
+fn load_failure(error: LoadError) -> Failure {
+    Failure::failed(error.to_string())
 }
 
 impl Document {

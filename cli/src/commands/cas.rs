@@ -1,9 +1,10 @@
 //! `duet cas`: writes a value if the key is in the expected state.
 
+use duet_cli_common::{connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_client::Client;
 use duet_proto::{Change, Expect};
 
-use crate::{args::Cas, connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
+use crate::args::Cas;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Cas, printer: Printer) -> Result<(), Failure> {

@@ -1,6 +1,8 @@
 //! `duet completion`: prints a completion script for a shell.
 
-use crate::{args::command, failure::Failure, output::Printer};
+use duet_cli_common::{failure::Failure, output::Printer};
+
+use crate::args::command;
 
 /// Runs the command.
 pub(super) fn run(shell: clap_complete::Shell, printer: Printer) -> Result<(), Failure> {

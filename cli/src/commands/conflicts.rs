@@ -1,21 +1,19 @@
 //! `duet conflicts`: lists the writes that have lost, and puts them back.
 
-use duet_client::{
-    Client, ClientError, Conflict, ConflictCause, ConflictId, ConflictWrite, Error, Expect, Namespace,
+use duet_cli_common::{
+    entries::Row,
+    failure::Failure,
+    output::{Printer, counted, say},
+    signals::Stop,
+};
+use duet_client::{Client, ClientError, Conflict, ConflictId, ConflictWrite, Error, Expect, Namespace};
+use duet_report::{
+    conflict::{content, describe},
+    text::{Text, escape},
 };
 use serde_json::{Value, json};
 
-use crate::{
-    args::Conflicts,
-    entries::Row,
-    failure::Failure,
-    output::{Printer, counted, moment, say},
-    signals::Stop,
-    text::{Text, escape, shorten},
-};
-
-/// The most characters of a value in the text. JSON has the whole value.
-const WIDTH: usize = 60;
+use crate::args::Conflicts;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> Result<(), Failure> {
@@ -88,28 +86,6 @@ async fn put_back(
             Err(Failure { message, ..error.into() })
         }
         Err(error) => Err(error.into()),
-    }
-}
-
-/// Returns three lines about a conflict.
-pub(super) fn describe(Conflict { id, key, cause, loser, winner, .. }: &Conflict) -> String {
-    let line = |fate: &str, write: &ConflictWrite| {
-        format!("  {fate:4}  {}  node {}  {}\n", moment(write.stamp.hlc.millis()), write.node(), content(write))
-    };
-    let (lost, won) = if *cause == ConflictCause::TwoTypes { ("kept", "kept") } else { ("lost", "won") };
-    format!("{id}  {}  ({cause})\n{}{}", escape(key), line(lost, loser), line(won, winner))
-}
-
-fn content(write: &ConflictWrite) -> String {
-    let Some(value) = &write.value else { return "deleted".into() };
-    let quote = |text: &[u8]| format!("\"{}\"", shorten(text, WIDTH));
-    match &write.element {
-        None => quote(value),
-        Some((kind, name)) => format!(
-            "a {kind} with {}",
-            Vec::from_iter([name, value].into_iter().filter(|part| !part.is_empty()).map(|part| quote(part)))
-                .join(" = ")
-        ),
     }
 }
 

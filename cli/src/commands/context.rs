@@ -2,15 +2,16 @@
 
 use std::path::{PathBuf, absolute};
 
-use serde_json::json;
-
-use crate::{
-    args::{self, Globals},
+use duet_cli_common::{
+    args::Globals,
     connection::builder,
     contexts::{Context, Contexts},
     failure::Failure,
     output::{Printer, say, table},
 };
+use serde_json::json;
+
+use crate::args;
 
 /// Runs the command.
 pub(super) fn run(verb: args::Context, globals: &Globals, printer: Printer) -> Result<(), Failure> {

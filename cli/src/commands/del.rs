@@ -3,7 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use duet_cli_common::{
+    connection::open,
+    entries::{Listing, Row},
+    failure::{Failure, keep_worst},
+    output::{Printer, count, counted, on_terminal, say},
+    prompt::confirm,
+};
 use duet_client::{Client, Namespace, Stamp, limits};
+use duet_report::text::{escape, shorten};
+use duet_transfer::import::bar;
 use futures::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, FuturesUnordered},
@@ -11,16 +20,7 @@ use futures::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::import::bar;
-use crate::{
-    args::Del,
-    connection::open,
-    entries::{Listing, Row},
-    failure::{Failure, keep_worst},
-    output::{Printer, count, counted, on_terminal, say},
-    prompt::confirm,
-    text::{escape, shorten},
-};
+use crate::args::Del;
 
 /// The result for a range.
 #[derive(Serialize)]

@@ -3,18 +3,18 @@
 use std::io::{self, IsTerminal};
 
 use bytes::Bytes;
-use duet_client::{ActionResult, Client, KeyRange, Kind, Namespace, Value};
-use serde_json::json;
-
-use super::typed::list;
-use crate::{
-    args::Get,
+use duet_cli_common::{
     entries::{Row, next_item},
     failure::Failure,
     output::{Printer, moment, say, span},
     reading::{aged, missing, tell_age},
-    text::{Text, escape},
 };
+use duet_client::{ActionResult, Client, KeyRange, Kind, Namespace, Value};
+use duet_report::text::{Text, escape};
+use serde_json::json;
+
+use super::typed::list;
+use crate::args::Get;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result<(), Failure> {

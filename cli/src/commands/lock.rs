@@ -5,19 +5,19 @@ mod processes;
 
 use std::{future::pending, os::unix::process::ExitStatusExt, time::Duration};
 
+use duet_cli_common::{
+    connection::open,
+    failure::{Exit, Failure},
+    output::{Printer, say},
+    signals::Stop,
+};
 use duet_client::{Client, Lock};
 use futures::FutureExt;
 use tokio::time::sleep;
 
 pub(super) use self::job::guard;
 use self::job::{Job, exit};
-use crate::{
-    args,
-    connection::open,
-    failure::{Exit, Failure},
-    output::{Printer, say},
-    signals::Stop,
-};
+use crate::args;
 
 /// The variable with the lock's token.
 const TOKEN: &str = "DUET_LOCK_TOKEN";
@@ -45,7 +45,8 @@ pub(super) async fn run(client: &Client, verb: &args::Lock, printer: Printer) ->
     }
     let Some(lock) = lock else {
         let holder = open(client, &verb.namespace, false)?.lock_holder(verb.name.clone()).await?;
-        let holder = holder.map_or_else(String::new, |holder| format!(" by {}", crate::text::escape(&holder.value)));
+        let holder =
+            holder.map_or_else(String::new, |holder| format!(" by {}", duet_report::text::escape(&holder.value)));
         return Err(Failure::not_found(format!("the lock {} is held{holder}", verb.name)));
     };
     if verb.command.is_empty() {

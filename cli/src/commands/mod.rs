@@ -1,31 +1,22 @@
 //! One module for each command.
 
 mod audit;
-mod backup;
 mod balance;
 mod bench;
 mod cas;
 mod completion;
 mod conflicts;
 mod context;
-mod continuity;
 mod del;
-mod demo;
-pub(crate) mod export;
 mod get;
-pub(crate) mod import;
 mod lock;
 mod node;
 mod ns;
 mod pki;
-pub(crate) mod playground;
 mod put;
-mod records;
 mod recover;
-mod restore;
 mod rights;
 mod scan;
-mod snapshot;
 mod status;
 mod switch;
 mod terms;
@@ -40,16 +31,19 @@ mod web;
 
 use std::time::Duration;
 
-use duet_client::Client;
-
-use crate::{
-    args::{Command, Globals, Snapshot},
+use duet_cli_common::{
+    args::Globals,
     connection::connect,
     contexts,
     failure::{Exit, Failure},
     output::{Printer, say},
     session::Session,
 };
+use duet_client::Client;
+use duet_demo::{demo, playground};
+use duet_transfer::{args::Snapshot, backup, export, import, restore, snapshot};
+
+use crate::args::Command;
 
 /// Runs a command.
 ///

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, counted, say, table},
+    prompt::agree,
+};
 use duet_client::{Client, Error, NodeId, Role};
 use duet_proto::{Class, NodeInfo};
 use duet_report::{
@@ -9,15 +14,10 @@ use duet_report::{
     collect,
     text::some_of,
 };
+use duet_transfer::continuity::is_unsupported;
 use serde_json::json;
 
-use super::continuity::is_unsupported;
-use crate::{
-    args::Node,
-    failure::{Exit, Failure},
-    output::{Printer, counted, say, table},
-    prompt::agree,
-};
+use crate::args::Node;
 
 /// The time in which the other nodes notice that one has crashed.
 const NOTICE_TIME: Duration = Duration::from_secs(15);

@@ -2,6 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use duet_cli_common::{
+    entries::next_item,
+    failure::{Exit, Failure},
+    output::{Printer, counted, label, on_terminal, span, table},
+    prompt::confirm,
+};
 use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
 use duet_proto::{
     KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
@@ -21,10 +27,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     args::{History, Ns},
     commands::{switch, terms, verify},
-    entries::next_item,
-    failure::{Exit, Failure},
-    output::{Printer, counted, label, on_terminal, span, table},
-    prompt::confirm,
 };
 
 /// The number of late writes that are listed for each member.

@@ -1,8 +1,9 @@
 //! `duet put`: writes a value.
 
+use duet_cli_common::{entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_client::Client;
 
-use crate::{args::Put, entries::Row, failure::Failure, output::Printer, prompt::value};
+use crate::args::Put;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Put, printer: Printer) -> Result<(), Failure> {

@@ -6,17 +6,20 @@ mod names;
 
 use std::collections::BTreeSet;
 
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, counted, say, table},
+    prompt,
+};
 use duet_client::Client;
 use duet_proto::{Grant, Grantee, KeyRange, NamespaceName, PasswordHash, Pattern, Right, RightsChange, Ungranted};
+use duet_report::text::escape;
 use serde_json::json;
 
 pub(super) use self::listing::whoami;
 use crate::{
-    args::{self, Named, OfGrants, Revoke, Rights, User, UserRole},
-    failure::Failure,
-    output::{Printer, counted, say, table},
-    prompt,
-    text::escape,
+    args,
+    args::{Named, OfGrants, Revoke, Rights, User, UserRole},
 };
 
 /// The cost of a password's hash, as in etcd.

@@ -2,17 +2,17 @@
 
 use std::collections::VecDeque;
 
-use duet_client::Client;
-use duet_proto::limits;
-
-use crate::{
-    args::Scan,
+use duet_cli_common::{
     entries::{Listing, Row, crossing},
     failure::Failure,
     output::{Printer, say},
     reading::{aged, tell_age},
-    text::escape,
 };
+use duet_client::Client;
+use duet_proto::limits;
+use duet_report::text::escape;
+
+use crate::args::Scan;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Result<(), Failure> {

@@ -1,13 +1,13 @@
 //! `duet status`: compares the reports of all nodes.
 
-use duet_client::Client;
-use duet_report::collect;
-
-use crate::{
-    args::Status,
+use duet_cli_common::{
     failure::{Exit, Failure},
     output::{Printer, on_terminal},
 };
+use duet_client::Client;
+use duet_report::collect;
+
+use crate::args::Status;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: Status, printer: Printer) -> Result<Exit, Failure> {

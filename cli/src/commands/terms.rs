@@ -1,16 +1,16 @@
 //! `duet ns quota`, `duet ns default-quota` and `duet ns record`.
 
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, count, size, table},
+};
 use duet_client::{Client, DefaultQuota};
 use duet_proto::{Recorded, Recording, SettingsPatch, WhenFull};
 use duet_report::status::{Quotas, used, word};
 use duet_routing::{Routed, settings};
 use serde_json::json;
 
-use crate::{
-    args::{self, Limit},
-    failure::Failure,
-    output::{Printer, count, size, table},
-};
+use crate::{args, args::Limit};
 
 /// Runs `duet ns quota`.
 pub(super) async fn quota(client: &Client, verb: &args::Quota, printer: Printer) -> Result<(), Failure> {

@@ -1,9 +1,10 @@
 //! `duet timestamp`: prints numbers that are unique in the cluster and rise over time.
 
+use duet_cli_common::{failure::Failure, output::Printer};
 use duet_client::Client;
 use serde::Serialize;
 
-use crate::{args::Timestamp, failure::Failure, output::Printer};
+use crate::args::Timestamp;
 
 /// The JSON document. The numbers are text, because they need 63 bits and many JSON parsers keep
 /// only 53.

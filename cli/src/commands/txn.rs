@@ -5,21 +5,21 @@ mod document;
 use std::path::Path;
 
 use bytes::Bytes;
-use duet_client::{Client, Namespace};
-use duet_proto::{ActionResult, Outcome, Stamp};
-use duet_routing::Routed;
-
-use self::document::Transaction;
-use super::records::Name;
-use crate::{
-    args::Txn,
+use duet_cli_common::{
     connection::open,
     entries::Row,
     failure::{Exit, Failure, about},
     output::Printer,
     prompt::standard_input,
-    text::escape,
 };
+use duet_client::{Client, Namespace};
+use duet_proto::{ActionResult, Outcome, Stamp};
+use duet_report::text::escape;
+use duet_routing::Routed;
+use duet_transfer::records::Name;
+
+use self::document::Transaction;
+use crate::args::Txn;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Txn, printer: Printer) -> Result<Exit, Failure> {

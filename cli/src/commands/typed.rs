@@ -3,19 +3,19 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use duet_client::{ActionResult, Batch, BatchResult, Client, Element, Item, Items, Kind, Namespace, limits};
-use duet_proto::TypedAction;
-use serde_json::json;
-
-use crate::{
-    args::{Add, Addition, Ends, Expire, Map, Set, Target},
+use duet_cli_common::{
     entries::Row,
     failure::Failure,
     output::{Printer, say},
     prompt,
     reading::{aged, missing, tell_age},
-    text::{Text, escape},
 };
+use duet_client::{ActionResult, Batch, BatchResult, Client, Element, Item, Items, Kind, Namespace, limits};
+use duet_proto::TypedAction;
+use duet_report::text::{Text, escape};
+use serde_json::json;
+
+use crate::args::{Add, Addition, Ends, Expire, Map, Set, Target};
 
 /// The elements that share a request. Their names together must fit a transaction.
 const AT_ONCE: usize = limits::TXN_OPS / 4;

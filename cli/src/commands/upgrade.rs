@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::Printer,
+};
 use duet_client::Client;
 use duet_report::upgrade::Plan;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    args::Upgrade,
-    failure::{Exit, Failure},
-    output::Printer,
-};
+use crate::args::Upgrade;
 
 /// The pause between two requests while the level rises.
 const LOOK: Duration = Duration::from_millis(100);

@@ -2,19 +2,19 @@
 
 use std::{fs, io, path::Path};
 
-use duet_client::{Cleared, Client, ClientError, ElementChange, Error, Event, KeyChange, KeyRange, WatchCursor};
-use serde::Serialize;
-
-use crate::{
-    args::Watch,
+use duet_cli_common::{
     connection::open,
     entries::Row,
     failure::{Failure, about},
     files::{quoted, replace},
     output::{Printer, say},
     signals::Stop,
-    text::{Text, escape},
 };
+use duet_client::{Cleared, Client, ClientError, ElementChange, Error, Event, KeyChange, KeyRange, WatchCursor};
+use duet_report::text::{Text, escape};
+use serde::Serialize;
+
+use crate::args::Watch;
 
 /// One event as a line of JSON.
 #[derive(Serialize)]

@@ -2,18 +2,18 @@
 
 use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, say},
+    signals::Stop,
+};
 use duet_client::{BoxFuture, Client, PasswordHash};
 use duet_console::{Recorder, Session, serve};
 use duet_http::User;
 use serde_json::json;
 use tokio::{net::TcpListener, time::sleep};
 
-use crate::{
-    args::Web,
-    failure::Failure,
-    output::{Printer, say},
-    signals::Stop,
-};
+use crate::args::Web;
 
 const PORT: u16 = 7480;
 

@@ -15,6 +15,7 @@ mod advice;
 pub mod audit;
 pub mod balance;
 pub mod collect;
+pub mod conflict;
 pub mod costs;
 pub mod past;
 pub mod plan;

@@ -26,6 +26,10 @@ use std::{
     ffi::OsString, fs::File, io, os::unix::process::ExitStatusExt, path::PathBuf, process::ExitStatus, time::Duration,
 };
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::Printer,
+};
 #[cfg(target_os = "linux")]
 use nix::sys::{
     prctl,
@@ -40,10 +44,6 @@ use tokio::{
 };
 
 use super::processes::{Descendants, IS_LINUX};
-use crate::{
-    failure::{Exit, Failure},
-    output::Printer,
-};
 
 /// The variables with the words of the command: this name and a number.
 const WORD: &str = "DUET_LOCK_COMMAND_";

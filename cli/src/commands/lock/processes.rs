@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use duet_cli_common::failure::Failure;
 use nix::{
     errno::Errno,
     sys::{
@@ -23,8 +24,6 @@ use nix::{
     unistd::Pid,
 };
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::failure::Failure;
 
 /// Whether the system has `/proc` and `prctl`. A constant lets each system compile and test the code of both kinds.
 pub(super) const IS_LINUX: bool = cfg!(target_os = "linux");

@@ -3,6 +3,10 @@
 use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, counted, moment, say},
+};
 use duet_client::Client;
 use duet_proto::{
     NamespaceName, Record,
@@ -11,13 +15,8 @@ use duet_proto::{
 };
 use duet_report::text::{Text, escape};
 use duet_snapshot::Frame;
+use duet_transfer::snapshot::{Input, Source, Sources, records};
 use serde::Serialize;
-
-use crate::{
-    commands::snapshot::{Input, Source, Sources, records},
-    failure::Failure,
-    output::{Printer, counted, moment, say},
-};
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Result<(), Failure> {

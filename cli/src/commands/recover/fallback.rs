@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use duet_cli_common::failure::Failure;
 use duet_client::{Client, ClientError};
 use duet_proto::{
     Error, Hlc, Mode, NamespaceId, NodeId, Record,
@@ -12,12 +13,8 @@ use duet_proto::{
 };
 use duet_recovery::Survey;
 use duet_snapshot::block;
+use duet_transfer::snapshot::{Reservation, Source, ask, patient, unexpected};
 use futures::future::try_join_all;
-
-use crate::{
-    commands::snapshot::{Reservation, Source, ask, patient, unexpected},
-    failure::Failure,
-};
 
 /// The reasons that a node gives, since 0.3.0, if its replica is empty. After any other error, it may still have a copy.
 const EMPTY: [&str; 2] = ["its replica is still catching up", "it is still receiving its first copy of the data"];

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use duet_cli_common::output::{count, moment, table};
 use duet_proto::{
     Mode, NamespaceId, NamespaceName, NodeId, Phase, origin,
     recovery::{Generation, Replica, SurveyedNamespace},
@@ -11,7 +12,6 @@ use duet_report::{past::nodes, text::some_of};
 use serde::Serialize;
 
 use super::fallback::Outdated;
-use crate::output::{count, moment, table};
 
 #[derive(Serialize)]
 pub(super) struct Losses {

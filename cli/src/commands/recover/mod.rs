@@ -10,6 +10,11 @@ use std::{
     time::Duration,
 };
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, say},
+    prompt::agree,
+};
 use duet_client::{Client, ClientError};
 use duet_proto::{
     Admin, Class, Error, NodeId, Query, Response, WayInBug,
@@ -18,17 +23,12 @@ use duet_proto::{
 use duet_recovery::Survey;
 use duet_report::{past::nodes, text::some_of};
 use duet_routing::Routed;
+use duet_transfer::snapshot::unexpected;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use self::{fallback::Fallbacks, losses::Losses};
-use super::snapshot::unexpected;
-use crate::{
-    args::Recover,
-    failure::{Exit, Failure},
-    output::{Printer, say},
-    prompt::agree,
-};
+use crate::args::Recover;
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// The time in which the survivors notice that a node has just crashed.

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, say, table},
+};
 use duet_client::Client;
 use duet_proto::{Grant, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, User};
+use duet_report::text::escape;
 use serde_json::json;
 
 use super::listing::{GrantRow, cells};
-use crate::{
-    args::Named,
-    failure::Failure,
-    output::{Printer, say, table},
-    text::escape,
-};
+use crate::args::Named;
 
 /// A grant that applies to a user, and its source.
 struct Effective<'a> {

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use duet_client::{Client, User};
-use duet_proto::{Grant, Grantee, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, Role};
-use duet_report::status::word;
-use serde::Serialize;
-use serde_json::json;
-
-use crate::{
+use duet_cli_common::{
     failure::Failure,
     output::{Printer, label, table},
-    text::Text,
 };
+use duet_client::{Client, User};
+use duet_proto::{Grant, Grantee, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, Role};
+use duet_report::{status::word, text::Text};
+use serde::Serialize;
+use serde_json::json;
 
 /// A grant in a JSON document.
 #[derive(Serialize)]

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, table},
+};
 use duet_client::Client;
 use duet_proto::{Grantee, NamedRightsTable, NamespaceName};
 use serde_json::json;
 
 use super::listing::proof;
-use crate::{
-    failure::Failure,
-    output::{Printer, table},
-};
 
 pub(super) async fn users(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
     let (mut documents, mut rows) = (Vec::new(), Vec::new());

@@ -8,21 +8,22 @@
 pub(crate) mod verdict;
 mod watch;
 
-use std::io::{self, IsTerminal};
-use std::time::{Duration, Instant};
+use std::{
+    io::{self, IsTerminal},
+    time::{Duration, Instant},
+};
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, count, say},
+    prompt::{agree, confirm},
+};
 use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, Phase};
 use duet_report::{collect, past};
 use serde_json::json;
 
-use crate::{
-    args::Switch,
-    commands::switch::verdict::Verdict,
-    failure::{Exit, Failure},
-    output::{Printer, count, say},
-    prompt::{agree, confirm},
-};
+use crate::{args::Switch, commands::switch::verdict::Verdict};
 
 /// The number of late writes of a member that are counted before the member is given up.
 const COUNTED: u32 = 10_000;

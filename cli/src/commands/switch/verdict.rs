@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, count, label, span, table},
+};
 use duet_client::{Client, SwitchInfo};
 use duet_proto::{Mode, NodeId, SwitchStep};
 use duet_report::past::{Base, Owed, Past, explain, nodes};
 use serde::Serialize;
 
-use crate::{
-    commands::verify::{self, Compared, MemberRow},
-    failure::{Exit, Failure},
-    output::{Printer, count, label, span, table},
+use crate::commands::{
+    verify,
+    verify::{Compared, MemberRow},
 };
 
 /// The time in which members must follow the switch to be compared.

@@ -8,6 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::say,
+};
 use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, SwitchProgress, SwitchStep};
 use duet_report::{
@@ -15,11 +19,6 @@ use duet_report::{
     status::word,
 };
 use indicatif::ProgressBar;
-
-use crate::{
-    failure::{Exit, Failure},
-    output::say,
-};
 
 /// The pause between two requests to the catalog.
 pub(super) const POLL: Duration = Duration::from_millis(50);

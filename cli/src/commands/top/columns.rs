@@ -1,11 +1,11 @@
 //! The columns of both tables: the text and the colour of each cell.
 
+use duet_cli_common::output::{count, size, span};
 use duet_proto::{Phase, QuorumHealth};
 use duet_report::status::word;
 use ratatui::style::{Color, Modifier, Style};
 
 use super::model::{Lag, NamespaceLine, NodeLine};
-use crate::output::{count, size, span};
 
 pub(super) const BAD: Style = Style::new().fg(Color::Red);
 pub(super) const WARN: Style = Style::new().fg(Color::Yellow);
@@ -114,11 +114,12 @@ fn latency(us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use duet_report::traffic::Traffic;
+
     use super::{
         super::model::{Sample, Screen, tests::strong},
         *,
     };
-    use duet_report::traffic::Traffic;
 
     #[test]
     fn refusals_are_seen_and_none_are_quiet() {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use duet_cli_common::output::label;
 use ratatui::{
     Frame,
     layout::{Alignment, Constraint, Rect},
@@ -16,7 +17,6 @@ use super::{
     model::{NodeLine, Screen},
     view::View,
 };
-use crate::output::label;
 
 /// The space between two columns.
 const GAP: u16 = 2;
@@ -263,9 +263,9 @@ fn fold(texts: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use duet_report::traffic::Traffic;
     use std::time::Duration;
 
+    use duet_report::traffic::Traffic;
     use ratatui::termion::event::Key;
 
     use super::{

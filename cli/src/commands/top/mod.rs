@@ -22,6 +22,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::Printer,
+};
 use duet_client::Client;
 use duet_report::collect;
 use ratatui::{
@@ -40,11 +44,7 @@ use self::{
     model::{Sample, Screen},
     view::{Then, View},
 };
-use crate::{
-    args::Top,
-    failure::{Exit, Failure},
-    output::Printer,
-};
+use crate::args::Top;
 
 /// The time limit for reading switches. Without a quorum the catalog cannot answer, but the rest
 /// can be shown.

@@ -141,7 +141,6 @@ impl View {
 #[cfg(test)]
 mod tests {
     use duet_proto::{Mode, Phase, QuorumHealth};
-
     use duet_report::traffic::Traffic;
 
     use super::*;

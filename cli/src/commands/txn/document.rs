@@ -5,9 +5,9 @@ use duet_proto::{
     Action, Change, Check, Compare, Condition, Element, Expect, KeyRange, Kind, Lifetime, Mutation, Op, Stamp, Test,
     TypedAction,
 };
+use duet_report::text::Text;
+use duet_transfer::records::Name;
 use serde::Deserialize;
-
-use crate::{commands::records::Name, text::Text};
 
 /// The comparisons, the changes if they hold, the changes if not, and the values to read.
 #[derive(Debug)]

@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use duet_cli_common::{failure::Failure, output::count};
 use duet_client::Client;
 use duet_proto::{Amount, Error, NamespaceInfo, NodeId};
 use futures::future::join_all;
-
-use crate::{failure::Failure, output::count};
 
 /// The time for a member to read all its records.
 const RECOUNT: Duration = Duration::from_secs(600);

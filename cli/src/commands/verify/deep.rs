@@ -8,21 +8,21 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use duet_cli_common::{
+    entries::next_item,
+    failure::{Exit, Failure},
+    output::{count, label},
+};
 use duet_client::{Client, ClientError, Items, Namespace, NamespaceInfo, Scan};
 use duet_proto::{KeyRange, NodeId, Stamp, limits};
+use duet_report::text::{Text, escape};
+use duet_transfer::records::Name;
 use futures::{StreamExt, future::join_all, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::{MemberRow, mixed::Mixed};
-use crate::{
-    commands::records::Name,
-    entries::next_item,
-    failure::{Exit, Failure},
-    output::{count, label},
-    text::{Text, escape},
-};
 
 /// The number of differing keys that are shown.
 const SHOWN: usize = 20;

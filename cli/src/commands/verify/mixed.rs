@@ -1,15 +1,10 @@
 //! Finds the keys that have values of two types. They arise if two sides of a partition choose different types.
 
+use duet_cli_common::{entries::next_item, failure::Failure, output::counted};
 use duet_client::Namespace;
 use duet_proto::{Element, Item, KeyRange};
+use duet_report::text::{Text, escape};
 use serde::Serialize;
-
-use crate::{
-    entries::next_item,
-    failure::Failure,
-    output::counted,
-    text::{Text, escape},
-};
 
 /// The number of such keys that are shown.
 const SHOWN: usize = 20;

@@ -13,19 +13,18 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use deep::Deep;
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, count, label, table},
+};
 use duet_client::Client;
 use duet_proto::{Digest, Epoch, Hlc, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
 use duet_report::{collect::answers, past::nodes, status::word};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    args::Verify,
-    failure::{Exit, Failure},
-    output::{Printer, count, label, table},
-};
-
-pub(crate) use deep::Deep;
+use crate::args::Verify;
 
 /// The pause between two requests to the members.
 const POLL: Duration = Duration::from_millis(50);
@@ -309,7 +308,6 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
 #[cfg(test)]
 mod tests {
     use duet_proto::EventualStatus;
-
     use duet_report::samples::replica;
 
     use super::*;

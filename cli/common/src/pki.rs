@@ -1,0 +1,110 @@
+//! The files of a certificate authority, and of the certificates that it issues.
+//!
+//! Only their owner can read the key files. No existing file is overwritten, because a lost
+//! authority would make all its certificates useless.
+
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use duet_proto::{ClusterName, NodeId, Role};
+use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
+
+use crate::{
+    failure::{Failure, about},
+    output::{left, say},
+};
+
+const DAY_S: i64 = 24 * 3600;
+
+/// The holder of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Whom {
+    /// A node, with its host names and addresses.
+    Node(NodeId, Vec<String>),
+    /// A client, with its name and role.
+    Client(String, Role),
+}
+
+/// The files of a new certificate.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Written {
+    /// The identity in the certificate.
+    pub identity: String,
+    /// The certificate.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+}
+
+/// Creates an authority: `dir/ca.pem` and `dir/ca.key`.
+///
+/// # Errors
+/// If the files exist or cannot be written.
+pub fn init(dir: &Path, cluster: &ClusterName, days: u32) -> Result<Written, Failure> {
+    let authority = CertificateAuthority::generate(cluster, Validity::days(days)).map_err(failed)?;
+    fs::create_dir_all(dir).map_err(about(dir))?;
+    write(&dir.join("ca"), format!("duet://{cluster}/authority"), authority.cert(), &authority.key())
+}
+
+/// Issues a certificate by the authority in `dir`: `out.pem` and `out.key`.
+///
+/// # Errors
+/// If the authority is missing, a name is invalid, or a file exists.
+pub fn issue(dir: &Path, whom: &Whom, days: u32, out: &Path) -> Result<Written, Failure> {
+    let read = |name: &str| {
+        let path = dir.join(name);
+        fs::read_to_string(&path).map_err(about(&path))
+    };
+    let mut authority = CertificateAuthority::load(&read("ca.pem")?, &read("ca.key")?).map_err(failed)?;
+    let cluster = authority.cluster().clone();
+    let (identity, names) = match whom {
+        Whom::Node(NodeId(0), _) => return Err(Failure::usage("the node id must be 1 or higher")),
+        Whom::Node(node, names) => (Identity::node(cluster, *node), names.as_slice()),
+        Whom::Client(name, role) => {
+            let identity = Identity::client(cluster, name, *role).map_err(|e| Failure::usage(e.to_string()))?;
+            (identity, &[][..])
+        }
+    };
+    let validity = Validity::days(days);
+    let issued = authority.issue(&identity, validity, names).map_err(failed)?;
+    // A certificate is useless after its authority has expired. An expired authority makes this
+    // fail.
+    let tls = Tls::from_pem(authority.cert().as_bytes(), issued.cert.as_bytes(), issued.key.as_bytes());
+    let early = validity.until - tls.map_err(failed)?.authority_expires();
+    if early >= DAY_S {
+        let left = left(i64::from(days) * DAY_S - early);
+        say(format!(
+            "the certificate can be used for only {left} instead of {days} days, because its authority expires then"
+        ));
+    }
+    write(out, identity.to_string(), &issued.cert, &issued.key)
+}
+
+fn write(out: &Path, identity: String, cert: &str, key: &str) -> Result<Written, Failure> {
+    let with = |extension: &str| {
+        let mut path = out.as_os_str().to_owned();
+        path.push(extension);
+        PathBuf::from(path)
+    };
+    let written = Written { identity, cert: with(".pem"), key: with(".key") };
+    create(&written.key, key, 0o600)?;
+    // A key without its certificate would stop the next attempt, or be used with another
+    // certificate.
+    create(&written.cert, cert, 0o644).inspect_err(|_| drop(fs::remove_file(&written.key)))?;
+    Ok(written)
+}
+
+/// Writes a new file. Removes it again if that fails halfway.
+fn create(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(about(path))?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(fs::remove_file(path))).map_err(about(path))
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::failed(error.to_string())
+}

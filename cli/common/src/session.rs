@@ -1,0 +1,111 @@
+//! `--session FILE`: continues a session of eventual namespaces in the next command.
+//!
+//! The next command with the same file reads data that is at least as new, from any member: a `get`
+//! after a `put` returns the written value. The file holds the tokens of the session
+//! ([`duet_client::Namespace::tokens`]), a few bytes for each node.
+
+use std::{
+    collections::BTreeMap,
+    fs::{File, OpenOptions},
+    io::{Read, Seek, Write},
+    path::{Path, PathBuf},
+};
+
+use duet_client::Client;
+use duet_proto::{ClusterName, NamespaceId, NamespaceName, Token};
+use serde::{Deserialize, Serialize};
+
+use crate::failure::{Failure, about};
+
+/// The session of one command.
+pub struct Session {
+    path: PathBuf,
+    /// The namespace of the command.
+    namespace: NamespaceName,
+}
+
+/// The contents of the file.
+#[derive(Default, Serialize, Deserialize)]
+struct Document {
+    /// Tokens of another cluster are ignored.
+    cluster: Option<ClusterName>,
+    namespaces: BTreeMap<NamespaceName, Kept>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Kept {
+    /// A namespace that is deleted and created again gets another id.
+    id: NamespaceId,
+    tokens: Vec<Token>,
+}
+
+impl Session {
+    /// Continues the session in a file, or begins one if the file does not exist.
+    ///
+    /// # Errors
+    /// If the file cannot be used or is not a session file.
+    pub fn resume(path: &Path, namespace: NamespaceName, client: &Client) -> Result<Session, Failure> {
+        let session = Session { path: path.to_owned(), namespace };
+        session.join(&session.open()?, client)?;
+        Ok(session)
+    }
+
+    /// Saves the session for the next command.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn keep(&self, client: &Client) -> Result<(), Failure> {
+        let mut file = self.open()?;
+        // Another command may have written the file meanwhile.
+        let mut document = self.join(&file, client)?;
+        if let Some((cluster, Some(id))) = place(client, &self.namespace) {
+            let tokens = client.namespace(self.namespace.as_str())?.tokens();
+            document.cluster = Some(cluster);
+            document.namespaces.insert(self.namespace.clone(), Kept { id, tokens });
+        }
+        let text = serde_json::to_vec(&document).map_err(|e| Failure::failed(e.to_string()))?;
+        let written =
+            file.rewind().and_then(|()| file.write_all(&text)).and_then(|()| file.set_len(text.len() as u64));
+        written.map_err(about(&self.path))
+    }
+
+    /// Opens and locks the file.
+    fn open(&self) -> Result<File, Failure> {
+        let open = || {
+            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
+            file.lock().map(|()| file)
+        };
+        open().map_err(about(&self.path))
+    }
+
+    /// Adds the tokens in the file to the client's session. Returns the contents of the file for
+    /// this cluster.
+    fn join(&self, mut file: &File, client: &Client) -> Result<Document, Failure> {
+        let mut text = Vec::new();
+        file.read_to_end(&mut text).map_err(about(&self.path))?;
+        let document = if text.is_empty() { Ok(Document::default()) } else { serde_json::from_slice(&text) };
+        let document: Document = document.map_err(|e| {
+            Failure::failed(format!(
+                "{} is not a session file: {e}; name another file with --session",
+                self.path.display()
+            ))
+        })?;
+        let Some((cluster, id)) = place(client, &self.namespace) else { return Ok(document) };
+        if document.cluster.as_ref().is_some_and(|of| *of != cluster) {
+            return Ok(Document::default());
+        }
+        // The answering node may not know the id of a new namespace yet.
+        if let Some(kept) = document.namespaces.get(&self.namespace).filter(|kept| id.is_none_or(|id| kept.id == id))
+        {
+            client.namespace(self.namespace.as_str())?.resume(&kept.tokens);
+        }
+        Ok(document)
+    }
+}
+
+/// The name of the cluster and the id of a namespace, as far as the client knows them.
+pub fn place(client: &Client, name: &NamespaceName) -> Option<(ClusterName, Option<NamespaceId>)> {
+    let topology = client.last_topology()?;
+    let info = topology.namespaces.iter().find(|info| info.name == *name);
+    Some((topology.cluster.clone(), info.map(|info| info.id)))
+}

@@ -1,0 +1,34 @@
+//! The arguments of both commands. Their comments are the texts of the help.
+
+#![allow(missing_docs, reason = "clap would show further comments in the help")]
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[derive(Clone, Debug, Args)]
+pub struct Playground {
+    /// Number of nodes, 1 to 9 [default: 3, or as many as the directory already has]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub nodes: Option<u32>,
+    /// Directory for configuration, certificates, logs and data
+    #[arg(long, default_value = ".playground", value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Let node N listen on PORT + N; 0 selects free ports [default: the ports in the directory,
+    /// else the first free ones from 7400]
+    #[arg(long, value_name = "PORT")]
+    pub base_port: Option<u16>,
+    /// Serve etcd clients, too: the namespace `default` answers as an etcd
+    #[arg(long)]
+    pub etcd: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Demo {
+    /// File with records of the form KEY;VALUE [default: 30,000 Unicode characters]
+    #[arg(long, value_name = "FILE")]
+    pub data: Option<PathBuf>,
+    /// Directory for the cluster's data [default: a temporary directory that is deleted afterwards]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}

@@ -1,0 +1,741 @@
+//! A cluster of real `duetd` processes on this machine.
+//!
+//! ```text
+//! DIR/playground.toml   the cluster's name and ports; a new start in DIR continues the same cluster
+//!     ca.pem ca.key  admin.pem admin.key  client.pem client.key
+//!     client.env        DUET_ENDPOINTS, DUET_CACERT, DUET_CERT, DUET_KEY (the admin's), DUET_URLS
+//!     nodeN/            duetd.toml  node.pem node.key  data/  duetd.log  pid (while it runs)
+//! ```
+//!
+//! Nodes run in process groups of their own. Ctrl-C therefore reaches this process alone, which
+//! then stops them in order. If this process is killed, its nodes must stop, too. They are started
+//! through `duet leashed`, which asks the kernel for a signal at the death of its parent and then
+//! becomes `duetd`. Only Linux has that signal; on other systems, a shell polls for the parent.
+//!
+//! In a playground with *relays*, the links between the nodes pass through this process and can be
+//! cut ([`Links`]).
+
+mod run;
+
+use std::{
+    ffi::OsString,
+    fs,
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
+
+use duet_cli_common::{
+    failure::{Failure, about},
+    files::{quoted, replace},
+    pki,
+};
+use duet_client::{Client, ClientError, Error, NewNamespace, Retention, Tls};
+use duet_proto::{ClusterName, NodeId, Role};
+pub(crate) use duet_transport::relay::Links;
+use nix::{
+    fcntl::{Flock, FlockArg},
+    sys::signal::{self, Signal},
+    unistd::Pid,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    process::{Child, Command},
+    time::{Instant, sleep, timeout},
+};
+
+pub use self::run::run;
+use crate::args;
+
+/// The namespace for etcd clients, and the time for which it keeps earlier values.
+const ETCD_NAMESPACE: &str = "default";
+const ETCD_HISTORY: Duration = Duration::from_secs(3600);
+/// The time for a new cluster to reach its feature level, and the pause between two attempts.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(30);
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The time limit for nodes to become ready.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The contents of `playground.toml`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Layout {
+    /// The cluster's name.
+    pub(crate) cluster: ClusterName,
+    /// The ports of the nodes in order: UDP for the cluster, TCP for HTTP.
+    pub(crate) ports: Vec<u16>,
+    /// The relays of the nodes, if they have some. The file calls them doors.
+    #[serde(default, rename = "doors", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) relays: Vec<u16>,
+    /// The ports for etcd clients, once they have been served.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) etcd: Vec<u16>,
+}
+
+/// A running playground. Dropping it kills the nodes; [`Playground::stop`] stops them.
+#[derive(Debug)]
+pub(crate) struct Playground {
+    dir: PathBuf,
+    layout: Layout,
+    duetd: PathBuf,
+    running: Vec<Option<Child>>,
+    links: Option<Links>,
+    /// The ports for etcd clients, if they are served.
+    etcd: Vec<u16>,
+    /// The ports of the HTTP API. The demo has none.
+    api: Vec<u16>,
+    _lock: Flock<fs::File>,
+}
+
+impl Playground {
+    /// Creates missing files in the directory, but starts no node. A new cluster gets relays if
+    /// `relays` is set.
+    ///
+    /// # Errors
+    /// If the directory is in use, contradicts `options`, or cannot be written.
+    pub(crate) fn prepare(options: &args::Playground, relays: bool) -> Result<Playground, Failure> {
+        let duetd = find_duetd()?;
+        fs::create_dir_all(&options.dir).map_err(about(&options.dir))?;
+        let dir = fs::canonicalize(&options.dir).map_err(about(&options.dir))?;
+        let path = dir.join("lock");
+        let lock = Flock::lock(fs::File::create(&path).map_err(about(&path))?, FlockArg::LockExclusiveNonblock)
+            .map_err(|(_, e)| match e {
+                nix::errno::Errno::EWOULDBLOCK => Failure::failed(format!(
+                    "a playground is already running in {}; stop it with Ctrl-C, or use another --dir",
+                    dir.display()
+                )),
+                other => Failure::failed(format!("{}: {other}", path.display())),
+            })?;
+        let mut layout = layout(&dir, options, relays)?;
+        if options.etcd && layout.etcd.is_empty() {
+            layout.etcd = etcd_ports(&layout.ports, options.base_port)?;
+            layout.save(&dir)?;
+        }
+        certificates(&dir, &layout)?;
+        let running = layout.ports.iter().map(|_| None).collect();
+        let etcd = if options.etcd { layout.etcd.clone() } else { Vec::new() };
+        let api = if relays { Vec::new() } else { api_ports(&layout, options.base_port)? };
+        let playground = Playground { running, dir, layout, duetd, links: None, etcd, api, _lock: lock };
+        playground.configure()?;
+        Ok(playground)
+    }
+
+    /// Starts every node and waits until all are ready.
+    ///
+    /// # Errors
+    /// If a port is taken, or a node does not become ready.
+    pub(crate) async fn start(&mut self) -> Result<(), Failure> {
+        for port in self.layout.ports.iter().chain(&self.etcd).copied() {
+            let deadline = Instant::now() + Duration::from_secs(10);
+            // After a playground was killed, its nodes may still be stopping.
+            while let Err(error) = free(port) {
+                if Instant::now() > deadline {
+                    return Err(Failure::failed(format!(
+                        "port {port} is in use: {error}; stop the process that uses it (a duetd started by \
+                         hand?), or use another --dir"
+                    )));
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        if !self.layout.relays.is_empty() {
+            let ports = self.layout.relays.iter().zip(&self.layout.ports);
+            let relays = self.nodes().into_iter().zip(ports).map(|(node, (relay, port))| (node, *relay, *port));
+            let failed =
+                |e| Failure::failed(format!("cannot open a port for the connections between the nodes: {e}"));
+            self.links = Some(Links::open(relays).map_err(failed)?);
+        }
+        for node in self.nodes() {
+            self.spawn(node)?;
+        }
+        self.ready(&self.nodes()).await
+    }
+
+    /// Returns the URLs for etcd clients, if they are served.
+    pub(crate) fn etcd_urls(&self) -> Vec<String> {
+        self.etcd.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
+    }
+
+    /// Creates the namespace for etcd clients, unless it exists.
+    ///
+    /// # Errors
+    /// If the cluster does not answer.
+    pub(crate) async fn create_etcd(&self) -> Result<(), Failure> {
+        let file = |name: &str| self.dir.join(name);
+        let tls = Tls::load(&file("ca.pem"), &file("admin.pem"), &file("admin.key"));
+        let tls = tls.map_err(|error| Failure::failed(error.to_string()))?;
+        let client = Client::builder().endpoints(self.summary().endpoints).tls(tls).connect().await?;
+        match client.admin().create_namespace(ETCD_NAMESPACE, NewNamespace::strong()).await {
+            Ok(_) => {}
+            Err(ClientError::Cluster(Error::NamespaceExists { .. })) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+        let keep = Retention::Millis(ETCD_HISTORY.as_millis() as u64);
+        let deadline = Instant::now() + LEVEL_TIMEOUT;
+        loop {
+            match client.admin().set_history(ETCD_NAMESPACE, Some(keep)).await {
+                // A new cluster reaches its feature level when all nodes have told their builds.
+                Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if Instant::now() < deadline => {
+                    sleep(LEVEL_PAUSE).await;
+                }
+                set => return set.map(|_| ()).map_err(Into::into),
+            }
+        }
+    }
+
+    /// The ids of the nodes.
+    #[must_use]
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        (1..=self.layout.ports.len() as u32).map(NodeId).collect()
+    }
+
+    /// The directory of the cluster.
+    #[must_use]
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The address of a node for clients and other nodes.
+    #[must_use]
+    pub(crate) fn address(&self, node: NodeId) -> SocketAddr {
+        match self.layout.relays.get(index(node)) {
+            Some(relay) => (Ipv4Addr::LOCALHOST, *relay).into(),
+            None => self.listen(node),
+        }
+    }
+
+    /// The address on which a node listens, also for HTTP.
+    #[must_use]
+    pub(crate) fn listen(&self, node: NodeId) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.layout.ports.get(index(node)).copied().unwrap_or_default()).into()
+    }
+
+    /// The links between running nodes with relays.
+    #[must_use]
+    pub(crate) fn links(&self) -> Option<&Links> {
+        self.links.as_ref()
+    }
+
+    /// The process id of a node, if it runs.
+    #[must_use]
+    pub(crate) fn pid(&self, node: NodeId) -> Option<u32> {
+        self.running.get(index(node))?.as_ref()?.id()
+    }
+
+    /// The addresses, processes and files of the cluster.
+    #[must_use]
+    pub(crate) fn summary(&self) -> Summary {
+        let nodes = self.nodes().into_iter().map(|id| NodeSummary {
+            id,
+            address: self.address(id),
+            http: self.listen(id),
+            pid: self.pid(id).unwrap_or_default(),
+            log: self.log(id),
+        });
+        Summary {
+            dir: self.dir.clone(),
+            env: self.dir.join("client.env"),
+            endpoints: self.nodes().into_iter().map(|n| self.address(n).to_string()).collect(),
+            api: self.api_urls(),
+            nodes: nodes.collect(),
+        }
+    }
+
+    /// A node's configuration.
+    #[must_use]
+    pub(crate) fn config(&self, node: NodeId) -> PathBuf {
+        self.home(node).join("duetd.toml")
+    }
+
+    /// The log file of a node.
+    #[must_use]
+    pub(crate) fn log(&self, node: NodeId) -> PathBuf {
+        self.home(node).join("duetd.log")
+    }
+
+    fn home(&self, node: NodeId) -> PathBuf {
+        self.dir.join(format!("node{node}"))
+    }
+
+    /// Starts a node that does not run.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub(crate) fn spawn(&mut self, node: NodeId) -> Result<(), Failure> {
+        let home = self.home(node);
+        let log = self.log(node);
+        let log = fs::File::options().create(true).append(true).open(&log).map_err(about(&log))?;
+        let mut command = match leash() {
+            Some(duet) => {
+                let mut command = std::process::Command::new(duet);
+                command.arg("leashed").arg(std::process::id().to_string()).arg("--").arg(&self.duetd);
+                command
+            }
+            None => std::process::Command::new(&self.duetd),
+        };
+        command.arg("--config").arg(self.config(node)).process_group(0);
+        // The identity of a node comes from its file. Other variables may tune it.
+        for own in ["NODE_ID", "CLUSTER", "LISTEN", "ADVERTISE", "DATA_DIR", "HTTP", "FOUNDERS"] {
+            command.env_remove(format!("DUETD_{own}"));
+        }
+        for own in ["CA", "CERT", "KEY"] {
+            command.env_remove(format!("DUETD_TLS_{own}"));
+        }
+        if let Some(port) = self.etcd.get(index(node)) {
+            let config = fs::read_to_string(self.config(node)).map_err(about(&self.config(node)))?;
+            command.env("DUETD_ETCD_LISTENERS", etcd_listeners(&config, *port));
+        }
+        if let Some(port) = self.api.get(index(node)) {
+            command.env("DUETD_API_LISTEN", format!("127.0.0.1:{port}"));
+            command.env("DUETD_API_ANONYMOUS", std::env::var_os("DUETD_API_ANONYMOUS").unwrap_or("admin".into()));
+        }
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let child = Command::from(command)
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|e| Failure::failed(format!("cannot start {}: {e}", self.duetd.display())))?;
+        let pid = child.id().unwrap_or_default();
+        if let Some(slot) = self.running.get_mut(index(node)) {
+            *slot = Some(child);
+        }
+        replace(&home.join("pid"), format!("{pid}\n").as_bytes())
+    }
+
+    /// Waits until these nodes answer `/readyz`.
+    ///
+    /// # Errors
+    /// If one exits, or takes longer than a minute.
+    pub(crate) async fn ready(&mut self, nodes: &[NodeId]) -> Result<(), Failure> {
+        let deadline = Instant::now() + PATIENCE;
+        for &node in nodes {
+            while !answers_ready(self.listen(node)).await {
+                let exited = match self.running.get_mut(index(node)) {
+                    Some(Some(child)) => child.try_wait()?.map(describe),
+                    _ => Some("it is not running".into()),
+                };
+                let why = match exited {
+                    Some(why) => why,
+                    None if Instant::now() > deadline => format!("it does not answer after {} s", PATIENCE.as_secs()),
+                    None => {
+                        sleep(Duration::from_millis(50)).await;
+                        continue;
+                    }
+                };
+                let log = self.log(node);
+                let tail = tail(&log);
+                let log = log.display();
+                return Err(Failure::failed(format!(
+                    "node {node} did not start: {why}. The last lines of {log}:\n{tail}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills a node, as in a crash.
+    ///
+    /// # Errors
+    /// If it is not running.
+    pub(crate) async fn kill(&mut self, node: NodeId) -> Result<(), Failure> {
+        let gone = || Failure::failed(format!("node {node} is not running"));
+        let mut child = self.running.get_mut(index(node)).and_then(Option::take).ok_or_else(gone)?;
+        child.kill().await?;
+        let _ = fs::remove_file(self.home(node).join("pid"));
+        Ok(())
+    }
+
+    /// Waits until a node exits by itself. Returns the reason.
+    pub(crate) async fn exited(&mut self) -> (NodeId, String) {
+        loop {
+            for (at, slot) in self.running.iter_mut().enumerate() {
+                if let Some(Ok(Some(status))) = slot.as_mut().map(Child::try_wait) {
+                    *slot = None;
+                    let node = NodeId(at as u32 + 1);
+                    let _ = fs::remove_file(self.home(node).join("pid"));
+                    return (node, describe(status));
+                }
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Stops all nodes. Kills those that do not stop in time.
+    pub(crate) async fn stop(&mut self) {
+        for child in self.running.iter().flatten() {
+            if let Some(pid) = child.id() {
+                let _ = signal::kill(Pid::from_raw(pid as i32), Signal::SIGTERM);
+            }
+        }
+        for node in self.nodes() {
+            if let Some(mut child) = self.running.get_mut(index(node)).and_then(Option::take) {
+                if timeout(PATIENCE / 4, child.wait()).await.is_err() {
+                    let _ = child.kill().await;
+                }
+                let _ = fs::remove_file(self.home(node).join("pid"));
+            }
+        }
+    }
+
+    fn configure(&self) -> Result<(), Failure> {
+        for node in self.nodes() {
+            let listen = self.listen(node);
+            let path = self.config(node);
+            if path.exists() {
+                continue;
+            }
+            let founders = self.nodes().into_iter().map(|id| Founder { id, address: self.address(id) }).collect();
+            // The paths are relative, so that a copy of the directory is a cluster of its own.
+            let config = Config {
+                node_id: node,
+                cluster: &self.layout.cluster,
+                listen,
+                advertise: self.address(node).to_string(),
+                data_dir: "data",
+                http: listen,
+                tls: TlsFiles { ca: "../ca.pem", cert: "node.pem", key: "node.key" },
+                founders,
+            };
+            let text = toml::to_string(&config).map_err(|e| Failure::failed(e.to_string()))?;
+            replace(&path, text.as_bytes())?;
+        }
+        let endpoints: Vec<String> = self.nodes().into_iter().map(|n| self.address(n).to_string()).collect();
+        let file = |name: &str| quoted(&self.dir.join(name));
+        let env = format!(
+            "DUET_ENDPOINTS={}\nDUET_CACERT={}\nDUET_CERT={}\nDUET_KEY={}\nDUET_URLS={}\n",
+            endpoints.join(","),
+            file("ca.pem"),
+            file("admin.pem"),
+            file("admin.key"),
+            self.api_urls().join(","),
+        );
+        replace(&self.dir.join("client.env"), env.as_bytes())
+    }
+
+    fn api_urls(&self) -> Vec<String> {
+        self.api.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
+    }
+}
+
+/// A running playground, for scripts.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Summary {
+    pub(crate) dir: PathBuf,
+    pub(crate) env: PathBuf,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) api: Vec<String>,
+    pub(crate) nodes: Vec<NodeSummary>,
+}
+
+/// A node of a running playground.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct NodeSummary {
+    pub(crate) id: NodeId,
+    pub(crate) address: SocketAddr,
+    pub(crate) http: SocketAddr,
+    pub(crate) pid: u32,
+    pub(crate) log: PathBuf,
+}
+
+/// The keys of `duetd.toml` that a playground sets.
+#[derive(Serialize)]
+struct Config<'a> {
+    node_id: NodeId,
+    cluster: &'a ClusterName,
+    listen: SocketAddr,
+    advertise: String,
+    data_dir: &'static str,
+    http: SocketAddr,
+    tls: TlsFiles,
+    founders: Vec<Founder>,
+}
+
+#[derive(Serialize)]
+struct TlsFiles {
+    ca: &'static str,
+    cert: &'static str,
+    key: &'static str,
+}
+
+#[derive(Serialize)]
+struct Founder {
+    id: NodeId,
+    address: SocketAddr,
+}
+
+/// Arranges for SIGTERM at the death of `parent`, then becomes `command`. Returns only an error.
+pub fn leashed(parent: i32, command: &[OsString]) -> Failure {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_pdeathsig(Signal::SIGTERM) {
+        return Failure::failed(format!("the system call prctl failed: {error}"));
+    }
+    #[cfg(not(target_os = "linux"))]
+    if let Err(error) = poll_for_parent(parent.cast_unsigned(), std::process::id()) {
+        return Failure::failed(format!("cannot start /bin/sh: {error}"));
+    }
+    // The parent may have died before the request.
+    if nix::unistd::getppid().as_raw() != parent {
+        return Failure::failed("the playground has ended");
+    }
+    let Some((program, arguments)) = command.split_first() else { return Failure::usage("no command was given") };
+    let error = std::process::Command::new(program).args(arguments).exec();
+    Failure::failed(format!("cannot start {}: {error}", Path::new(program).display()))
+}
+
+/// Starts a shell that sends SIGTERM to `node` after `parent` has ended. The shell also ends with the node.
+#[cfg(any(test, not(target_os = "linux")))]
+fn poll_for_parent(parent: u32, node: u32) -> std::io::Result<std::process::Child> {
+    let script = format!("while kill -0 {parent}; do kill -0 {node} || exit; sleep 1; done; kill {node}");
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.arg("-c").arg(script).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+}
+
+/// The path of this executable; `None` for a test.
+fn leash() -> Option<PathBuf> {
+    std::env::current_exe().ok().filter(|exe| exe.file_name().is_some_and(|name| name == "duet"))
+}
+
+fn find_duetd() -> Result<PathBuf, Failure> {
+    if let Some(path) = std::env::var_os("DUETD") {
+        return Ok(path.into());
+    }
+    let exe = std::env::current_exe()?;
+    let beside = exe.ancestors().skip(1).take(2).map(|dir| dir.join("duetd")).find(|path| path.is_file());
+    beside.ok_or_else(|| {
+        let dir = exe.parent().unwrap_or(&exe).display();
+        Failure::failed(format!("duetd was not found in {dir}; set the variable DUETD to its path"))
+    })
+}
+
+impl Layout {
+    fn save(&self, dir: &Path) -> Result<(), Failure> {
+        let text = toml::to_string(self).map_err(|e| Failure::failed(e.to_string()))?;
+        replace(&dir.join("playground.toml"), text.as_bytes())
+    }
+}
+
+fn layout(dir: &Path, options: &args::Playground, relays: bool) -> Result<Layout, Failure> {
+    let path = dir.join("playground.toml");
+    if let Ok(text) = fs::read_to_string(&path) {
+        let layout: Layout =
+            toml::from_str(&text).map_err(|e| Failure::failed(format!("{}: {e}", path.display())))?;
+        let nodes = layout.ports.len();
+        if !(1..=9).contains(&nodes) || ![0, nodes].contains(&layout.relays.len()) {
+            return Err(Failure::failed(format!(
+                "{} is damaged: it lists {nodes} ports; use another --dir",
+                path.display()
+            )));
+        }
+        if relays && layout.relays.is_empty() {
+            let dir = dir.display();
+            return Err(Failure::usage(format!(
+                "the cluster in {dir} was not made by `duet demo`, so its connections cannot be cut; use \
+                 another --dir"
+            )));
+        }
+        if options.nodes.is_some_and(|n| n as usize != nodes) {
+            let dir = dir.display();
+            return Err(Failure::usage(format!(
+                "{dir} already contains a cluster of {nodes} nodes; omit --nodes, or use another --dir"
+            )));
+        }
+        if options.base_port.is_some_and(|p| p != 0 && layout.ports.first() != p.checked_add(1).as_ref()) {
+            let (dir, port) = (dir.display(), layout.ports[0].saturating_sub(1));
+            return Err(Failure::usage(format!(
+                "{dir} already contains a cluster with --base-port {port}; omit --base-port, or use another --dir"
+            )));
+        }
+        return Ok(layout);
+    }
+    let nodes = options.nodes.unwrap_or(3) as u16;
+    let mut ports = choose_ports(if relays { 2 * nodes } else { nodes }, options.base_port)?;
+    let relays = ports.split_off(nodes.into());
+    let cluster = ClusterName::new("playground").map_err(|e| Failure::failed(e.to_string()))?;
+    let layout = Layout { cluster, ports, relays, etcd: Vec::new() };
+    layout.save(dir)?;
+    Ok(layout)
+}
+
+fn choose_ports(nodes: u16, base: Option<u16>) -> Result<Vec<u16>, Failure> {
+    let from = |base: u16| base.checked_add(nodes).map(|last| (base + 1..=last).collect::<Vec<u16>>());
+    match base {
+        Some(0) => {
+            // Keep the sockets open until all ports are chosen, so that the ports differ.
+            let mut held = Vec::new();
+            while held.len() < usize::from(nodes) {
+                let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+                let port = tcp.local_addr()?.port();
+                if let Ok(udp) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) {
+                    held.push((port, tcp, udp));
+                }
+            }
+            Ok(held.iter().map(|(port, ..)| *port).collect())
+        }
+        Some(base) => from(base).ok_or_else(|| {
+            Failure::usage(format!("--base-port {base} is too high: the ports after it would exceed 65535"))
+        }),
+        None => (7400..17400)
+            .step_by(10)
+            .filter_map(from)
+            .find(|ports| ports.iter().all(|p| free(*p).is_ok()))
+            .ok_or_else(|| Failure::failed("no free ports were found from 7400 on; choose others with --base-port")),
+    }
+}
+
+/// Returns the listeners of a node's file together with that of `--etcd`, because a variable replaces the file's table.
+/// If the file is invalid, the node reports that.
+fn etcd_listeners(config: &str, port: u16) -> String {
+    let config: toml::Table = config.parse().unwrap_or_default();
+    let mut listeners =
+        config.get("etcd").and_then(|etcd| etcd.get("listeners")?.as_table()).cloned().unwrap_or_default();
+    listeners.entry(format!("127.0.0.1:{port}")).or_insert(ETCD_NAMESPACE.into());
+    Vec::from_iter(
+        listeners.iter().filter_map(|(address, namespace)| Some(format!("{address}={}", namespace.as_str()?))),
+    )
+    .join(",")
+}
+
+/// Returns ports for etcd clients: those after the nodes' own ports if a base was chosen, else those of
+/// etcd's own examples if they are free.
+fn etcd_ports(ports: &[u16], base: Option<u16>) -> Result<Vec<u16>, Failure> {
+    let nodes = ports.len();
+    match (base, ports.last()) {
+        (Some(0), _) => return choose_ports(nodes as u16, base),
+        (Some(_), Some(last)) => return choose_ports(nodes as u16, Some(*last)),
+        _ => {}
+    }
+    let usual = (0..6).map(|at| 2379 + 10_000 * at).filter(|port| free(*port).is_ok());
+    let ports: Vec<u16> = usual.chain((2380..2479).filter(|port| free(*port).is_ok())).take(nodes).collect();
+    if ports.len() < nodes {
+        return Err(Failure::failed("no free ports for etcd clients were found from 2379 on"));
+    }
+    Ok(ports)
+}
+
+/// Returns ports for the HTTP API: from 7480 on, or any free ones if a base was chosen. The ports after a base may be meant
+/// for another playground.
+fn api_ports(layout: &Layout, base: Option<u16>) -> Result<Vec<u16>, Failure> {
+    let nodes = layout.ports.len();
+    let usual = (7480..7580).filter(|port| base.is_none() && free(*port).is_ok());
+    let is_spare =
+        |port: &u16| ![&layout.ports, &layout.relays, &layout.etcd].iter().any(|ports| ports.contains(port));
+    Ok(usual.chain(choose_ports(4 * nodes as u16, Some(0))?).filter(is_spare).take(nodes).collect())
+}
+
+fn free(port: u16) -> std::io::Result<()> {
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map(drop)
+}
+
+fn certificates(dir: &Path, layout: &Layout) -> Result<(), Failure> {
+    let hosts = || vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
+    if !dir.join("ca.key").exists() {
+        pki::init(dir, &layout.cluster, 3650)?;
+    }
+    for (name, role) in [("admin", Role::Admin), ("client", Role::Client)] {
+        if !dir.join(format!("{name}.key")).exists() {
+            pki::issue(dir, &pki::Whom::Client(name.into(), role), 3650, &dir.join(name))?;
+        }
+    }
+    for node in (1..=layout.ports.len() as u32).map(NodeId) {
+        let home = dir.join(format!("node{node}"));
+        fs::create_dir_all(&home).map_err(about(&home))?;
+        if !home.join("node.key").exists() {
+            pki::issue(dir, &pki::Whom::Node(node, hosts()), 3650, &home.join("node"))?;
+        }
+    }
+    Ok(())
+}
+
+async fn answers_ready(address: SocketAddr) -> bool {
+    let ask = async {
+        let mut stream = TcpStream::connect(address).await?;
+        let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = Vec::new();
+        stream.take(1024).read_to_end(&mut answer).await?;
+        Ok::<_, std::io::Error>(answer.starts_with(b"HTTP/1.1 200"))
+    };
+    matches!(timeout(Duration::from_secs(2), ask).await, Ok(Ok(true)))
+}
+
+fn describe(status: ExitStatus) -> String {
+    use std::os::unix::process::ExitStatusExt;
+    match (status.code(), status.signal().map(Signal::try_from)) {
+        (Some(code), _) => format!("it exited with code {code}"),
+        (None, Some(Ok(signal))) => format!("it was ended by the signal {signal}"),
+        _ => "it ended".into(),
+    }
+}
+
+/// The last ten lines of a log.
+fn tail(path: &Path) -> String {
+    let text = fs::read(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text[text.len().saturating_sub(8192)..]).into_owned();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(10)..].iter().map(|line| format!("  {line}")).collect::<Vec<_>>().join("\n")
+}
+
+fn index(node: NodeId) -> usize {
+    (node.0 as usize).wrapping_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_listener_for_etcd_joins_those_of_the_file() {
+        let config = "[etcd.listeners]\n\"127.0.0.1:1\" = \"carts\"";
+        assert_eq!(etcd_listeners(config, 2), "127.0.0.1:1=carts,127.0.0.1:2=default");
+        assert_eq!(etcd_listeners(config, 1), "127.0.0.1:1=carts");
+    }
+
+    #[test]
+    fn a_shell_stops_the_node_after_its_parent() {
+        let mut parent = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut node = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut shell = poll_for_parent(parent.id(), node.id()).unwrap();
+        std::thread::sleep(Duration::from_millis(200));
+        assert_eq!(node.try_wait().unwrap(), None);
+
+        parent.kill().unwrap();
+        parent.wait().unwrap();
+        assert_eq!(describe(node.wait().unwrap()), "it was ended by the signal SIGTERM");
+        shell.wait().unwrap();
+    }
+
+    #[test]
+    fn ports_follow_the_base() {
+        assert_eq!(choose_ports(3, Some(9000)).unwrap(), [9001, 9002, 9003]);
+        assert!(choose_ports(3, Some(65_534)).is_err());
+        let ports = choose_ports(9, Some(0)).unwrap();
+        assert_eq!(ports.iter().collect::<std::collections::BTreeSet<_>>().len(), 9);
+    }
+
+    #[test]
+    fn a_directory_remembers_its_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = |nodes, base_port| args::Playground { nodes, dir: dir.path().into(), base_port, etcd: false };
+        let open = |nodes, base_port| layout(dir.path(), &options(nodes, base_port), false);
+        let first = open(Some(2), Some(9100)).unwrap();
+        assert_eq!(open(None, None).unwrap(), first);
+        assert_eq!(open(Some(2), Some(9100)).unwrap(), first);
+        assert!(open(Some(3), None).unwrap_err().message.contains("2 nodes"));
+        assert!(open(None, Some(9200)).unwrap_err().message.contains("9100"));
+        assert!(layout(dir.path(), &options(None, None), true).unwrap_err().message.contains("cannot be cut"));
+    }
+
+    #[test]
+    fn relays_are_remembered_and_are_what_others_are_told() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = args::Playground { nodes: Some(2), dir: dir.path().into(), base_port: Some(9100), etcd: false };
+        let first = layout(dir.path(), &options, true).unwrap();
+        assert_eq!((&first.ports[..], &first.relays[..]), (&[9101, 9102][..], &[9103, 9104][..]));
+        assert_eq!(layout(dir.path(), &options, false).unwrap(), first, "the nodes' files name the relays");
+    }
+}

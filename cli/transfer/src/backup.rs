@@ -1,0 +1,337 @@
+//! `duet backup`: writes each namespace into a file, and a list with the settings of all
+//! namespaces.
+
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
+
+use duet_cli_common::{
+    args::Range,
+    connection::open,
+    failure::{Exit, Failure, about},
+    files::replace,
+    output::{Printer, count, say, table},
+};
+use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
+use duet_proto::{
+    Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
+    NodeId, Phase, Response, Retention, Role, WayInBug,
+};
+use duet_report::text::some_of;
+use duet_routing::Routed;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{
+    continuity::{is_unsupported, revision},
+    export::{Exported, export_file},
+    snapshot::{current_among, current_node, unexpected},
+};
+use crate::args::{Backup, Export, ExportFormat};
+
+/// The name of the list. It is written last, so a backup without it may be incomplete.
+pub(super) const LIST: &str = "backup.json";
+/// The name of the file with the table of rights. It exists only if the table has entries.
+pub(super) const RIGHTS: &str = "rights.json";
+/// The time that a backup with `--local` waits for a setting, which needs a majority.
+const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The contents of a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct List {
+    pub(super) cluster: ClusterName,
+    pub(super) namespaces: Vec<Kept>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) default_quotas: Vec<DefaultQuota>,
+}
+
+/// A namespace in a backup. Its records are in `NAME.jsonl`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Kept {
+    pub(super) name: NamespaceName,
+    pub(super) mode: Mode,
+    /// The number of its members.
+    pub(super) members: u32,
+    pub(super) copies: u32,
+    /// How long it keeps earlier values. Backups of earlier releases do not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<Retention>,
+    /// Its quotas and the recording of its requests, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) terms: Option<NamespacePolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) disk_quota: Option<u64>,
+    pub(super) records: u64,
+    /// The values that were left out because they have a lease.
+    #[serde(default)]
+    pub(super) leased: u64,
+    /// Whether it was closed, by itself or with the cluster. Backups of earlier releases tell that only in their rights.
+    #[serde(default)]
+    pub(super) closed: bool,
+    #[serde(default)]
+    pub(super) pinned: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) leader_zone: Option<duet_client::Zone>,
+    /// The revision of a strong namespace when its last record was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revision: Option<u64>,
+    /// Whether it may lack acknowledged writes, because too few of its eventual replicas answered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) incomplete: bool,
+}
+
+/// Runs the command.
+pub async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(), Failure> {
+    let topology = client.topology().await?;
+    // A node that is cut off would tell old namespaces, permissions and quotas.
+    let node = match verb.local {
+        true => timeout(LOCAL_PATIENCE, current_node(client)).await.ok().and_then(Result::ok),
+        false => Some(current_node(client).await?),
+    };
+    let all = if node.is_some() {
+        client.admin().namespaces().await?
+    } else {
+        say("warning: no node reaches a majority, so the backup may lack namespaces and writes");
+        topology.namespaces.clone()
+    };
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&verb.dir).map_err(about(&verb.dir))?;
+    if fs::read_dir(&verb.dir).map_err(about(&verb.dir))?.next().is_some() {
+        return Err(Failure::failed(format!(
+            "the directory {} is not empty; choose another one for the backup",
+            verb.dir.display()
+        )));
+    }
+    let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
+    if let Some(error) =
+        client.admin().note_backup(all.len() as u64).await.err().filter(|error| !is_unsupported(error))
+    {
+        say(format!("warning: the audit log may lack this backup, because {error}"));
+    }
+    let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
+    let tables = keep_rights(client, node, &verb.dir.join(RIGHTS)).await?;
+    let usage = setting(verb, &NamespaceName::system(), "quotas", from_nodes(node, client.usage(None))).await?;
+    let admin = client.admin().timeout(patience(client, verb));
+    let storage =
+        setting(verb, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
+    list.default_quotas = setting(verb, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
+    for info in &all {
+        let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
+        let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
+        let safeguards = setting(verb, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
+        if safeguards.restoring {
+            say(format!("{} is left out, because it is being restored and may lack records", info.name));
+            continue;
+        }
+        let (closed, pinned) = (is_closed(&tables, &info.name), safeguards.pinned);
+        list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info, node).await? });
+    }
+    let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
+    replace(&verb.dir.join(LIST), &text)?;
+    if let Some(doubt) = list.doubt() {
+        return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", verb.dir.display())));
+    }
+    printer.answer(&list, || list.render())
+}
+
+/// Returns the answer of the `current` node. Each node knows the quotas of all namespaces, but another one may be cut off. Without
+/// a current node, any answer has to do.
+async fn from_nodes<T>(
+    current: Option<NodeId>,
+    answers: impl Future<Output = Result<EachNode<Vec<T>>, ClientError>>,
+) -> Result<Vec<T>, ClientError> {
+    let mut answers = answers.await?;
+    if let Some(node) = current {
+        return answers.remove(&node).ok_or(Error::NodeNotFound { node })?;
+    }
+    answers.into_values().reduce(Result::or).ok_or_else(unexpected)?
+}
+
+/// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
+async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
+    let me = match client.whoami().await {
+        Err(error) if is_unsupported(&error) => return Ok(Vec::new()),
+        me => me?,
+    };
+    let Response::Rights(mut tables) =
+        client.admin().routing().run_repeatable(node, Admin::ShowRights { name: None }).await?.response
+    else {
+        return Err(unexpected().into());
+    };
+    tables.retain(|part| part.realm.revision > 0);
+    if me.certificate != Role::Admin {
+        say("without the role admin, the backup lacks the users and roles, and the namespaces that you may not see");
+    } else if !tables.is_empty() {
+        let text = serde_json::to_vec(&tables).map_err(|error| Failure::failed(error.to_string()))?;
+        let mut file = create_private(path)?;
+        file.write_all(&text).and_then(|()| file.sync_all()).map_err(about(path))?;
+    }
+    Ok(tables)
+}
+
+/// Returns whether a namespace is closed, by its own rights table or by that of the cluster.
+pub(super) fn is_closed(tables: &[NamedRightsTable], name: &NamespaceName) -> bool {
+    tables.iter().any(|part| part.realm.closed && part.namespace.as_ref().is_none_or(|of| of == name))
+}
+
+/// Creates a file that only its owner can read. The folder may have existed before, and be open to all.
+fn create_private(path: &Path) -> Result<fs::File, Failure> {
+    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))
+}
+
+async fn keep(
+    client: &Client,
+    verb: &Backup,
+    info: &NamespaceInfo,
+    current: Option<NodeId>,
+) -> Result<Kept, Failure> {
+    let export = Export {
+        namespace: info.name.clone(),
+        file: file_of(&verb.dir, &info.name),
+        format: Some(ExportFormat::Jsonl),
+        range: Range::default(),
+        resume: false,
+        local: verb.local || WayInBug::BackupsReadLocally.is_planted(),
+    };
+    create_private(&export.file)?;
+    let (done, incomplete) =
+        export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
+    let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
+    let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
+    let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
+    let history = setting(verb, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
+    let placement = setting(verb, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
+    let revision = match info.mode {
+        Mode::Strong => setting(verb, &info.name, "revision", revision(&namespace)).await?,
+        Mode::Eventual => None,
+    };
+    let (name, mode, copies) = (info.name.clone(), info.mode, info.copies);
+    Ok(Kept {
+        name,
+        mode,
+        members,
+        copies,
+        history,
+        terms: None,
+        disk_quota: None,
+        records: done.records,
+        leased: done.leased,
+        closed: false,
+        pinned: false,
+        leader_zone: placement.leader_zone,
+        revision,
+        incomplete,
+    })
+}
+
+/// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.
+async fn export_records(
+    client: &Client,
+    export: &Export,
+    info: &NamespaceInfo,
+    current: Option<NodeId>,
+) -> Result<(Exported, bool), Failure> {
+    let namespace = open(client, &info.name, export.local)?;
+    if info.mode == Mode::Strong && !export.local || WayInBug::BackupsReadLocally.is_planted() {
+        return Ok((export_file(namespace, export).await?, false));
+    }
+    if !export.local {
+        let needed = (info.members.len() + 1).saturating_sub(info.copies as usize);
+        let failure = match export_with_quorum(&namespace, export, &info.members, needed).await {
+            Ok(done) => return Ok((done, false)),
+            Err(failure) => failure,
+        };
+        let lacks_replicas = matches!(failure.exit, Exit::Unhealthy | Exit::Unknown | Exit::Unreachable);
+        if !lacks_replicas && failure.code != "token_not_covered" {
+            return Err(failure);
+        }
+        say(format!(
+            "warning: {} may lack writes, because a complete read needs {needed} replicas: {failure}",
+            info.name
+        ));
+    }
+
+    // One replica has to do, if possible on the side of the majority.
+    let is_incomplete = !export.local;
+    let member = match current {
+        Some(node) if !info.members.contains(&node) => current_among(client, &info.members).await.ok(),
+        node => node,
+    };
+    if let Some(member) = member
+        && let Ok(done) = export_file(namespace.on(member), export).await
+    {
+        return Ok((done, is_incomplete));
+    }
+    Ok((export_file(namespace, export).await?, is_incomplete))
+}
+
+/// Writes the records of an eventual namespace, with all writes that `needed` members have.
+async fn export_with_quorum(
+    namespace: &Namespace,
+    export: &Export,
+    members: &[NodeId],
+    needed: usize,
+) -> Result<Exported, Failure> {
+    match export_file(namespace.freshness(Freshness::Quorum), export).await {
+        Err(failure) if failure.code == "needs_upgrade" => {}
+        done => return done,
+    }
+
+    // Below feature level 4, the nodes cannot ask each other. A session that has read from enough members sees their writes, too.
+    let reads = members.iter().map(|&member| async move { namespace.on(member).session(true).get("-").await });
+    let mut errors = Vec::from_iter(join_all(reads).await.into_iter().filter_map(Result::err));
+    if members.len() - errors.len() < needed
+        && let Some(error) = errors.pop()
+    {
+        return Err(error.into());
+    }
+    export_file(namespace.session(true), export).await
+}
+
+/// Returns the timeout for the settings of a namespace.
+fn patience(client: &Client, verb: &Backup) -> Duration {
+    if verb.local { LOCAL_PATIENCE } else { client.options().timeout }
+}
+
+/// Returns a setting of a namespace, or its default if the cluster does not tell it.
+async fn setting<T: Default>(
+    verb: &Backup,
+    name: &NamespaceName,
+    what: &str,
+    answer: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, Failure> {
+    match answer.await {
+        // A cluster of this level has no such setting.
+        Err(error) if is_unsupported(&error) => Ok(T::default()),
+        // Without a majority, or without the right to see the settings, the records matter more.
+        Err(error)
+            if verb.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>
+        {
+            say(format!("{name}: the backup lacks the {what} ({error})"));
+            Ok(T::default())
+        }
+        answer => answer.map_err(|error| Failure::from(error).context(name)),
+    }
+}
+
+pub(super) fn file_of(dir: &Path, name: &NamespaceName) -> std::path::PathBuf {
+    dir.join(format!("{name}.jsonl"))
+}
+
+impl List {
+    /// Names the namespaces that may lack acknowledged writes.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
+        (!names.is_empty())
+            .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)))
+    }
+
+    pub(super) fn render(&self) -> String {
+        let row = |kept: &Kept| vec![kept.name.to_string(), kept.mode.to_string(), count(kept.records)];
+        table(&["NAMESPACE", "MODE", ">RECORDS"], self.namespaces.iter().map(row))
+    }
+}

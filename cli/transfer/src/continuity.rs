@@ -1,0 +1,147 @@
+//! What a restore and an import from etcd keep beside the records: who has access, and revisions that never fall.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use duet_cli_common::{connection::open, failure::Failure, output::say};
+use duet_client::{Client, ClientError, Namespace};
+use duet_proto::{Error, Level, Mode, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
+use duet_report::text::escape;
+use duet_routing::Routed;
+use tokio::time::{Instant, sleep};
+
+/// The time that a new cluster may need until all its nodes have started.
+pub(super) const START_TIME: Duration = Duration::from_secs(30);
+/// The pause between two looks at a cluster that is not ready.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The number of revisions that a strong namespace is assumed to make at most after a backup.
+const UNSAVED_REVISIONS: u64 = 1_000_000_000;
+
+/// The access to a namespace, or to the cluster, when it was saved.
+pub(super) struct Access<'a> {
+    /// The namespace, or `None` for the cluster.
+    pub(super) name: Option<&'a NamespaceName>,
+    pub(super) table: Option<&'a RightsTable>,
+    /// Whether the namespace was closed, by its own table or by that of the cluster.
+    pub(super) closed: bool,
+}
+
+impl Access<'_> {
+    /// Restores the access, before any data is there. A rights table that was ever changed stays, because the saved one could
+    /// bring back revoked rights. `is_new` says that the caller has just created the namespace: a change of its table then
+    /// comes from a client that found it open.
+    pub(super) async fn restore(&self, client: &Client, is_new: bool) -> Result<(), Failure> {
+        if self.table.is_none() && !self.closed {
+            return Ok(());
+        }
+        let (admin, name) = (client.admin(), self.name.map(NamespaceName::as_str));
+        let whose = name.unwrap_or("the cluster");
+        let present = once_supported(async || admin.rights(name).await).await?;
+        let of = |name| present.iter().find(|part| part.namespace.as_ref() == name).map(|part| &part.realm);
+        let own = of(self.name).filter(|table| table.revision > 0 && !is_new);
+        let mut table = own.or(self.table).cloned().unwrap_or_default();
+        let must_close = self.closed && !table.closed && !of(None).is_some_and(|cluster| cluster.closed);
+        table.closed = (table.closed || must_close) && !WayInBug::RestoresOpen.is_planted();
+        if own.is_some() {
+            if self.table.is_some() {
+                say(format!("{whose} keeps its present users and roles"));
+            }
+            if must_close {
+                admin.set_closed(name, true).await?;
+            }
+        } else if table != RightsTable::default() {
+            once_supported(async || admin.change_rights(name, RightsChange::Replace(table.clone())).await).await?;
+            let users: BTreeSet<_> = table.users.keys().map(|user| escape(user.as_bytes())).collect();
+            if !users.is_empty() {
+                let users = Vec::from_iter(users).join(", ");
+                say(format!(
+                    "{whose}: these users have the permissions that were saved, also any that were revoked since: {users}"
+                ));
+            }
+        }
+        if name.is_some() && table.closed && !of(self.name).is_some_and(|before| before.closed) {
+            say(format!(
+                "{whose} is closed, as it was when it was saved; duet grant list {whose} shows who has access"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the cluster has feature level 4. Waits for a cluster that is on its way there, as a new one is.
+pub(super) async fn has_safeguards(client: &Client) -> Result<bool, ClientError> {
+    let deadline = Instant::now() + START_TIME;
+    loop {
+        let info = match client.upgrade().await {
+            Err(error) if is_unsupported(&error) => return Ok(false),
+            info => info?,
+        };
+        let is_old =
+            info.nodes.iter().any(|node| node.build.as_ref().is_some_and(|it| it.newest < Level::SAFEGUARDS));
+        if info.level >= Level::SAFEGUARDS || info.held || is_old || Instant::now() >= deadline {
+            return Ok(info.level >= Level::SAFEGUARDS);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the revision of a strong namespace, or `None` for an eventual one.
+pub(super) async fn revision(namespace: &Namespace) -> Result<Option<u64>, ClientError> {
+    let answer = namespace.routing().run(Op::Batch { actions: Vec::new() }).await?;
+    Ok(match answer.outcome {
+        Outcome::Batch(result) if answer.meta.mode == Mode::Strong => Some(result.revision),
+        _ => None,
+    })
+}
+
+/// Raises the revision of a restored namespace above all that its clients may know. The revision of the present time is
+/// enough, unless the time of the saved cluster was ahead.
+pub(super) async fn continue_revisions(client: &Client, name: &NamespaceName, saved: u64) -> Result<(), Failure> {
+    let admin = client.admin();
+    let mut first = admin.raise_revision(name.as_str(), 0).await?.first_revision;
+    if first <= saved {
+        match admin.raise_revision(name.as_str(), saved.saturating_add(UNSAVED_REVISIONS)).await {
+            Err(ClientError::Cluster(Error::InvalidRequest { .. })) => say(format!(
+                "warning: the revision of {name} falls from {saved} to {first}, because the time of the saved cluster was too \
+                 far ahead; restart the etcd clients of {name}"
+            )),
+            raised => first = raised?.first_revision,
+        }
+    }
+    wait_for_revision(client, name, first).await
+}
+
+/// Raises the revision of a namespace above `above`, and above that of the present time.
+pub(super) async fn raise_revision(client: &Client, name: &NamespaceName, above: u64) -> Result<(), Failure> {
+    let first = client.admin().raise_revision(name.as_str(), above).await?.first_revision;
+    wait_for_revision(client, name, first).await
+}
+
+/// Waits until later writes get a revision from `first` on.
+async fn wait_for_revision(client: &Client, name: &NamespaceName, first: u64) -> Result<(), Failure> {
+    let (namespace, deadline) = (open(client, name, false)?, Instant::now() + START_TIME);
+    while revision(&namespace).await?.is_some_and(|revision| revision < first) {
+        if Instant::now() >= deadline {
+            return Err(Failure::failed(format!(
+                "{name} has not reached revision {first} in time; run the command again"
+            )));
+        }
+        sleep(PAUSE / 10).await;
+    }
+    Ok(())
+}
+
+/// Makes a request that a new cluster does not support in its first seconds.
+pub(super) async fn once_supported<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    let deadline = Instant::now() + START_TIME;
+    loop {
+        match change().await {
+            Err(error) if is_unsupported(&error) && Instant::now() < deadline => sleep(PAUSE).await,
+            changed => return changed,
+        }
+    }
+}
+
+/// Returns whether a node or the cluster is too old for a request.
+pub fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error.cluster(), Some(Error::NeedsUpgrade { .. }))
+}

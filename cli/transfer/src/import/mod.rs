@@ -1,0 +1,455 @@
+//! `duet import`: writes the records of a file into a namespace.
+//!
+//! ```text
+//! input ── decompressed text, with its position ──▶ form ── json, tsv, csv, env, etcd ──▶ records ──▶ writer
+//! ```
+//!
+//! A file is read twice. The first pass finds its form and checks every record, so that a file with
+//! a fault stores nothing. The second one writes. JSON records and named TSV from a pipe, or with
+//! `--state`, are written as they are read: a pipe can be endless, and an import with a state
+//! continues after its fault.
+
+mod csv;
+mod env;
+mod etcd;
+mod fault;
+mod form;
+mod input;
+mod json;
+mod rows;
+mod state;
+mod tsv;
+mod typed;
+mod writer;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duet_cli_common::{
+    connection::open,
+    failure::Failure,
+    is_simulated,
+    output::{Printer, count, counted, say, size},
+    session::place,
+};
+use duet_client::Client;
+use duet_proto::{Action, LeaseChange, Level, Mutation, NamespaceName, Op, limits};
+use duet_report::text::Named;
+use duet_routing::Routed;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::spawn_blocking,
+};
+
+pub(crate) use self::input::{Place, RECORD_MAX};
+use self::{
+    csv::Hints,
+    etcd::Snapshot,
+    fault::{Fault, Halt},
+    form::{Form, Told},
+    input::{Input, Source},
+    json::Findings,
+    state::{ImportId, Progress},
+    writer::{Elements, Target, Writer},
+};
+use super::{
+    continuity,
+    continuity::Access,
+    records::{Name, Record},
+};
+use crate::args::{Import, ImportFormat};
+
+/// Bytes of records that are read and not written yet, at most; a larger record goes alone. The
+/// time limit of a request must suffice for all of them.
+const AHEAD: usize = 16 << 20;
+
+/// A record of a file, with its place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Found {
+    record: Record,
+    /// The line where it begins.
+    line: u64,
+    /// The place behind it.
+    end: Place,
+}
+
+/// Takes the records of a file, one after another.
+type Sink<'a> = &'a mut dyn FnMut(Found) -> Result<(), Halt>;
+
+/// The result of an import.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Imported {
+    /// Records written by this run.
+    pub records: u64,
+    /// Bytes of the input that they took.
+    pub(crate) bytes: u64,
+    /// Records that an earlier run had written.
+    pub(crate) skipped: u64,
+    /// The duration of this run.
+    pub seconds: f64,
+}
+
+/// Runs `duet import`.
+pub async fn run(client: &Client, verb: &Import, printer: Printer) -> Result<(), Failure> {
+    let done = import_file(client, verb, Trust::Check).await?;
+    printer.answer(&done, || {
+        let rate = done.records as f64 / done.seconds.max(1e-9);
+        let skipped = if done.skipped == 0 {
+            String::new()
+        } else {
+            format!("; {} already imported before", count(done.skipped))
+        };
+        format!(
+            "{} ({}) in {:.1} s, {} a second{skipped}",
+            counted(done.records, "record"),
+            size(done.bytes),
+            done.seconds,
+            count(rate as u64),
+        )
+    })
+}
+
+/// Whether a file is checked before its first record is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    /// It may be any file.
+    Check,
+    /// `duet` wrote it.
+    Own,
+}
+
+/// Imports a file, with progress on standard error.
+pub async fn import_file(client: &Client, verb: &Import, trust: Trust) -> Result<Imported, Failure> {
+    // A record that may have been written is written again, as after an interruption.
+    let namespace = open(client, &verb.namespace, false)?.repeatable(true);
+    let job = Job::of(verb);
+    let stream = verb.state.is_some() || trust == Trust::Own;
+    let checking = ProgressBar::new_spinner().with_message("checking the file");
+    checking.enable_steady_tick(Duration::from_millis(100));
+    let plan = blocking(move || job.prepare(stream)).await;
+    checking.finish_and_clear();
+    let plan = plan?;
+    plan.announce();
+    let (cluster, id) = place(client, &verb.namespace).unzip();
+    let import = ImportId {
+        cluster,
+        namespace: verb.namespace.to_string(),
+        id: id.flatten(),
+        format: plan.form.format(),
+        delimiter: plan.form.delimiter(),
+    };
+    let begun = verb.state.as_deref().map(Progress::load).transpose()?.flatten();
+    begun.as_ref().map_or(Ok(()), |begun| begun.check(&import))?;
+    let (done, records) = begun.map_or((Place::default(), 0), |begun| (begun.done, begun.records));
+    let progress = Progress { import, done, records };
+    let (len, is_etcd) = (plan.len, plan.findings.revision > 0);
+    let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
+    let elements = match client.upgrade().await.is_ok_and(|info| info.level >= Level::FINAL_DELETES) {
+        true if trust == Trust::Own => Elements::Restore,
+        true => Elements::Set,
+        false => Elements::RemoveAndAdd,
+    };
+    let target = Target { namespace, elements, has_leases: revision.is_some(), is_restore: trust == Trust::Own };
+    let writer = Writer::new(&target, verb, bar(len), progress.clone());
+    // If the state cannot be saved, the user must know before the first record is written.
+    writer.save()?;
+    let snapshot = if let Source::Snapshot(snapshot) = &plan.source { Some(snapshot.clone()) } else { None };
+    if let Some(snapshot) = &snapshot {
+        let table =
+            snapshot.rights(&verb.namespace).map_err(|fault| fault.failure(&verb.file, &verb.namespace, false))?;
+        let closed = table.as_ref().is_some_and(|table| table.closed);
+        Access { name: Some(&verb.namespace), table: table.as_ref(), closed }.restore(client, false).await?;
+    }
+    if revision.is_some_and(|revision| revision <= plan.findings.revision) {
+        exceed_revision(client, &verb.namespace, plan.findings.revision, snapshot.is_some()).await?;
+    }
+    let done = writer.run(read_ahead(plan, &progress)).await?;
+    // Leases without keys continue, too.
+    for (id, ttl_ms) in snapshot.iter().filter(|_| target.has_leases).flat_map(|snapshot| snapshot.leases.clone()) {
+        target.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+    }
+    Ok(done)
+}
+
+/// Lets the revisions of a namespace continue above those of an etcd. Earlier releases have imported JSON without that, so
+/// only a snapshot makes it `required`.
+async fn exceed_revision(
+    client: &Client,
+    name: &NamespaceName,
+    revision: u64,
+    required: bool,
+) -> Result<(), Failure> {
+    let raised = async {
+        continuity::has_safeguards(client).await?;
+        continuity::raise_revision(client, name, revision).await
+    };
+    match raised.await {
+        Ok(()) => say(format!("the revisions of {name} continue above those of etcd")),
+        Err(failure) if required => return Err(failure.context("cannot continue the revisions of etcd")),
+        Err(failure) => {
+            say(format!("warning: revisions fall, so restart the programs that have used etcd: {failure}"))
+        }
+    }
+    Ok(())
+}
+
+/// Prints the records that `duet import --dry-run` would store. Needs no cluster.
+pub async fn dry_run(verb: &Import, printer: Printer) -> Result<(), Failure> {
+    let job = Job::of(verb);
+    let plan = blocking(move || job.prepare(false)).await?;
+    plan.announce();
+    let records = blocking(move || plan.print(printer)).await?;
+    say(format!("{} would be written to {}; nothing was stored", counted(records, "record"), verb.namespace));
+    Ok(())
+}
+
+/// All records of a file, in order.
+pub fn records(verb: &Import) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let mut records = Vec::new();
+    Job::of(verb).prepare(true)?.read(None, &mut |Found { record, .. }| {
+        records.push((record.name.key().clone(), record.value));
+        Ok(())
+    })?;
+    Ok(records)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    if is_simulated() {
+        return work();
+    }
+    spawn_blocking(work).await.map_err(|error| Failure::failed(error.to_string()))?
+}
+
+/// A bar for a file of a known length, or a spinner.
+pub fn bar(len: Option<u64>) -> ProgressBar {
+    let (bar, template) = match len {
+        Some(len) => (ProgressBar::new(len), "  {bar:40.cyan/dim} {percent:>3} %  {msg}  {elapsed} (still {eta})"),
+        None => (ProgressBar::new_spinner(), "  {spinner} {bytes}  {msg}  {elapsed}"),
+    };
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style.progress_chars("━╸─"));
+    }
+    bar
+}
+
+/// A file and the place where its records shall go.
+#[derive(Clone)]
+struct Job {
+    file: Arc<Path>,
+    namespace: NamespaceName,
+    told: Told,
+}
+
+impl Job {
+    fn of(verb: &Import) -> Job {
+        let hints = Hints {
+            separator: verb.delimiter,
+            heading: verb.heading.then_some(true).or(verb.no_heading.then_some(false)),
+            columns: verb.columns,
+            certain: false,
+        };
+        let told = Told { format: verb.format, hints };
+        Job { file: verb.file.as_path().into(), namespace: verb.namespace.clone(), told }
+    }
+
+    /// Finds the form of the file. Checks all records, unless they can be streamed and shall be.
+    fn prepare(self, stream: bool) -> Result<Plan, Failure> {
+        if self.told.format == Some(ImportFormat::Jsonl) && self.told.hints.separator.is_some() {
+            return Err(Failure::usage(
+                "--delimiter is for csv and tsv, and JSON has none; leave out one of the options",
+            ));
+        }
+        let mut source = Source::of(&self.file)?;
+        let len = source.len();
+        let mut gzip = false;
+        let found = (|| {
+            let is_file = matches!(source, Source::File(_));
+            let mut input = source.open()?;
+            gzip = input.coding.gzip;
+            let plain = input.coding == input::Coding::default();
+            if stream || !is_file {
+                let form;
+                (form, input) = form::streamed(input, self.told)?;
+                if let Some(form) = form {
+                    input.release();
+                    return Ok((form, Findings::default(), Some(input), plain));
+                }
+                if !is_file {
+                    source = input.into_memory()?;
+                }
+            }
+            let form = form::recognize(&self.file, &source, self.told)?;
+            if form == Form::Snapshot && is_file && plain {
+                source = Source::Snapshot(Arc::new(Snapshot::open(&self.file)?));
+            }
+            let findings = check(&source, form)?;
+            Ok((if findings.dialect.is_some() { Form::Json(findings.dialect) } else { form }, findings, None, plain))
+        })();
+        let (form, findings, input, plain) =
+            found.map_err(|fault: Fault| fault.failure(&self.file, &self.namespace, gzip))?;
+        Ok(Plan {
+            job: self,
+            source,
+            form,
+            findings,
+            input,
+            gzip,
+            len: len.filter(|_| plain && form != Form::Snapshot),
+        })
+    }
+}
+
+/// Reads all records without storing them.
+fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
+    let result = read_all(source, form, None, None, &mut |Found { record, line, .. }| {
+        if record.name.key().is_empty() {
+            return Err(Fault::at(line, "the key is empty").into());
+        }
+        let name = Named(record.name.key().clone());
+        let op = match record.name {
+            Name::Key(key) => Op::Write { mutation: Mutation::put(key, record.value) },
+            Name::Element(element) => Op::Batch {
+                actions: Vec::from_iter(Elements::Set.actions(element, record.value).into_iter().map(Action::Typed)),
+            },
+        };
+        op.validate(limits::VALUE_MAX).map_err(|error| Halt::from(Fault::at(line, format!("key {name}: {error}"))))
+    });
+    match result {
+        Ok(findings) => Ok(findings),
+        Err(Halt::Fault(fault)) => Err(fault),
+        Err(Halt::Enough) => Ok(Findings::default()),
+    }
+}
+
+/// Hands all records of a source to `sink`. `input` is its text, if that is open. It must still be the same up to `done`.
+fn read_all(
+    source: &Source,
+    form: Form,
+    input: Option<Input>,
+    done: Option<Place>,
+    sink: Sink<'_>,
+) -> Result<Findings, Halt> {
+    if let Source::Snapshot(snapshot) = source {
+        return snapshot.read(done, sink);
+    }
+    let mut input = input.map_or_else(|| source.open(), Ok)?;
+    input.release();
+    if let Some(done) = done {
+        input.expect(done);
+    }
+    form.read(input, sink)
+}
+
+/// A file whose form is known.
+struct Plan {
+    job: Job,
+    source: Source,
+    form: Form,
+    findings: Findings,
+    /// The open file, if its first record was read already.
+    input: Option<Input>,
+    gzip: bool,
+    /// Its length, if positions in the text are positions in the file.
+    len: Option<u64>,
+}
+
+impl Plan {
+    /// Says what the file has and the namespace will not.
+    fn announce(&self) {
+        let Findings { expiring, flagged, leased, limited, .. } = self.findings;
+        if self.form.has_heading() {
+            say("the first row names the columns and is left out; to store it, add --no-heading");
+        }
+        if self.form == Form::Json(Some(json::Dialect::Fields)) {
+            say("the file is one object: each of its fields is a record");
+        }
+        for (number, what) in [(expiring, "an expiry time"), (flagged, "flags")] {
+            if number > 0 {
+                let keys = if number == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(number)) };
+                say(format!("{keys} {what}, which Duet does not keep"));
+            }
+        }
+        if leased > 0 {
+            let keys = if leased == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(leased)) };
+            say(format!(
+                "{keys} a lease whose time the file lacks. Such keys are left out; a file of etcdctl snapshot save keeps them"
+            ));
+        }
+        if limited {
+            say("the file does not have all keys: the export was limited");
+        }
+    }
+
+    /// Reads the file from its beginning. Leaves out the records before `done`.
+    fn read(mut self, progress: Option<&Progress>, sink: Sink<'_>) -> Result<(), Failure> {
+        let mut skip = progress.map_or(0, |progress| progress.records);
+        let done = progress.map(|progress| progress.done);
+        let result = read_all(&self.source, self.form, self.input.take(), done, &mut |record| {
+            if skip > 0 {
+                skip -= 1;
+                return Ok(());
+            }
+            sink(record)
+        });
+        match result {
+            Ok(_) | Err(Halt::Enough) => Ok(()),
+            Err(Halt::Fault(fault)) => Err(fault.failure(&self.job.file, &self.job.namespace, self.gzip)),
+        }
+    }
+
+    /// Writes all records to standard output, as `duet export` does; returns their number.
+    fn print(self, printer: Printer) -> Result<u64, Failure> {
+        let (mut records, mut lines) = (0, String::new());
+        let mut failure = None;
+        let mut flush = |lines: &mut String| {
+            let more = printer.more(lines.as_bytes());
+            lines.clear();
+            more.unwrap_or_else(|error| {
+                failure = Some(error);
+                false
+            })
+        };
+        self.read(None, &mut |found| {
+            records += 1;
+            lines += &found.record.json_line();
+            if lines.len() > 1 << 16 && !flush(&mut lines) { Err(Halt::Enough) } else { Ok(()) }
+        })?;
+        flush(&mut lines);
+        failure.map_or(Ok(records), Err)
+    }
+}
+
+/// A record that was read, and the room that it takes until it is written.
+type Ahead = (Found, Option<OwnedSemaphorePermit>);
+
+/// Reads and parses on a thread of its own, a little ahead of the writer.
+fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, Failure>> {
+    let (to, records) = mpsc::channel(1024);
+    if is_simulated() {
+        let full = || Halt::Fault(Fault::at(0, "a simulation imports only small files"));
+        let mut send = |found| to.try_send(Ok((found, None))).ok().ok_or_else(full);
+        if let Err(failure) = plan.read(Some(progress), &mut send) {
+            drop(to.try_send(Err(failure)));
+        }
+        return records;
+    }
+    let (room, runtime) = (Arc::new(Semaphore::new(AHEAD)), Handle::current());
+    let progress = progress.clone();
+    spawn_blocking(move || {
+        let result = plan.read(Some(&progress), &mut |found| {
+            let bytes = (found.record.name.key().len() + found.record.value.len()).min(AHEAD);
+            let room = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
+            to.blocking_send(Ok((found, room.ok()))).map_err(|_| Halt::Enough)
+        });
+        if let Err(failure) = result {
+            // The writer has stopped if it takes no more.
+            let _ = to.blocking_send(Err(failure));
+        }
+    });
+    records
+}

@@ -1,0 +1,283 @@
+//! Writes records side by side, and knows how far the import has come.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    fs, io,
+};
+
+use bytes::Bytes;
+use duet_cli_common::{
+    failure::{Failure, about, keep_worst},
+    output::{count, counted, say},
+};
+use duet_client::{ClientError, Namespace};
+use duet_proto::{
+    Action, Element, Error, Kind, LeaseChange, LeaseId, Lifetime, Op, QuotaLimit, TypedAction, limits, number,
+};
+use duet_report::text::shorten;
+use duet_routing::Routed;
+use futures::{StreamExt, stream::FuturesUnordered};
+use indicatif::ProgressBar;
+use tokio::{
+    sync::mpsc,
+    time::{Duration, Instant},
+};
+
+use super::{Ahead, Found, Imported, Name, Place, Record, fault::named, state::Progress};
+use crate::args::Import;
+
+/// The time between two writes of the state.
+const SAVE_EVERY: Duration = Duration::from_millis(500);
+/// The pause of a write that the quota of requests has refused.
+const QUOTA_PAUSE: Duration = Duration::from_millis(250);
+
+/// Keeps many writes in flight, but never two of one key: the later record must win.
+pub(super) struct Writer<'a> {
+    target: &'a Target,
+    verb: &'a Import,
+    bar: ProgressBar,
+    /// All records up to here are acknowledged, so that a resumed import repeats little and loses
+    /// nothing.
+    progress: Progress,
+    /// Records in order, from the first one without an acknowledgement: where each ends, and
+    /// whether it has one.
+    pending: VecDeque<(Place, bool)>,
+    /// Records that this run has written.
+    written: u64,
+    /// Records that were left out, because their lifetime has ended.
+    ended: u64,
+    /// Keys in flight.
+    keys: HashSet<Name>,
+}
+
+/// The namespace of an import, and how records are written there.
+pub(super) struct Target {
+    pub(super) namespace: Namespace,
+    pub(super) elements: Elements,
+    /// Whether the namespace is strong. An eventual one knows a lease only by its values.
+    pub(super) has_leases: bool,
+    pub(super) is_restore: bool,
+}
+
+/// The way in which an element gets its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Elements {
+    /// It is set, so a second import changes nothing.
+    Set,
+    /// The same, also beside a value of another type.
+    Restore,
+    /// Below feature level 4, a counter cannot be set. If two members run these two steps, the number counts twice.
+    RemoveAndAdd,
+}
+
+impl Elements {
+    /// Returns the actions that give an element its value.
+    pub(super) fn actions(self, element: Element, value: Bytes) -> Vec<TypedAction> {
+        let sum = number(&value).filter(|_| element.kind == Kind::Counter);
+        let value = sum.map_or(value, |sum| sum.to_string().into());
+        match (self, sum) {
+            (Elements::Restore, _) => vec![TypedAction::Restore(element, value)],
+            (_, Some(sum)) if duet_proto::WayInBug::ImportsAdd.is_planted() => {
+                vec![TypedAction::Add(element, sum as i64)]
+            }
+            (Elements::RemoveAndAdd, Some(sum)) => {
+                let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+                vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]
+            }
+            _ => vec![TypedAction::Put(element, value)],
+        }
+    }
+}
+
+impl Target {
+    /// Writes a record, unless its end has passed. Returns whether it did.
+    async fn write(&self, Record { name, value, expires_ms, lease }: Record) -> Result<bool, ClientError> {
+        let namespace = &self.namespace;
+        if let Some((id, ttl_ms)) = lease {
+            return self.write_leased(name.key().clone(), value, id, ttl_ms).await.map(|()| true);
+        }
+        let left = match expires_ms {
+            Some(at_ms) => Some(namespace.time_until(at_ms).await?),
+            None => None,
+        };
+        match (name, left) {
+            (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
+            (Name::Key(key), None) => namespace.put(key, value).await?,
+            (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
+            (Name::Element(element), left) => {
+                let key = element.key.clone();
+                let mut batch = namespace.batch();
+                batch.extend(self.elements.actions(element, value));
+                // A restore also removes a lifetime that was set after the backup.
+                let batch = if left.is_some() || self.is_restore { batch.expire(key, left) } else { batch };
+                batch.run().await?.stamp
+            }
+        };
+        Ok(true)
+    }
+
+    /// Writes a value with a lease of etcd. The lease gets its full time, as after a restore of etcd.
+    async fn write_leased(&self, key: Bytes, value: Bytes, id: LeaseId, ttl_ms: u64) -> Result<(), ClientError> {
+        let mut lifetime = Lifetime::Renewable { lease: id, ttl_ms: ttl_ms.min(limits::LIFETIME_MS) };
+        if self.has_leases {
+            self.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
+            lifetime = Lifetime::Lease(id);
+        }
+        self.namespace
+            .routing()
+            .run(Op::Batch { actions: vec![Action::Put { key, value, lifetime }] })
+            .await
+            .map(drop)
+    }
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(target: &'a Target, verb: &'a Import, bar: ProgressBar, progress: Progress) -> Writer<'a> {
+        bar.set_position(progress.done.offset);
+        Writer { target, verb, bar, progress, pending: VecDeque::new(), written: 0, ended: 0, keys: HashSet::new() }
+    }
+
+    /// Writes all records. On Ctrl-C or the first failure it waits for those in flight.
+    pub(super) async fn run(
+        mut self,
+        mut records: mpsc::Receiver<Result<Ahead, Failure>>,
+    ) -> Result<Imported, Failure> {
+        let started = Instant::now();
+        let (from, skipped) = (self.progress.done.offset, self.progress.records);
+        let mut flying = FuturesUnordered::new();
+        let mut next: Option<Ahead> = None;
+        let mut end: Option<Result<(), Failure>> = None;
+        let mut saved = started;
+        let mut interrupted = std::pin::pin!(async {
+            if duet_cli_common::is_simulated() { std::future::pending().await } else { tokio::signal::ctrl_c().await }
+        });
+        while end.is_none() || !flying.is_empty() {
+            // A record whose key is in flight waits until it is not.
+            if end.is_none()
+                && flying.len() < self.verb.concurrency as usize
+                && let Some((Found { record, line, end }, room)) =
+                    next.take_if(|(found, _)| !self.must_wait(&found.record.name))
+            {
+                let number = self.progress.records + self.pending.len() as u64;
+                self.pending.push_back((end, false));
+                let name = record.name.clone();
+                self.keys.insert(name.clone());
+                let target = self.target;
+                flying.push(async move {
+                    let result = write_in_time(target, record).await;
+                    drop(room);
+                    (number, line, name, result)
+                });
+            }
+            let wants = next.is_none() && end.is_none() && flying.len() < self.verb.concurrency as usize;
+            tokio::select! {
+                biased;
+                _ = &mut interrupted, if end.is_none() => end = Some(Err(Failure::failed("interrupted"))),
+                Some((number, line, name, result)) = flying.next() => {
+                    self.keys.remove(&name);
+                    match result {
+                        Ok(written) => {
+                            self.ended += u64::from(!written);
+                            self.acknowledged(number);
+                        }
+                        Err(error) => {
+                            let (file, key) = (named(&self.verb.file), shorten(name.key(), 40));
+                            let what = format!("{file}: line {line}: cannot write key {key}");
+                            keep_worst(&mut end, Failure::from(error).context(what));
+                        }
+                    }
+                }
+                record = records.recv(), if wants => match record {
+                    Some(Ok(record)) => next = Some(record),
+                    Some(Err(failure)) => keep_worst(&mut end, failure),
+                    None => end = Some(Ok(())),
+                },
+            }
+            if saved.elapsed() > SAVE_EVERY {
+                if let Err(failure) = self.save() {
+                    end.get_or_insert(Err(failure));
+                }
+                saved = Instant::now();
+            }
+        }
+        self.bar.finish_and_clear();
+        if self.ended > 0 {
+            say(format!("{} left out, because the time in expires_ms has passed", counted(self.ended, "record")));
+        }
+        self.finish(end.unwrap_or(Ok(())))?;
+        Ok(Imported {
+            records: self.written,
+            bytes: self.progress.done.offset - from,
+            skipped,
+            seconds: started.elapsed().as_secs_f64(),
+        })
+    }
+
+    /// Returns whether a write of the same record is in flight. An element also waits for a plain value of its key, which
+    /// would be refused after it.
+    fn must_wait(&self, name: &Name) -> bool {
+        self.keys.contains(name) || self.keys.contains(&Name::Key(name.key().clone()))
+    }
+
+    /// Takes note of one answer, and moves the progress up to the first record without one.
+    fn acknowledged(&mut self, number: u64) {
+        self.written += 1;
+        if let Some(slot) = self.pending.get_mut((number - self.progress.records) as usize) {
+            slot.1 = true;
+        }
+        while let Some((end, true)) = self.pending.front() {
+            self.progress.done = *end;
+            self.progress.records += 1;
+            self.pending.pop_front();
+        }
+        self.bar.set_position(self.progress.done.offset);
+        self.bar.set_message(counted(self.progress.records, "record"));
+    }
+
+    /// Saves the progress, if there is a file for it.
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        self.verb.state.as_ref().map_or(Ok(()), |path| self.progress.save(path))
+    }
+
+    fn finish(&self, end: Result<(), Failure>) -> Result<(), Failure> {
+        match (end, &self.verb.state) {
+            (Ok(()), Some(path)) => match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(about(path)(error)),
+                _ => Ok(()),
+            },
+            (Ok(()), None) => Ok(()),
+            (Err(failure), state) => {
+                let saved = self.save();
+                if let Err(unsaved) = &saved {
+                    say(format!("the progress could not be saved: {unsaved}"));
+                }
+                let hint = match state {
+                    None if self.target.is_restore => "; run the same command again to complete the restore",
+                    None => "; with --state FILE, an import can continue after an interruption",
+                    Some(_) if saved.is_ok() => "; run the same command again to continue from there",
+                    Some(_) => "",
+                };
+                match self.written {
+                    0 => {}
+                    1 => say(format!("1 record is written{hint}")),
+                    records => say(format!("{} records are written{hint}", count(records))),
+                }
+                Err(failure)
+            }
+        }
+    }
+}
+
+/// Writes a record, and waits while the namespace is at its quota of requests.
+async fn write_in_time(target: &Target, record: Record) -> Result<bool, duet_client::ClientError> {
+    loop {
+        match target.write(record.clone()).await {
+            Err(error)
+                if matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. })) =>
+            {
+                tokio::time::sleep(QUOTA_PAUSE).await;
+            }
+            written => return written,
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The commands of `duet` that move data between a cluster and files.
+//!
+//! ```text
+//!   import ◄── restore ◄── a folder ◄── backup ◄── export      records, through the client library
+//!   snapshot restore   ◄── a file   ◄── snapshot save          blocks, from and to the replicas
+//! ```
+//!
+//! `records` reads a namespace for an export. `continuity` keeps clients away during a restore, and lets revisions go on
+//! rising. The format of a snapshot is in `duet-snapshot`.
+//!
+//! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
+
+pub mod args;
+pub mod backup;
+pub mod continuity;
+pub mod export;
+pub mod import;
+pub mod records;
+pub mod restore;
+pub mod snapshot;

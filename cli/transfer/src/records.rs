@@ -1,0 +1,223 @@
+//! The records of a namespace with their ends, page by page, for an export.
+//!
+//! One request returns a page of records together with their ends. With a request for each, a value
+//! that is replaced between the two would lose its end.
+//!
+//! The elements of counters, sets and maps follow the plain values.
+//!
+//! If the namespace has a history, all pages are of one moment. The cluster may forget that moment
+//! before the last page, because the history is short or the namespace changes its mode. The other
+//! pages are then as new as their requests, as without a history.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use duet_cli_common::{
+    entries::{Row, crossing, next_item},
+    failure::Failure,
+};
+use duet_client::{
+    ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Namespace, ScanLimit, limits,
+};
+use duet_proto::{Action, Answer, LeaseId, Op, Outcome};
+use duet_report::text::escape;
+use duet_routing::Routed;
+
+/// A plain value, or an element of a typed one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) name: Name,
+    pub(crate) value: Bytes,
+    /// The end of the value, in milliseconds since 1970.
+    pub(crate) expires_ms: Option<u64>,
+    /// The lease of a value from etcd, and its time in milliseconds.
+    pub(crate) lease: Option<(LeaseId, u64)>,
+}
+
+/// The place of a record in a namespace, in the order of an export.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Name {
+    /// A key with a plain value.
+    Key(Bytes),
+    /// An element of a typed value.
+    Element(Element),
+}
+
+impl Name {
+    /// Returns the key.
+    pub fn key(&self) -> &Bytes {
+        let (Name::Key(key) | Name::Element(Element { key, .. })) = self;
+        key
+    }
+}
+
+impl Record {
+    /// Returns a plain value without an end.
+    pub(crate) fn plain(key: Bytes, value: Bytes) -> Record {
+        Record { name: Name::Key(key), value, expires_ms: None, lease: None }
+    }
+
+    /// Returns the record in JSON lines.
+    pub(crate) fn json_line(self) -> String {
+        let row = match self.name {
+            Name::Key(key) => Row::new(key, Some(self.value), None),
+            Name::Element(element) => Row::element(element, Some(self.value), None),
+        };
+        serde_json::to_string(&Row { expires_ms: self.expires_ms, ..row }).unwrap_or_default() + "\n"
+    }
+}
+
+/// Reads the records of a range.
+pub(super) struct Records {
+    namespace: Namespace,
+    /// Reads all pages as of one moment, as long as the cluster remembers it.
+    past: Option<Namespace>,
+    /// The keys after the last page. `None` if there are none.
+    rest: Option<KeyRange>,
+    page: VecDeque<Record>,
+    /// The keys of the typed values, and the last element that was returned.
+    range: KeyRange,
+    element: Option<Element>,
+    items: Option<Items>,
+    /// The epoch and the last key of the last page.
+    before: Option<(Epoch, Bytes)>,
+    /// Whether the cluster knows the ends of values.
+    ends: bool,
+    /// What the user must know of the records that follow.
+    notice: Option<String>,
+    /// The number of values that were left out because they have a lease.
+    pub(super) leased: u64,
+}
+
+impl Records {
+    /// Reads the records after `after`. With `one_moment`, they are as of now if the namespace
+    /// has a history.
+    pub(super) async fn new(namespace: Namespace, range: KeyRange, after: Option<Name>, one_moment: bool) -> Records {
+        let revision = if one_moment { namespace.revision().await.ok() } else { None };
+        let (rest, element) = match after {
+            None => (Some(range.clone()), None),
+            Some(Name::Key(key)) => (range.after(&key), None),
+            Some(Name::Element(element)) => (None, Some(element)),
+        };
+        Records {
+            past: revision.map(|revision| namespace.at(revision)),
+            rest,
+            range,
+            element,
+            items: None,
+            namespace,
+            page: VecDeque::new(),
+            before: None,
+            ends: true,
+            notice: None,
+            leased: 0,
+        }
+    }
+
+    /// Returns the next record, or `None` after the last one. Values with a lease are left out: no process would delete them
+    /// in another namespace.
+    pub(super) async fn next(&mut self) -> Result<Option<Record>, Failure> {
+        loop {
+            if let Some(record) = self.page.pop_front() {
+                return Ok(Some(record));
+            }
+            let Some(range) = self.rest.clone() else { return self.next_element().await };
+            self.fetch(range).await?;
+        }
+    }
+
+    async fn next_element(&mut self) -> Result<Option<Record>, Failure> {
+        loop {
+            let items = self.items.get_or_insert_with(|| {
+                let items = self.past.as_ref().unwrap_or(&self.namespace).items(self.range.clone());
+                self.element.iter().fold(items, Items::after)
+            });
+            match next_item(items).await {
+                Ok(item) => {
+                    let Some(Item { element, value, deadline_ms, .. }) = item else { return Ok(None) };
+                    self.element = Some(element.clone());
+                    return Ok(Some(Record {
+                        name: Name::Element(element),
+                        value,
+                        expires_ms: deadline_ms,
+                        lease: None,
+                    }));
+                }
+                Err(error) if self.leaves_past(&error) => self.items = None,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Returns whether an error says that the cluster has forgotten the moment of the export. It then continues in the
+    /// present.
+    fn leaves_past(&mut self, error: &ClientError) -> bool {
+        let Some(error @ (Error::Compacted { .. } | Error::Unsupported { .. })) = error.cluster() else {
+            return false;
+        };
+        if self.past.take().is_none() {
+            return false;
+        }
+        if let (Error::Compacted { .. }, Some((_, last))) = (error, &self.before) {
+            self.notice = Some(format!(
+                "the history of {} is too short for this export: the records after {} are newer than those before",
+                self.namespace.name(),
+                escape(self.element.as_ref().map_or(last, |element| &element.key))
+            ));
+        }
+        true
+    }
+
+    /// Returns what the user must know of the records since the last call.
+    pub(super) fn notice(&mut self) -> Option<String> {
+        self.notice.take()
+    }
+
+    /// Fetches a page, or finds out how to fetch it instead.
+    async fn fetch(&mut self, range: KeyRange) -> Result<(), Failure> {
+        let from = self.past.as_ref().unwrap_or(&self.namespace);
+        let op = if self.ends {
+            let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
+            Op::Batch { actions: vec![read] }
+        } else {
+            Op::Scan { range: range.clone(), limit: ScanLimit::default(), cursor: None }
+        };
+        let Answer { outcome, meta } = match from.routing().run(op).await {
+            Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if self.ends => {
+                // No value has an end yet.
+                (self.ends, self.past) = (false, None);
+                return Ok(());
+            }
+            Err(error) if self.leaves_past(&error) => return Ok(()),
+            answer => answer?,
+        };
+        let (entries, attributes, more) = match outcome {
+            Outcome::Batch(result) => match result.results.into_iter().next() {
+                Some(ActionResult::Read { entries, attributes, more, .. }) => {
+                    let last = entries.last().filter(|_| more).map(|entry| entry.key.clone());
+                    (entries, attributes, last)
+                }
+                _ => Default::default(),
+            },
+            Outcome::Page { entries, next } => (entries, Vec::new(), next.map(|next| next.last)),
+            _ => Default::default(),
+        };
+        let last = more.clone().or_else(|| entries.last().map(|entry| entry.key.clone()));
+        let mut page: Vec<_> = entries.into_iter().map(|entry| Some(Record::plain(entry.key, entry.value))).collect();
+        for (at, known) in attributes {
+            if let (Some(place), Some(expiry)) = (page.get_mut(at as usize), known.expiry) {
+                *place =
+                    place.take().zip(expiry.deadline()).map(|(record, at)| Record { expires_ms: Some(at), ..record });
+            }
+        }
+        if let Some((_, last)) = self.before.take().filter(|(epoch, _)| *epoch != meta.epoch) {
+            self.notice =
+                Some(crossing(self.namespace.name(), &Crossed { last, epoch: meta.epoch, mode: meta.mode }));
+        }
+        self.before = last.map(|last| (meta.epoch, last));
+        self.rest = more.and_then(|last| range.after(&last));
+        self.leased += page.iter().filter(|record| record.is_none()).count() as u64;
+        self.page = page.into_iter().flatten().collect();
+        Ok(())
+    }
+}

@@ -1,0 +1,252 @@
+//! `duet snapshot restore`. The members load all namespaces under ids without a name. Only when the file has proved whole does
+//! each one get its name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, say},
+};
+use duet_client::{Admin, Client, ClientError};
+use duet_proto::{
+    DataRequest, Error, NamespaceId, NamespaceName, NodeId, Op, Request, RightsTable,
+    snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
+};
+use duet_report::text::some_of;
+use duet_routing::Routed;
+use duet_snapshot::Frame;
+use futures::future::join_all;
+use tokio::task::JoinSet;
+
+use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
+use crate::{args::RestoreSnapshot, continuity::has_safeguards};
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printer) -> Result<(), Failure> {
+    if verb.rename.is_some() && verb.namespaces.len() != 1 {
+        return Err(Failure::usage("--as needs exactly one namespace"));
+    }
+    let (mut input, header) = Input::open(&verb.file)?;
+    check_present(verb, |name| header.namespaces.contains(name))?;
+    // A new cluster needs a moment to reach its feature level.
+    has_safeguards(client).await?;
+    let (admin, selected) =
+        (patient(client), if verb.namespaces.is_empty() { &header.namespaces } else { &verb.namespaces });
+    let existing = BTreeMap::from_iter(
+        admin.namespaces().await?.into_iter().filter(|info| !info.name.is_system()).map(|info| (info.name, info.id)),
+    );
+    let taken = Vec::from_iter(
+        selected.iter().map(|name| verb.rename.as_ref().unwrap_or(name)).filter(|name| existing.contains_key(name)),
+    );
+    if let Some(name) = taken.first().filter(|_| !verb.replace) {
+        let message = format!(
+            "the cluster already has {}; add --replace to give up the present data, or restore one namespace --as another name",
+            some_of(&taken)
+        );
+        return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });
+    }
+    let mut restorer = Restorer {
+        client,
+        admin,
+        verb,
+        header: &header,
+        existing,
+        count: selected.len() as u32,
+        reservations: Vec::new(),
+        staged: BTreeMap::new(),
+        failed: BTreeMap::new(),
+    };
+    let restored = restorer.restore(&mut input).await;
+    for reservation in restorer.reservations {
+        reservation.end().await;
+    }
+    let listing = restored?;
+    printer.answer(&listing, || listing.render("restored"))
+}
+
+fn check_present(verb: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> bool) -> Result<(), Failure> {
+    let missing = verb.namespaces.iter().find(|name| !is_present(name));
+    missing.map_or(Ok(()), |name| {
+        Err(Failure::not_found(format!(
+            "the snapshot has no namespace {name}; duet snapshot verify lists its content"
+        )))
+    })
+}
+
+struct Restorer<'a> {
+    client: &'a Client,
+    admin: Admin,
+    verb: &'a RestoreSnapshot,
+    header: &'a Header,
+    existing: BTreeMap<NamespaceName, NamespaceId>,
+    /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
+    count: u32,
+    reservations: Vec<Reservation>,
+    staged: BTreeMap<NodeId, u32>,
+    /// The nodes that get no further blocks. They copy the data from the others later.
+    failed: BTreeMap<NodeId, ClientError>,
+}
+
+impl Restorer<'_> {
+    async fn restore(&mut self, input: &mut Input) -> Result<Listing, Failure> {
+        let loaded = self.load_all(input).await.map_err(|failure| failure.context("nothing was restored"))?;
+        if self.verb.namespaces.is_empty() {
+            ask(
+                &self.admin,
+                None,
+                SnapshotRequest::RestoreSettings {
+                    header: self.header.clone(),
+                    replace_rights: self.verb.replace_rights,
+                },
+            )
+            .await?;
+        }
+        let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.verb.file, self.header) };
+        for (done, new) in loaded.iter().enumerate() {
+            self.publish(new.clone()).await.map_err(|error| {
+                Failure::from(error).context(format!(
+                    "{done} of {} namespaces are restored, up to {}",
+                    loaded.len(),
+                    new.name
+                ))
+            })?;
+            listing.add(&new.name, &new.saved, new.contents);
+        }
+        if let Some(last) = loaded.last() {
+            self.announce(last).await;
+        }
+        self.report_rights(&loaded).await;
+        Ok(listing)
+    }
+
+    /// Gives a namespace its name. The last request of an interrupted restore may have taken the name since this one began.
+    async fn publish(&self, new: Publication) -> Result<SnapshotAnswer, ClientError> {
+        let publish = |new: Publication| ask(&self.admin, None, SnapshotRequest::Publish(new.into()));
+        match publish(new.clone()).await {
+            Err(ClientError::Cluster(Error::NamespaceExists { .. })) if self.verb.replace => {
+                let present = self.admin.namespaces().await?.into_iter().find(|info| info.name == new.name);
+                publish(Publication { replaces: present.map(|info| info.id), ..new }).await
+            }
+            published => published,
+        }
+    }
+    async fn load_all(&mut self, input: &mut Input) -> Result<Vec<Publication>, Failure> {
+        let mut loaded = Vec::new();
+        while let Some(saved) = input.next_namespace()? {
+            if self.verb.namespaces.is_empty() || self.verb.namespaces.contains(&saved.name) {
+                warn_if_incomplete(&saved);
+                loaded.extend(self.load(saved, input).await?);
+            }
+        }
+        check_present(self.verb, |name| loaded.iter().any(|new| new.saved.name == *name))?;
+        Ok(loaded)
+    }
+
+    /// Loads one namespace. Returns `None` if the save has abandoned it.
+    async fn load(&mut self, saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
+        let (id, name) = (self.reserve().await?, self.verb.rename.as_ref().unwrap_or(&saved.name).clone());
+        let place = SnapshotRequest::Place {
+            name: name.clone(),
+            members: saved.settings.replication.members,
+            staged: self.staged.clone(),
+        };
+        let SnapshotAnswer::Members(members) = ask(&self.admin, None, place).await? else {
+            return Err(unexpected().into());
+        };
+        members.iter().for_each(|node| *self.staged.entry(*node).or_default() += 1);
+        let Some(contents) = self.send_blocks(id, &members, input).await? else { return Ok(None) };
+        let absent = members.iter().copied().filter(|node| self.failed.contains_key(node)).collect();
+        Ok(Some(Publication {
+            id,
+            replaces: self.existing.get(&name).copied(),
+            name,
+            replace_rights: self.verb.replace_rights,
+            saved,
+            contents,
+            members,
+            absent,
+        }))
+    }
+
+    /// Sends each block to all members, and reads the next one meanwhile.
+    async fn send_blocks(
+        &mut self,
+        id: NamespaceId,
+        members: &[NodeId],
+        input: &mut Input,
+    ) -> Result<Option<Contents>, Failure> {
+        let (mut frame, mut number) = (input.read()?, 0);
+        while let Frame::Block(block) = frame {
+            let mut sending = JoinSet::new();
+            for &node in members.iter().filter(|node| !self.failed.contains_key(node)) {
+                let (admin, load) = (self.admin.clone(), SnapshotRequest::Load { id, number, block: block.clone() });
+                sending.spawn(async move { ask(&admin, Some(node), load).await.err().map(|error| (node, error)) });
+            }
+            (frame, number) = (input.read()?, number + 1);
+            for (node, error) in sending.join_all().await.into_iter().flatten() {
+                say(format!("continuing without node {node}: {error}"));
+                self.failed.insert(node, error);
+            }
+            if let Some(error) =
+                members.iter().filter_map(|node| self.failed.get(node)).nth(members.len().saturating_sub(1) / 2)
+            {
+                return Err(Failure::from(error.clone())
+                    .context(format!("a majority of the nodes {} must take the data", some_of(members))));
+            }
+        }
+        Ok(if let Frame::End(contents) = frame { Some(contents) } else { None })
+    }
+
+    async fn reserve(&mut self) -> Result<NamespaceId, ClientError> {
+        if let Some(id) = self.reservations.last_mut().and_then(Reservation::take_further) {
+            return Ok(id);
+        }
+        let saved_ms = if self.verb.ignore_time { 0 } else { self.header.time_ms };
+        let reservation = Reservation::begin(self.client, self.count, self.header.last_timestamp, saved_ms).await?;
+        let first = reservation.first;
+        self.reservations.push(reservation);
+        Ok(first)
+    }
+
+    /// Lets each node read the catalog up to the last namespace, so that none serves a replaced one after this command.
+    async fn announce(&self, last: &Publication) {
+        let mut read = DataRequest::new(last.name.clone(), Op::Batch { actions: Vec::new() });
+        read.options.namespace_id = Some(last.id);
+        let request = Request::Data(read);
+        let nodes = BTreeSet::from_iter(
+            self.client.topology().await.iter().flat_map(|topology| &topology.nodes).map(|node| node.id),
+        );
+        join_all(nodes.into_iter().map(|node| self.client.routing().ask(node, request.clone()))).await;
+    }
+
+    /// Says which saved users are back, and which are not.
+    async fn report_rights(&self, loaded: &[Publication]) {
+        let Ok(tables) = self.admin.rights(None).await else { return };
+        let tables = BTreeMap::from_iter(tables.iter().map(|table| (table.namespace.as_ref(), &table.realm)));
+        let grants = |table: &RightsTable| {
+            Vec::from_iter(table.roles.values().flatten().map(|grant| (grant.range.clone(), grant.rights.clone())))
+        };
+        let saved = loaded
+            .iter()
+            .map(|new| (Some(&new.name), &new.saved.settings.rights))
+            .chain(self.verb.namespaces.is_empty().then_some((None, &self.header.rights)));
+        let (mut back, mut kept) = (Vec::new(), Vec::new());
+        for (name, saved) in saved.filter(|(_, saved)| !saved.users.is_empty()) {
+            let is_back =
+                tables.get(&name).is_some_and(|now| now.users == saved.users && grants(now) == grants(saved));
+            if is_back { &mut back } else { &mut kept }.push(name.map_or("the cluster", NamespaceName::as_str));
+        }
+        if !back.is_empty() {
+            say(format!(
+                "the users and grants of {} are as they were saved; check them with duet grant list",
+                some_of(&back)
+            ));
+        }
+        if !kept.is_empty() {
+            say(format!(
+                "the present users and grants of {} stay; --replace-permissions brings back the saved ones",
+                some_of(&kept)
+            ));
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! `duet snapshot save`. If the member of a namespace fails, the namespace begins again with another one.
+//!
+//! A snapshot that may lack acknowledged changes is *incomplete*. It is still written, because it may be the last one that can be
+//! had. But it gets another name, replaces no other file, and lets the command fail.
+
+use std::{collections::BTreeMap, fs::File, io::BufWriter, time::Duration};
+
+use duet_cli_common::{
+    failure::{Exit, Failure},
+    output::{Printer, say},
+};
+use duet_client::{Client, ClientError};
+use duet_proto::{Error, NamespaceInfo, Phase, snapshot::SnapshotRequest};
+use duet_report::text::some_of;
+use duet_snapshot::{Frame, Writer};
+
+use super::{
+    Listing, Source, Sources, ask,
+    files::{Output, failed},
+    sources::most_telling,
+};
+use crate::args::SaveSnapshot;
+
+/// The pause before a namespace is tried again.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The attempts for one namespace. Each asks all members.
+const ATTEMPTS: usize = 3;
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, verb: &SaveSnapshot, printer: Printer) -> Result<(), Failure> {
+    let mut sources = Sources::new(client, verb.history, verb.local);
+    let (mut header, all) = match sources.describe().await {
+        // The node may have failed just after it proved to be current.
+        Err(_) if !sources.lacks_catalog => sources.describe().await?,
+        described => described?,
+    };
+    if let Some(name) = verb.namespaces.iter().find(|name| !header.namespaces.contains(name)) {
+        return Err(Error::NamespaceNotFound { name: name.clone() }.into());
+    }
+    header.namespaces.retain(|name| verb.namespaces.is_empty() || verb.namespaces.contains(name));
+    let mut all = BTreeMap::from_iter(
+        all.into_iter()
+            .filter(|info| !info.name.is_system() && info.phase != Phase::Deleting)
+            .map(|info| (info.name.clone(), info)),
+    );
+    let mut output = Output::create(verb, &header)?;
+    let writer = Writer::new(BufWriter::new(output.file.try_clone()?), &header).map_err(failed(&output.path))?;
+    let mut doubts = Vec::new();
+    if sources.lacks_catalog {
+        doubts.push("the catalog has no quorum, so new namespaces and settings may be missing".to_owned());
+    }
+    let mut saver = Saver { client, sources, doubts, writer, listing: Listing::new(&output.path, &header) };
+    for info in header.namespaces.iter().filter_map(|name| all.remove(name)) {
+        match saver.save(info).await {
+            Err(failure) if verb.local && verb.namespaces.is_empty() && failure.exit == Exit::Unreachable => {
+                say(format!("warning: {failure}; it is left out"))
+            }
+            Err(failure) if failure.class.is_some() && !verb.local => {
+                return Err(Failure { message: format!("{failure}; --local takes what is left"), ..failure });
+            }
+            saved => saved?,
+        }
+    }
+    let mut listing = saver.listing;
+    listing.file_bytes = saver.writer.finish().map_err(failed(&output.path))?;
+    saver.doubts.iter().for_each(|doubt| say(format!("warning: {doubt}")));
+    if !saver.doubts.is_empty() && !verb.local {
+        output.mark_incomplete();
+        output.complete()?;
+        let place = if verb.file == *"-" { "the pipe".into() } else { output.path.display().to_string() };
+        let doubts = some_of(&saver.doubts);
+        return Err(Failure::incomplete(format!(
+            "the snapshot is incomplete: {doubts}; {place} has what could be saved"
+        )));
+    }
+    output.complete()?;
+    if verb.namespaces.is_empty() {
+        all.keys()
+            .for_each(|name| say(format!("{name} is left out, because it was not complete when the save began")));
+        if !verb.local
+            && let Err(error) = ask(&client.admin(), None, SnapshotRequest::NoteSaved(header.time_ms)).await
+        {
+            say(format!("warning: the snapshot is whole, but the cluster could not note it: {error}"));
+        }
+    }
+    verb.keep.map_or(Ok(()), |keep| output.prune(&verb.file, keep.get()))?;
+    if verb.file == *"-" {
+        say(listing.render("saved"));
+        return Ok(());
+    }
+    printer.answer(&listing, || listing.render("saved"))
+}
+
+struct Saver<'a> {
+    client: &'a Client,
+    sources: Sources<'a>,
+    writer: Writer<BufWriter<File>>,
+    listing: Listing,
+    /// The reasons why the snapshot is incomplete.
+    doubts: Vec<String>,
+}
+
+impl Saver<'_> {
+    async fn save(&mut self, mut info: NamespaceInfo) -> Result<(), Failure> {
+        let name = info.name.clone();
+        let mut errors = Vec::new();
+        let mut openings = 0;
+        let mut failed_openings = 0;
+        while failed_openings < ATTEMPTS && errors.len() < info.members.len() + 2 {
+            openings += 1;
+            let copied = match self.sources.open(&info).await {
+                Ok(source) if openings < ATTEMPTS && self.may_improve(&source, &info) => None,
+                Ok(source) => Some(self.copy(source, &info).await.map_err(failed(self.listing.file.as_ref()))?),
+                Err(error) => {
+                    failed_openings += 1;
+                    Some(Err(error))
+                }
+            };
+            match copied {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(error)) => {
+                    say(format!("{name}: {error}; trying again"));
+                    errors.push(error);
+                }
+                None => {}
+            }
+            tokio::time::sleep(PAUSE).await;
+            if !self.refresh(&mut info).await {
+                say(format!("{name} is left out, because it was deleted meanwhile"));
+                return Ok(());
+            }
+        }
+        Err(Failure::from(most_telling(errors)).context(format!("no replica can save {name}")))
+    }
+
+    /// Returns whether a capture is incomplete for a reason that may pass, such as a switch.
+    fn may_improve(&self, source: &Source, info: &NamespaceInfo) -> bool {
+        let has_suspect = info.members.iter().any(|node| self.sources.is_suspect(*node));
+        !has_suspect && self.sources.doubt(&source.capture.saved, info).is_some()
+    }
+
+    /// Reads the entry of a namespace again. Returns `false` if it is deleted. Only a quorum can tell that: a member
+    /// that is cut off may never have heard of the namespace.
+    async fn refresh(&self, info: &mut NamespaceInfo) -> bool {
+        if self.sources.lacks_catalog {
+            return true;
+        }
+        match self.client.admin().namespace(info.name.as_str()).await {
+            Ok(now) => *info = now,
+            Err(ClientError::Cluster(Error::NamespaceNotFound { .. })) => return false,
+            Err(_) => {}
+        }
+        info.phase != Phase::Deleting
+    }
+
+    /// Saves a namespace from one member. The outer error is that of the file.
+    async fn copy(
+        &mut self,
+        mut source: Source,
+        info: &NamespaceInfo,
+    ) -> Result<Result<(), ClientError>, duet_snapshot::Error> {
+        let saved = source.capture.saved.clone();
+        self.writer.write(&Frame::Begin(saved.clone().into()))?;
+        let error = loop {
+            let contents = self.writer.contents();
+            match source.next_block().await {
+                Ok(Some(block)) => self.writer.write(&Frame::Block(block))?,
+                Ok(None) if source.capture.digest.is_none_or(|digest| digest == contents.summary.digest) => {
+                    self.listing.add(&saved.name, &saved, contents);
+                    self.doubts.extend(self.sources.doubt(&saved, info));
+                    return self.writer.write(&Frame::End(contents)).map(Ok);
+                }
+                Ok(None) => {
+                    break Error::Corrupt {
+                        node: saved.source,
+                        what: "its records do not match their digest".into(),
+                    }
+                    .into();
+                }
+                Err(error) => break error,
+            }
+        };
+        self.sources.avoid(saved.source);
+        self.writer.write(&Frame::Abandon).map(|()| Err(error))
+    }
+}
