@@ -153,7 +153,8 @@ impl Namespace {
                 "the key has kept both values; delete the key, and write one of them again"
             }
             _ if loser.element.is_some() => {
-                "it is a part of a counter, a set or a map; if it is still wanted, add it again, with its id if it had one"
+                "it is a part of a counter, a set or a map; if it is still wanted, add it again, \
+                 with its id if it had one"
             }
             _ if loser.truncated => "its value was too large to be kept",
             _ if lifetime == Lifetime::Millis(0) => "its value has expired since",

@@ -78,8 +78,11 @@ impl UserClients {
             Some((_, _, client)) => client,
             None => {
                 let client = host.gate().context(Requester { who: who.clone(), address: Some(address) });
-                let session = Session::new(self.client(Some(client))?);
-                Arc::new(self.recorder.get().cloned().into_iter().fold(session, Session::with_recorder))
+                let mut session = Session::new(self.client(Some(client))?);
+                if let Some(recorder) = self.recorder.get() {
+                    session = session.with_recorder(recorder.clone());
+                }
+                Arc::new(session)
             }
         };
         kept.truncate(KEPT - 1);

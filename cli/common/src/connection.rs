@@ -32,7 +32,10 @@ pub fn builder(globals: &Globals) -> Result<Builder, Failure> {
     let endpoints = globals.endpoints.iter().map(|endpoint| endpoint.trim()).filter(|endpoint| !endpoint.is_empty());
     let zone = duet_client::Zone::from_label(globals.zone.as_deref().unwrap_or_default())
         .map_err(|error| Failure::usage(format!("--zone: {error}")))?;
-    let builder = zone.into_iter().fold(Client::builder(), Builder::zone);
+    let mut builder = Client::builder();
+    if let Some(zone) = zone {
+        builder = builder.zone(zone);
+    }
     Ok(builder.endpoints(endpoints).tls(tls).timeout(globals.timeout).session(!globals.no_session))
 }
 

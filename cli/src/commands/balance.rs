@@ -136,7 +136,8 @@ pub(super) async fn warn_of_drains(client: &Client, members: &[NodeId]) {
     let nodes = if members.is_empty() { Vec::new() } else { client.nodes().await.unwrap_or_default() };
     for node in nodes.iter().filter(|node| members.contains(&node.id) && node.phase != NodePhase::Serving) {
         say(format!(
-            "warning: node {0} is out of service, so another one will take its place; to keep it: duet node drain {0} --cancel",
+            "warning: node {0} is out of service, so another one will take its place; to keep it: \
+             duet node drain {0} --cancel",
             node.id
         ));
     }

@@ -232,7 +232,8 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
             text += &format!("\nthe namespace is pinned to its mode; duet ns unpin {name} allows switches\n");
         }
         if restoring {
-            text += "\nthe namespace is being restored, and serves only the role admin; if duet restore was interrupted, run it again\n";
+            text += "\nthe namespace is being restored, and serves only the role admin; \
+                     if duet restore was interrupted, run it again\n";
         }
         text += &past::render(&switches);
         late.as_ref().map_or(text.clone(), |late| text + &late.render(&switches))

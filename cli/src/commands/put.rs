@@ -14,8 +14,11 @@ pub(super) async fn run(client: &Client, verb: &Put, printer: Printer) -> Result
         ttl if verb.counter => {
             let number = str::from_utf8(value.trim_ascii()).ok().and_then(|text| text.parse().ok());
             let number = number.ok_or_else(|| Failure::usage("a counter must be a whole number of up to 64 bits"))?;
-            let batch = namespace.batch().set_counter(key.clone(), number);
-            ttl.into_iter().fold(batch, |batch, ttl| batch.expire(key.clone(), ttl)).run().await?.stamp
+            let mut batch = namespace.batch().set_counter(key.clone(), number);
+            if let Some(ttl) = ttl {
+                batch = batch.expire(key.clone(), ttl);
+            }
+            batch.run().await?.stamp
         }
         Some(ttl) => namespace.put_for(key.clone(), value, ttl).await?,
         None => namespace.put(key.clone(), value).await?,

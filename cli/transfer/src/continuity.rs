@@ -54,7 +54,8 @@ impl Access<'_> {
             if !users.is_empty() {
                 let users = Vec::from_iter(users).join(", ");
                 say(format!(
-                    "{whose}: these users have the permissions that were saved, also any that were revoked since: {users}"
+                    "{whose}: these users have the permissions that were saved, also any that were revoked since: \
+                     {users}"
                 ));
             }
         }

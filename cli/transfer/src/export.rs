@@ -208,7 +208,8 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     }
     if formulas > 0 {
         say(format!(
-            "warning: a spreadsheet would run {} as a formula, because it begins with =, +, - or @; import the columns as text there",
+            "warning: a spreadsheet would run {} as a formula, because it begins with =, +, - or @; \
+             import the columns as text there",
             counted(formulas, "row")
         ));
     }

@@ -47,9 +47,8 @@ pub async fn run(client: &Client, verb: &Restore, printer: Printer) -> Result<()
     let tables = read_rights(&verb.dir)?;
     let has_safeguards = has_safeguards(client).await? && client.whoami().await?.certificate == Role::Admin;
     if !has_safeguards {
-        say(
-            "warning: without feature level 4 and the role admin, clients see a part of the records, and revisions may fall",
-        );
+        say("warning: without feature level 4 and the role admin, clients see a part of the records, \
+             and revisions may fall");
     }
     let restorer = Restorer { client, verb, tables, has_safeguards };
     if verb.namespaces.is_empty() {
@@ -118,7 +117,8 @@ impl Restorer<'_> {
         if !self.verb.yes && !is_empty && !was_interrupted {
             let records = counted(kept.records, "record");
             let what = format!(
-                "{name} already contains data. Restoring writes {records} into it and replaces the values of equal keys."
+                "{name} already contains data. Restoring writes {records} into it and replaces the values of equal \
+                 keys."
             );
             confirm(name, &what)?;
         }
@@ -127,7 +127,8 @@ impl Restorer<'_> {
         let mode = present.map_or(kept.mode, |present| present.mode);
         if mode != kept.mode {
             say(format!(
-                "warning: {name} stays {mode}, although it was saved as {0}; to change that: duet ns switch {name} --to {0}",
+                "warning: {name} stays {mode}, although it was saved as {0}; to change that: \
+                 duet ns switch {name} --to {0}",
                 kept.mode
             ));
         }

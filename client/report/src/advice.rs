@@ -166,8 +166,10 @@ mod tests {
             lines(Mode::Strong, Some(NodeId(1)), recent),
             [
                 "of 100 requests in the last 5 to 10 minutes, eventual mode would refuse 3: 3 with a condition",
-                "the switch would save each read about 82.0 ms: it waits 82.0 ms for other nodes now, and 0.0 ms then (90 reads lately)",
-                "the switch would save each write about 2.0 ms: it waits 82.0 ms for other nodes now, and 80.0 ms then (7 writes lately)",
+                "the switch would save each read about 82.0 ms: it waits 82.0 ms for other nodes now, \
+                 and 0.0 ms then (90 reads lately)",
+                "the switch would save each write about 2.0 ms: it waits 82.0 ms for other nodes now, \
+                 and 80.0 ms then (7 writes lately)",
             ]
         );
         assert!(lines(Mode::Eventual, None, recent)[1].starts_with("the switch would cost each read about 81.3 ms"));

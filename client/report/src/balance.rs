@@ -94,7 +94,8 @@ pub fn progress(balance: &Balance) -> String {
 pub fn standstill(balance: &Balance) -> Option<String> {
     let outage = balance.outage.as_ref().map(|outage| {
         format!(
-            "nothing moves while {outage}; if they are lost for good, run duet node replace or duet node drain for each of them"
+            "nothing moves while {outage}; if they are lost for good, \
+             run duet node replace or duet node drain for each of them"
         )
     });
     outage.or(balance.held.then(|| "all moves are held; to continue: duet balance --resume".into()))

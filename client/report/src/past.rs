@@ -217,7 +217,8 @@ pub fn render_late(late: &[Late]) -> String {
     });
     let mut text = table(&[">NODE", "STATE", "", "KEY", "VERSION"], rows);
     if late.iter().any(|write| write.state == duet_proto::LateState::Brought && write.superseded.is_none()) {
-        text += "a brought change of a counter, a set or a map has no effect if the value was set or deleted after the switch\n";
+        text += "a brought change of a counter, a set or a map has no effect if the value was set or deleted after \
+                 the switch\n";
     }
     text
 }

@@ -491,7 +491,8 @@ fn namespace_row(
         let stalled = leader.members.iter().filter(|m| m.snapshot && !m.active && status(&m.node).is_some());
         problems.extend(stalled.map(|member| {
             format!(
-                "namespace {}, node {}: its transfer from node {node} makes no progress; the logs of both nodes name the cause",
+                "namespace {}, node {}: its transfer from node {node} makes no progress; \
+                 the logs of both nodes name the cause",
                 info.name, member.node
             )
         }));

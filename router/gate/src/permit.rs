@@ -200,7 +200,10 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
 
 /// Returns the number of small requests that an operation is worth.
 fn weight(op: &Op) -> u32 {
-    let scans = |action: &Action| matches!(action, Action::Read { range, .. } | Action::Delete { range, .. } if range.only_key().is_none());
+    let scans = |action: &Action| match action {
+        Action::Read { range, .. } | Action::Delete { range, .. } => range.only_key().is_none(),
+        _ => false,
+    };
     let base = match op {
         Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::Conflicts(_) => SCAN_WEIGHT,
         Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,

@@ -52,7 +52,8 @@ pub fn changed(
     let users = realm.users.keys().filter(|user| !before.users.contains_key(*user));
     let mut added = users.chain(realm.roles.keys().filter(|role| !before.roles.contains_key(*role)));
     if !matches!(change, RightsChange::Replace(_)) && added.any(|name| name.contains(is_invisible)) {
-        let why = "the name of a user or a role must not have invisible characters, or ones that change the direction of text";
+        let why = "the name of a user or a role must not have invisible characters, \
+                   or ones that change the direction of text";
         return Err(Error::InvalidRequest { why: why.into() });
     }
     realm.revision += u64::from(realm != *before);
@@ -158,5 +159,6 @@ fn is_invisible(character: char) -> bool {
 
 fn is_bcrypt(hash: &PasswordHash) -> bool {
     let parts: Vec<&str> = hash.0.splitn(5, '$').collect();
-    matches!(parts[..], ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && cost.parse().is_ok_and(|cost| (4..=COST).contains(&cost)))
+    let ["", "2a" | "2b" | "2y", cost, rest] = parts[..] else { return false };
+    rest.len() == 53 && cost.parse().is_ok_and(|cost| (4..=COST).contains(&cost))
 }

@@ -277,7 +277,10 @@ impl<'a> Planner<'a> {
     fn note_awaited_writes(&mut self, namespace: &Namespace) {
         let record = &namespace.record;
         let mut awaited = Vec::from_iter(record.owed.iter().map(|(node, _)| *node));
-        let has_reported = |id| matches!(&record.state, NamespaceState::Settling { moved, .. } if moved.iter().any(|(node, _)| *node == id));
+        let has_reported = |id| match &record.state {
+            NamespaceState::Settling { moved, .. } => moved.iter().any(|(node, _)| *node == id),
+            _ => false,
+        };
         for earlier in record.before() {
             let silent = Vec::from_iter(
                 self.of(&earlier.nodes).filter(|member| member.node.is_silent()).map(|member| member.id),

@@ -40,6 +40,7 @@ mod config;
 mod conflicts;
 mod direct_reports;
 mod dispatch;
+mod epoch_check;
 mod fallbacks;
 mod feature_level;
 mod freshness;

@@ -175,7 +175,12 @@ async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) ->
         return refuse(format!("node {node} is not lost: node {me} is connected to it"));
     }
     async { inner.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
-    tracing::warn!(by = %requester, generation = next.number, survivors = ?next.survivors, "an administrator has declared the other nodes lost");
+    tracing::warn!(
+        by = %requester,
+        generation = next.number,
+        survivors = ?next.survivors,
+        "an administrator has declared the other nodes lost"
+    );
     inner.generations.advance(next);
     Ok(())
 }

@@ -8,14 +8,14 @@ use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
     NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response, Storage, Topology, UpgradeInfo,
-    Usage, limits, planted_bug,
+    Usage, audit::AuditEvent, limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
     Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, monitor, placement_driver,
-    reservations, storage, switch_status, tie_breaker, timestamps::Timestamps,
+    recovery, reservations, snapshots, storage, switch_status, tie_breaker, timestamps::Timestamps,
 };
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
@@ -126,55 +126,73 @@ impl Router {
         id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Response, Error> {
+        let state = &self.inner;
         match &admin {
             Admin::ListNamespaces => {
-                self.inner.catalog.refresh(deadline).await?;
-                return Ok(Response::Namespaces(self.namespaces()));
+                state.catalog.refresh(deadline).await?;
+                Ok(Response::Namespaces(self.namespaces()))
             }
             Admin::ShowSwitch { name } => {
-                self.inner.catalog.refresh(deadline).await?;
-                return switch_status::show_switch(&self.inner, name);
+                state.catalog.refresh(deadline).await?;
+                switch_status::show_switch(state, name)
             }
-            Admin::ListLate { name, limit } => return switch_status::list_late(&self.inner, name, *limit),
-            Admin::ShowRights { name } => {
-                // Without a quorum, this is the table by which the node decides. A backup needs it, too.
-                self.inner.gate().catch_up().await;
-                let view = self.view();
-                // Others must not learn which names exist.
-                if let Some(name) =
-                    name.clone().filter(|name| view.namespace(name).is_none() && requester.rules_cluster())
-                {
-                    return Err(Error::NamespaceNotFound { name });
-                }
-                return Ok(Response::Rights(duet_gate::shown(&*view, requester, name.as_ref())));
-            }
+            Admin::ListLate { name, limit } => switch_status::list_late(state, name, *limit),
+            Admin::ShowRights { name } => self.show_rights(requester, name.as_ref()).await,
             Admin::ListUngranted { name } => {
-                self.inner.gate().catch_up().await;
-                return Ok(Response::Ungranted(self.inner.gate().ungranted(name.as_ref())));
+                self.gate().catch_up().await;
+                Ok(Response::Ungranted(self.gate().ungranted(name.as_ref())))
             }
-            Admin::ListComparing { name } => return Ok(Response::Clients(self.inner.gate().comparing(name))),
+            Admin::ListComparing { name } => Ok(Response::Clients(self.gate().comparing(name))),
             Admin::NoteBackup { .. } => {
-                // Like a login, this needs no quorum: a backup matters most when there is none.
-                let (gate, (action, detail)) = (self.inner.gate(), duet_gate::describe(&admin));
-                let event = || duet_proto::audit::AuditEvent { detail, ..gate.event(requester, None, action) };
-                gate.note(requester, None, "ok", event);
-                return Ok(Response::Done);
+                self.note_backup(requester, &admin);
+                Ok(Response::Done)
             }
             Admin::ShowBalance => {
-                return Ok(Response::Balance(placement_driver::show(&self.inner, deadline).await?.into()));
+                let balance = placement_driver::show(state, deadline).await?;
+                Ok(Response::Balance(balance.into()))
             }
             Admin::Snapshot(request) => {
-                return Ok(Response::Snapshot(
-                    Box::pin(super::snapshots::answer(self, requester, request, deadline)).await?.into(),
-                ));
+                let answer = Box::pin(snapshots::answer(self, requester, request, deadline)).await?;
+                Ok(Response::Snapshot(answer.into()))
             }
-            Admin::Recovery(request) => {
-                return Box::pin(super::recovery::answer(&self.inner, requester, request, deadline)).await;
-            }
-            Admin::Recount { name } => return self.recount(name).await,
-            _ => {}
+            Admin::Recovery(request) => Box::pin(recovery::answer(state, requester, request, deadline)).await,
+            Admin::Recount { name } => self.recount(name).await,
+            _ => self.administer_catalog(requester, &admin, id, deadline).await,
         }
-        let changed = match administration::change(&self.inner, requester, &admin, id, deadline).await {
+    }
+
+    async fn show_rights(&self, requester: &Requester, name: Option<&NamespaceName>) -> Result<Response, Error> {
+        // Without a quorum, this is the table by which the node decides. A backup needs it, too.
+        self.gate().catch_up().await;
+        let view = self.view();
+
+        // Others must not learn which names exist.
+        if let Some(name) = name
+            && requester.rules_cluster()
+            && view.namespace(name).is_none()
+        {
+            return Err(Error::NamespaceNotFound { name: name.clone() });
+        }
+        Ok(Response::Rights(duet_gate::shown(&*view, requester, name)))
+    }
+
+    /// Writes a backup into the audit log. Like a login, this needs no quorum: a backup matters most when there is none.
+    fn note_backup(&self, requester: &Requester, admin: &Admin) {
+        let gate = self.gate();
+        let (action, detail) = duet_gate::describe(admin);
+        let event = || AuditEvent { detail, ..gate.event(requester, None, action) };
+        gate.note(requester, None, "ok", event);
+    }
+
+    /// Executes a request for which the catalog has a plan.
+    async fn administer_catalog(
+        &self,
+        requester: &Requester,
+        admin: &Admin,
+        id: Option<NamespaceId>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let changed = match administration::change(&self.inner, requester, admin, id, deadline).await {
             Ok(goal) => administration::await_goal(&self.inner, goal, deadline).await,
             Err(error) => Err(error),
         };
@@ -357,8 +375,9 @@ impl Router {
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
     pub async fn refuse_lost(&self) -> Error {
-        let why = "this node was declared lost, and the cluster has continued without it. To list the writes that only this disk has: \
-                   duetd --dump | duet recover --compare -. To use the machine again, add it as a new node";
+        let why = "this node was declared lost, and the cluster has continued without it. \
+                   To list the writes that only this disk has: duetd --dump | duet recover --compare -. \
+                   To use the machine again, add it as a new node";
         super::system_group::refuse(&self.inner, why.into()).await
     }
 

@@ -540,7 +540,8 @@ impl Cluster {
             Some(namespace) => {
                 let (host, port) = (process.http.ip(), process.http.port());
                 let script = format!(
-                    "exec 3<>/dev/tcp/{host}/{port}; printf 'GET {path} HTTP/1.1\\r\\nHost: x\\r\\nConnection: close\\r\\n\\r\\n' >&3; cat <&3"
+                    "exec 3<>/dev/tcp/{host}/{port}; printf 'GET {path} HTTP/1.1\\r\\nHost: x\\r\\nConnection: \
+                     close\\r\\n\\r\\n' >&3; cat <&3"
                 );
                 let asked = Command::new("ip").args(["netns", "exec", namespace, "bash", "-c", &script]).output()?;
                 answer = String::from_utf8_lossy(&asked.stdout).into_owned();

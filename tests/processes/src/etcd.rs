@@ -242,7 +242,8 @@ fn exchange(port: &Port, request: &str, headers: &[(&str, &str)], body: &str) ->
     let length = body.len();
     write!(
         stream,
-        "{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+        "{request} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\nContent-Length: \
+         {length}\r\n\r\n{body}"
     )?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

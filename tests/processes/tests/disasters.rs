@@ -108,31 +108,66 @@ async fn retention_deletes_only_the_oldest_snapshots_of_the_cluster() -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_continues_and_the_majority_that_wakes_up_is_refused() -> Result<()> {
     Cluster::with(Layout::local(3), async |cluster| {
-let all = |cluster: &Cluster, lines: &str| lines.split(", ").try_for_each(|line| duet(cluster, line, 0).map(drop));
-all(cluster, "upgrade --raise, ns create s, ns create e --mode eventual --copies 2, put s kept 1, put s deleted 1, put s brief 1 --ttl 9h, put s old 1, add e n 5, ns verify s, ns verify e")?;
-duet(cluster, "recover --lost 2,3 --yes", 5)?;
-cluster.kill(1)?;
-all(cluster, "put s only 2, expire s brief --never, del s deleted, add e n 3")?;
-[2, 3].into_iter().try_for_each(|node| cluster.kill(node))?;
-cluster.spawn(1)?;
-cluster.wait_http(1, "/healthz", 200)?;
-// This client connects only after the recovery, so it keeps the addresses of the lost nodes.
-let client = Client::builder().endpoints(cluster.endpoints()).tls(cluster.client_tls("late", Role::Admin)?).build()?;
-expect(cluster, &[("recover --lost 2,3 --plan", "writes after"), ("recover --lost 2,3 --yes", "serves again"), ("recover --lost 2,3 --yes", "serves again"), ("get s kept", "1"), ("put s old 3", "")])?;
-client.namespace("e")?.timeout(PATIENCE).put("after", "v").await?;
+        duet(cluster, "upgrade --raise", 0)?;
+        duet(cluster, "ns create s", 0)?;
+        duet(cluster, "ns create e --mode eventual --copies 2", 0)?;
+        duet(cluster, "put s kept 1", 0)?;
+        duet(cluster, "put s deleted 1", 0)?;
+        duet(cluster, "put s brief 1 --ttl 9h", 0)?;
+        duet(cluster, "put s old 1", 0)?;
+        duet(cluster, "add e n 5", 0)?;
+        duet(cluster, "ns verify s", 0)?;
+        duet(cluster, "ns verify e", 0)?;
 
-cluster.kill(1)?;
-[2, 3].into_iter().try_for_each(|node| cluster.spawn(node))?;
-[2, 3].into_iter().try_for_each(|node| cluster.wait_ready(node))?;
-let found = client.namespace("s")?.get("only").await;
-ensure!(found.as_ref().is_err_and(|error| error.to_string().contains("declared lost")), "{found:?}");
-cluster.revive(1)?;
-assert_eq!([cluster.wait_end(2)?.code(), cluster.wait_end(3)?.code()], [Some(2); 2]);
+        // Nodes that answer cannot be declared lost.
+        duet(cluster, "recover --lost 2,3 --yes", 5)?;
 
-assert_eq!(duet(cluster, &format!("recover --compare {}", dump(cluster, 2)?), 0)?, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
-assert_eq!(cluster.replace(2)?, 101);
-expect(cluster, &[("get s old", "3")])
-}).await
+        // Node 1 misses four writes, and returns alone.
+        cluster.kill(1)?;
+        duet(cluster, "put s only 2", 0)?;
+        duet(cluster, "expire s brief --never", 0)?;
+        duet(cluster, "del s deleted", 0)?;
+        duet(cluster, "add e n 3", 0)?;
+        cluster.kill(2)?;
+        cluster.kill(3)?;
+        cluster.spawn(1)?;
+        cluster.wait_http(1, "/healthz", 200)?;
+
+        // This client connects only after the recovery, so it keeps the addresses of the lost nodes.
+        let tls = cluster.client_tls("late", Role::Admin)?;
+        let client = Client::builder().endpoints(cluster.endpoints()).tls(tls).build()?;
+
+        // Node 1 continues. The command can be repeated.
+        expect(cluster, &[("recover --lost 2,3 --plan", "writes after")])?;
+        expect(cluster, &[("recover --lost 2,3 --yes", "serves again")])?;
+        expect(cluster, &[("recover --lost 2,3 --yes", "serves again")])?;
+        expect(cluster, &[("get s kept", "1")])?;
+        duet(cluster, "put s old 3", 0)?;
+        client.namespace("e")?.timeout(PATIENCE).put("after", "v").await?;
+
+        // The lost nodes wake up while node 1 is down. The client refuses them.
+        cluster.kill(1)?;
+        cluster.spawn(2)?;
+        cluster.spawn(3)?;
+        cluster.wait_ready(2)?;
+        cluster.wait_ready(3)?;
+        let found = client.namespace("s")?.get("only").await;
+        ensure!(found.as_ref().is_err_and(|error| error.to_string().contains("declared lost")), "{found:?}");
+
+        // They end when they meet node 1.
+        cluster.revive(1)?;
+        assert_eq!(cluster.wait_end(2)?.code(), Some(2));
+        assert_eq!(cluster.wait_end(3)?.code(), Some(2));
+
+        // A lost disk shows the four writes.
+        let missed = duet(cluster, &format!("recover --compare {}", dump(cluster, 2)?), 0)?;
+        assert_eq!(missed, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
+
+        // Its machine joins as a new node.
+        assert_eq!(cluster.replace(2)?, 101);
+        expect(cluster, &[("get s old", "3")])
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

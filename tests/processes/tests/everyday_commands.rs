@@ -157,7 +157,8 @@ fn users_and_roles_are_listed_and_namespaces_even_without_a_quorum() -> Result<(
             // A grant for one namespace belongs to the table of that namespace.
             (
                 "user list",
-                "USER    OF       PROOF        ROLES\neditor  cluster  certificate  readers\neditor  shop     certificate\n",
+                "USER    OF       PROOF        ROLES\neditor  cluster  certificate  readers\neditor  shop     \
+                 certificate\n",
             ),
             ("role list", "ROLE     OF       USERS\nreaders  cluster  editor\n"),
             ("role list --in shop --json", "{\"roles\":[]}\n"),

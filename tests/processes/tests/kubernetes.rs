@@ -152,7 +152,8 @@ fn compare(expected: &Results, found: &Results, log: &Path) -> Result<()> {
 fn a_test_that_only_etcd_passes_is_named() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let log = folder.path().join("log");
-    let etcd = "=== RUN   TestWatch\n--- PASS: TestWatch (1.00s)\n    --- PASS: TestWatch/List (0.10s)\n--- SKIP: TestA (0s)\n";
+    let etcd = "=== RUN   TestWatch\n--- PASS: TestWatch (1.00s)\n    --- PASS: TestWatch/List (0.10s)\n--- SKIP: \
+                TestA (0s)\n";
     let expected = results(etcd);
     ensure!(
         expected.len() == 3 && expected["TestWatch/List"] == "PASS" && expected["TestA"] == "SKIP",

@@ -39,7 +39,8 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
             ))
         }) else {
             say(format!(
-                "{0} is not compared, because the cluster has no namespace of this name that has lost this node; to see it: duet snapshot restore FILE {0} --as NAME",
+                "{0} is not compared, because the cluster has no namespace of this name that has lost this node; \
+                 to see it: duet snapshot restore FILE {0} --as NAME",
                 saved.name
             ));
             continue;

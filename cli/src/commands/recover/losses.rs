@@ -137,7 +137,8 @@ impl Losses {
             )
         };
         format!(
-            "{gone}{back}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node add); the namespaces then get their replicas back",
+            "{gone}{back}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node add); \
+             the namespaces then get their replicas back",
             nodes(&self.survivors)
         )
     }

@@ -303,8 +303,10 @@ mod tests {
         );
         let table: Vec<&str> = drawn.lines().skip_while(|line| !line.starts_with("NAMESPACE")).take(2).collect();
         let expected = [
-            "NAMESPACE  MODE    EPOCH  PHASE   LEADER  QUORUM   MEMBERS  KEYS  LAG  WRITES/S  REQ/S  REFUSED/S     P50     P99",
-            "orders     strong      1  stable       1  healthy  3/3         2    2     1,234  2,500        0.5  240 µs  1.8 ms",
+            "NAMESPACE  MODE    EPOCH  PHASE   LEADER  QUORUM   MEMBERS  KEYS  LAG  WRITES/S  REQ/S  REFUSED/S     \
+             P50     P99",
+            "orders     strong      1  stable       1  healthy  3/3         2    2     1,234  2,500        0.5  \
+             240 µs  1.8 ms",
         ];
         assert_eq!(table, expected, "{drawn}");
         assert!(drawn.contains("· namespace orders is being switched"), "{drawn}");

@@ -237,7 +237,8 @@ pub(crate) fn members_table(members: &[MemberRow]) -> String {
     if let Some(first) = digests.next()
         && digests.any(|digest| digest != first)
     {
-        text += "clients are writing: replicas were compared at equal positions, and the table shows their latest state\n";
+        text += "clients are writing: replicas were compared at equal positions, \
+                 and the table shows their latest state\n";
     }
     text
 }

@@ -39,7 +39,8 @@ impl Form {
             Form::Csv(form) => csv::read(input, form, sink)?,
             Form::Env => env::read(input, sink)?,
             Form::Snapshot => {
-                let why = "this is a snapshot of etcd, which cannot be read from a pipe or an archive; name the unpacked file";
+                let why = "this is a snapshot of etcd, which cannot be read from a pipe or an archive; \
+                           name the unpacked file";
                 return Err(Fault::new(why).into());
             }
         }

@@ -377,7 +377,8 @@ impl Plan {
         if leased > 0 {
             let keys = if leased == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(leased)) };
             say(format!(
-                "{keys} a lease whose time the file lacks. Such keys are left out; a file of etcdctl snapshot save keeps them"
+                "{keys} a lease whose time the file lacks. Such keys are left out; \
+                 a file of etcdctl snapshot save keeps them"
             ));
         }
         if limited {

@@ -73,7 +73,8 @@ impl Progress {
             return Ok(());
         };
         Err(Failure::failed(format!(
-            "the --state file belongs to an import with another {another}; delete the file to start from the beginning"
+            "the --state file belongs to an import with another {another}; \
+             delete the file to start from the beginning"
         )))
     }
 }

@@ -40,7 +40,8 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
     );
     if let Some(name) = taken.first().filter(|_| !verb.replace) {
         let message = format!(
-            "the cluster already has {}; add --replace to give up the present data, or restore one namespace --as another name",
+            "the cluster already has {}; add --replace to give up the present data, \
+             or restore one namespace --as another name",
             some_of(&taken)
         );
         return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });

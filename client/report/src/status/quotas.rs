@@ -83,7 +83,8 @@ impl Report {
                 let used = text(used);
                 let history = if what == "disk" { " and compact any history" } else { "" };
                 self.notes.push(format!(
-                    "{name} has a quota of {limit} and uses {used}; delete some data{history}, or raise the quota: duet ns quota {name} --{what} …"
+                    "{name} has a quota of {limit} and uses {used}; delete some data{history}, or raise the quota: \
+                     duet ns quota {name} --{what} …"
                 ));
             }
         }

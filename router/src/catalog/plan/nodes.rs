@@ -68,7 +68,8 @@ pub(super) fn replace(view: &View, node: NodeId, address: Option<&str>, away: &[
         return match address_of(successor) {
             known if address.is_none_or(|address| address == known) => Ok(Plan::new(Goal::Node(successor))),
             known => Err(invalid(format!(
-                "node {successor} at {known} already replaces node {node}; to choose another one: duet node remove {successor}"
+                "node {successor} at {known} already replaces node {node}; to choose another one: \
+                 duet node remove {successor}"
             ))),
         };
     }
@@ -125,7 +126,8 @@ pub(crate) fn request_removal(view: &View, node: NodeId, away: &[NodeId]) -> Res
     let running = others.iter().filter(|other| !away.contains(other)).count();
     if running <= others.len().min(VOTERS) / 2 {
         let why = format!(
-            "without node {node}, only {running} of {} nodes would run, which is no majority; first start or remove the others",
+            "without node {node}, only {running} of {} nodes would run, which is no majority; \
+             first start or remove the others",
             others.len()
         );
         return Err(changing(&NamespaceName::system(), &why));

@@ -10,7 +10,10 @@ use serde_json::{Value, json};
 fn script() -> Vec<(&'static str, &'static str, Value)> {
     let user = |name: &str| json!({ "name": name, "password": "secret" });
     let pair = |user: &str, role: &str| json!({ "user": user, "name": user, "role": role });
-    let permit = |kind: &str, key: &str, end: &str| json!({ "name": "r", "perm": { "permType": kind, "key": key, "range_end": end } });
+    let permit = |kind: &str, key: &str, end: &str| {
+        let permission = json!({ "permType": kind, "key": key, "range_end": end });
+        json!({ "name": "r", "perm": permission })
+    };
     let (role, none) = (|name: &str| json!({ "role": name }), || json!({}));
     vec![
         ("", "auth/status", none()),

@@ -117,7 +117,10 @@ fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> 
     call("lease/grant", json!({ "TTL": 600, "ID": 77 }))?;
     // Enough for a tree with branches, and for values that span pages.
     for round in 0..6 {
-        let put = |key: usize| json!({ "request_put": { "key": base64(&format!("key/{key}")), "value": base64(&round.to_string().repeat(key * 50)) } });
+        let put = |key: usize| {
+            let value = base64(&round.to_string().repeat(key * 50));
+            json!({ "request_put": { "key": base64(&format!("key/{key}")), "value": value } })
+        };
         fs::write(&file, json!({ "success": Vec::from_iter((0..120).map(put)) }).to_string())?;
         let url = format!("http://{address}/v3/kv/txn");
         ensure!(
