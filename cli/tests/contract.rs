@@ -249,7 +249,8 @@ fn certificates_are_issued_and_never_overwritten() {
         files.iter().map(|f| fs::read(dir.path().join(f).with_extension("key")).unwrap()).collect();
     assert!(before == after, "a key was overwritten");
     // Nor is a new key put beside the certificate of another one.
-    let (cert, key) = (dir.path().join("node-7.pem"), dir.path().join("node-7.key"));
+    let cert = dir.path().join("node-7.pem");
+    let key = dir.path().join("node-7.key");
     fs::remove_file(&key).unwrap();
     let ended = run(duet(&["pki", "issue", "--dir", at, "--node", "7"]));
     assert!(ended.code == Some(1) && ended.err.contains("node-7.pem"), "{}", ended.err);
@@ -292,7 +293,9 @@ fn nobody_at_the_endpoint_is_unreachable() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let endpoint = silent.local_addr().unwrap().to_string();
     let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (ca, cert, key) = (file("ca.pem"), file("client-me.pem"), file("client-me.key"));
+    let ca = file("ca.pem");
+    let cert = file("client-me.pem");
+    let key = file("client-me.key");
     let reach = ["--endpoints", &endpoint, "--cacert", &ca, "--cert", &cert, "--key", &key, "--timeout", "1s"];
     let ended = run(duet(&[&reach[..], &["-o", "json", "get", "ns", "k"]].concat()));
     assert_eq!(ended.code, Some(3), "{} {}", ended.out, ended.err);

@@ -66,8 +66,8 @@ const CITIES: [(&str, &str); 2] = [("oslo", "Blåbær & 7"), ("rome", "a \"quote
 
 #[test]
 fn json_records_may_be_laid_out_in_any_way() {
-    let (one, two) =
-        ("{\"key\":\"oslo\",\"value\":\"Blåbær & 7\"}", "{\"value\":\"a \\\"quoted\\\" word\",\"key\":\"rome\"}");
+    let one = "{\"key\":\"oslo\",\"value\":\"Blåbær & 7\"}";
+    let two = "{\"value\":\"a \\\"quoted\\\" word\",\"key\":\"rome\"}";
     let pretty = "{\r\n  \"key\": \"oslo\",\r\n  \"value\": \"Blåbær & 7\"\r\n}\r\n{\n\t\"key\": \"rome\",\n\"value\":\n\"a \\\"quoted\\\" word\"\n}";
     for text in [
         format!("{one}\n{two}\n"),

@@ -6,7 +6,8 @@ use clap::Command;
 
 #[test]
 fn the_reference_is_up_to_date() {
-    let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md"), duet_cli::reference());
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+    let page = duet_cli::reference();
     if env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
         fs::write(path, &page).unwrap();
     }

@@ -154,7 +154,8 @@ impl Batch {
         otherwise: impl FnOnce(Batch) -> Batch,
     ) -> Batch {
         let part = || Batch::new(self.namespace.clone());
-        let (then, otherwise) = (then(part()).actions, otherwise(part()).actions);
+        let then = then(part()).actions;
+        let otherwise = otherwise(part()).actions;
         self.actions.push(Action::If {
             conditions,
             at_start: false,

@@ -72,7 +72,8 @@ impl Conflicts {
     ///
     /// [`ClientError`].
     pub async fn all(self) -> Result<Vec<Conflict>, ClientError> {
-        let (mut rest, mut all) = (Conflicts { follows: false, ..self }, Vec::new());
+        let mut rest = Conflicts { follows: false, ..self };
+        let mut all = Vec::new();
         while let Some(conflict) = rest.next().await {
             all.push(conflict?);
         }

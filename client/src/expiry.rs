@@ -21,7 +21,8 @@ impl Namespace {
         key: impl IntoBytes,
         lifetime: impl Into<Option<Duration>>,
     ) -> Result<bool, ClientError> {
-        let (key, lifetime) = (key.into_bytes(), lifetime.into());
+        let key = key.into_bytes();
+        let lifetime = lifetime.into();
         // The lifetime of an absent typed value would wait for the next value of the key.
         if self.items(KeyRange::key(key.clone())).page(1).next().await.transpose()?.is_some() {
             return self.batch().expire(key, lifetime).run().await.map(|_| true);

@@ -92,7 +92,8 @@ impl Items {
                 self.fetching.get_or_insert_with(|| fetch(self.namespace.clone(), self.id, scan.clone()).boxed());
             let (page, id) = ready!(fetching.as_mut().poll(cx));
             let scan = self.scan.take();
-            (self.fetching, self.id) = (None, id);
+            self.fetching = None;
+            self.id = id;
             let ItemPage { items, next } = page?;
             self.ready = items.into();
             self.scan = scan.zip(next).map(|(scan, from)| ItemScan { from, ..scan });

@@ -152,7 +152,8 @@ impl Drop for Lease {
         if !self.revoked
             && let Ok(runtime) = Handle::try_current()
         {
-            let (namespace, id) = (self.namespace.clone(), self.id);
+            let namespace = self.namespace.clone();
+            let id = self.id;
             runtime.spawn(async move {
                 if let Err(error) = namespace.handle.change_lease(id, LeaseChange::Revoke).await {
                     tracing::debug!(lease = %id, %error, "cannot revoke a lease; it ends after its time");

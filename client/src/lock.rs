@@ -94,7 +94,8 @@ impl Namespace {
 /// namespace that has answered.
 async fn waiting(namespace: &Namespace, prefix: &Bytes) -> Result<(Vec<Entry>, Mode), ClientError> {
     let mut range = KeyRange::prefix(prefix.clone());
-    let (mut all, mut mode) = (Vec::new(), Mode::Strong);
+    let mut all = Vec::new();
+    let mut mode = Mode::Strong;
     loop {
         let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
         let answer = namespace.handle.run(Op::Batch { actions: vec![read] }).await?;
@@ -196,7 +197,8 @@ impl NewLock {
     /// # Errors
     /// As [`NewLock::acquire`].
     pub async fn queue(&self, lease: LeaseId, wait: Duration) -> Result<Option<u64>, ClientError> {
-        let (key, until) = (key(&self.prefix, lease), deadline(wait));
+        let key = key(&self.prefix, lease);
+        let until = deadline(wait);
         let conditions = vec![Compare { key: key.clone(), expect: Expect::Absent }.into()];
         let put = Action::Put { key, value: self.value.clone(), lifetime: Lifetime::Lease(lease) };
         let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, put];
@@ -291,7 +293,8 @@ fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
 /// Waits until a key does not exist.
 async fn ended(namespace: &Namespace, key: Bytes) -> Result<(), ClientError> {
     let mut changes = namespace.watch(KeyRange::key(key.clone())).with_present().restarting().start().await?;
-    let (mut exists, mut complete) = (false, false);
+    let mut exists = false;
+    let mut complete = false;
     while let Some(event) = changes.next().await {
         match event? {
             Event::Present(_) => exists = true,

@@ -69,7 +69,8 @@ enum Next {
 
 impl Scan {
     pub(crate) fn new(namespace: Namespace, range: KeyRange) -> Scan {
-        let (page, next) = (ScanLimit::default(), Next::Fetch(None));
+        let page = ScanLimit::default();
+        let next = Next::Fetch(None);
         Scan { namespace, id: None, range, page, left: u64::MAX, ready: VecDeque::new(), next, crossed: None }
     }
 
@@ -160,7 +161,9 @@ impl Scan {
     }
 
     fn fetch(&self, cursor: Option<Cursor>) -> BoxFuture<'static, PageOf> {
-        let (namespace, range, mut limit) = (self.namespace.clone(), self.range.clone(), self.page);
+        let namespace = self.namespace.clone();
+        let range = self.range.clone();
+        let mut limit = self.page;
         limit.entries = limit.entries.min(u32::try_from(self.left).unwrap_or(u32::MAX));
         let id = self.id;
         if id.is_none() && cursor.is_none() {

@@ -170,7 +170,8 @@ impl Admin {
     /// # Errors
     /// [`ClientError`].
     pub async fn audit(&self, from: u64) -> Result<Vec<Bytes>, ClientError> {
-        let (catalog, limit) = (self.catalog()?, ScanLimit { entries: 1000, ..ScanLimit::default() });
+        let catalog = self.catalog()?;
+        let limit = ScanLimit { entries: 1000, ..ScanLimit::default() };
         let (mut entries, mut next) = catalog.scan_page(audit::keys_from(from), limit, None).await?;
         while entries.is_empty() && next.is_some() {
             (entries, next) = catalog.scan_page(audit::keys_from(from), limit, next).await?;

@@ -199,7 +199,8 @@ impl Set {
     /// # Errors
     /// As [`Set::add`]. It also needs the right to read the key.
     pub async fn insert(&self, member: impl IntoBytes) -> Result<bool, ClientError> {
-        let (Typed { namespace, key, .. }, member) = (&self.0, member.into_bytes());
+        let Typed { namespace, key, .. } = &self.0;
+        let member = member.into_bytes();
         let done =
             namespace.batch().get_member(key.clone(), member.clone()).add_member(key.clone(), member).run().await?;
         Ok(done.results.into_iter().next().and_then(first_value).is_none())
@@ -299,7 +300,8 @@ impl Map {
     /// # Errors
     /// [`ClientError`].
     pub async fn get_all(&self) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
-        let (mut all, mut fields) = (BTreeMap::new(), self.fields());
+        let mut all = BTreeMap::new();
+        let mut fields = self.fields();
         while let Some(field) = fields.next().await.transpose()? {
             all.insert(field.element.name, field.value);
         }
@@ -334,7 +336,8 @@ impl Typed {
     }
 
     async fn size(&self) -> Result<u64, ClientError> {
-        let (mut items, mut size) = (self.items(), 0);
+        let mut items = self.items();
+        let mut size = 0;
         while items.next().await.transpose()?.is_some() {
             size += 1;
         }

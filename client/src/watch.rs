@@ -253,7 +253,8 @@ impl Changes {
                     if let WatchStart::After(cursor) = &self.watch.start {
                         self.passed = Some(cursor.clone());
                     }
-                    let (namespace, watch) = (self.namespace.clone(), request(self.watch.clone(), self.types));
+                    let namespace = self.namespace.clone();
+                    let watch = request(self.watch.clone(), self.types);
                     self.next = Next::Fetching(async move { follow(&namespace, watch).await }.boxed());
                 }
                 Next::Fetching(page) => {

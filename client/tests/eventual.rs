@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
-use crate::fake::{Act, Fake, address, cluster, data, fails};
 use duet_client::{Change, Expect, KeyRange, Options};
 use duet_proto::{
     Change as Changed, ClockFault, DataRequest, Entry, Epoch, Error, Hlc, Meta, Mode, NodeId, Op, Outcome, Stamp,
     Token,
 };
 use tokio::time::Instant;
+
+use crate::fake::{Act, Fake, address, cluster, data, fails};
 
 /// Three members that store writes, and exchange them only when the test says so.
 #[derive(Clone, Default)]
@@ -49,7 +50,8 @@ impl Members {
     /// Copies everything that `from` has to `to`.
     fn sync(&self, from: u32, to: u32) {
         let mut world = self.0.lock().unwrap();
-        let (theirs, reach) = (world.held.get(&from).cloned(), world.frontiers.get(&from).cloned());
+        let theirs = world.held.get(&from).cloned();
+        let reach = world.frontiers.get(&from).cloned();
         for (key, record) in theirs.unwrap_or_default() {
             let held = world.held.entry(to).or_default().entry(key).or_insert_with(|| record.clone());
             if record.0 > held.0 {
@@ -120,7 +122,8 @@ async fn a_session_reads_its_writes_on_any_member_or_is_told_that_it_cannot_yet(
     let orders = fake.orders().await.timeout(Duration::from_secs(2));
     orders.put("k", "mine").await.unwrap();
     let wrote = fake.asked()[0];
-    let (second, third) = (wrote % 3 + 1, (wrote + 1) % 3 + 1);
+    let second = wrote % 3 + 1;
+    let third = (wrote + 1) % 3 + 1;
     members.silence(wrote, true);
     let start = Instant::now();
     let error = cluster(orders.get("k").await);
@@ -140,7 +143,8 @@ async fn a_session_reads_its_writes_on_any_member_or_is_told_that_it_cannot_yet(
 async fn a_session_never_goes_back_in_time() {
     let members = Members::default();
     let mut fake = members.fake();
-    let (reader, writer) = (fake.orders().await, fake.orders().await);
+    let reader = fake.orders().await;
+    let writer = fake.orders().await;
     writer.put("k", "1").await.unwrap();
     let wrote = fake.asked()[0];
     (1..=3).for_each(|node| members.sync(wrote, node));

@@ -5,12 +5,13 @@ use std::{
     time::Duration,
 };
 
-use crate::fake::{Act, Fake, address, cluster, data, fails, ip, meta, name, no_quorum, stamp, usual, written};
 use duet_client::{ClientError, Options, limits};
 use duet_proto::{ClusterName, Epoch, Error, Meta, Mode, NodeId, Op, Outcome, Role};
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity, sim::Link};
 use futures::future::join_all;
 use tokio::time::Instant;
+
+use crate::fake::{Act, Fake, address, cluster, data, fails, ip, meta, name, no_quorum, stamp, usual, written};
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_everyone_is_asked_once_and_the_answer_is_quick() {
@@ -135,7 +136,9 @@ async fn a_write_without_a_try_is_sent_once() {
 #[tokio::test(start_paused = true)]
 async fn a_write_with_a_try_is_done_once_however_often_it_is_sent() {
     // The nodes have a replicated table of answers, and every other write breaks its connection.
-    let (mut table, mut position, mut count) = (BTreeMap::new(), 0, 0);
+    let mut table = BTreeMap::new();
+    let mut position = 0;
+    let mut count = 0;
     let mut fake = Fake::new(3, move |_, request| {
         let attempt = request.attempt.unwrap();
         let done = *table.entry(attempt.sequence).or_insert_with(|| {

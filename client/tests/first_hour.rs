@@ -2,11 +2,12 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use crate::fake::{Fake, data, fails, meta, stamp, written};
 use duet_client::{
     Bytes, CallOptions, Change, Client, ClientError, Consistency, Error, Expect, Hlc, Identity, IntoBytes, KeyRange,
     Limits, Namespace, Options, Phase, Resource, Role, ScanLimit, Udp, Value,
 };
+
+use crate::fake::{Fake, data, fails, meta, stamp, written};
 
 /// A key with a lifetime of its own, in a future that runs in another task.
 async fn read(users: &Namespace, user: &str) -> Result<Option<Value>, ClientError> {
@@ -49,7 +50,8 @@ async fn borrowed_keys_and_values_are_taken() {
     for (name, value) in &names {
         users.put(name, value).await.unwrap();
         assert_eq!(read(&users, name.as_str()).await.unwrap().unwrap().value, "v");
-        let (users, name) = (users.clone(), name.clone());
+        let users = users.clone();
+        let name = name.clone();
         tokio::spawn(async move { read(&users, &name).await }).await.unwrap().unwrap();
     }
     rename(&users, "ada", format!("user/{}", 7)).await.unwrap();

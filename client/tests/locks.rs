@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::fake::{Act, Fake, data, fails, meta, name, stamp, written};
 use bytes::Bytes;
 use duet_client::ClientError;
 use duet_proto::{
@@ -10,10 +9,14 @@ use duet_proto::{
     Token,
 };
 
+use crate::fake::{Act, Fake, data, fails, meta, name, stamp, written};
+
 /// Answers for a namespace in which only this client wants locks. The first answer with the queue of a lock is late,
 /// and until then no lease is renewed.
 fn slow_at_first(delay: Duration) -> impl FnMut(u32, &duet_proto::DataRequest) -> Act + Send + 'static {
-    let (mut place, mut reads, mut writes) = (Bytes::new(), 0, 0);
+    let mut place = Bytes::new();
+    let mut reads = 0;
+    let mut writes = 0;
     move |_, request| match &request.op {
         Op::Lease { change: LeaseChange::Renew, .. } if writes < 2 => Act::Silence,
         Op::Batch { actions } => {

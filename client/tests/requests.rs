@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::fake::{Act, Fake, cluster, data, fails, meta, name, stamp, usual, written};
 use duet_client::{Change, ClientError, Expect, KeyRange, Options};
 use duet_proto::{
     Cursor, Entry, Epoch, Error, Hlc, Meta, Mode, NodeId, Op, Outcome, Resource, Token, TxnResult, limits,
 };
 use futures::{StreamExt, future::join_all, stream};
+
+use crate::fake::{Act, Fake, cluster, data, fails, meta, name, stamp, usual, written};
 
 #[tokio::test(start_paused = true)]
 async fn requests_go_to_the_leader_and_follow_it() {
@@ -202,7 +203,8 @@ async fn a_dropped_call_does_not_hold_the_window() {
     fake.script(usual());
     orders.put("k", "v").await.unwrap();
     let seen = fake.requests();
-    let (first, second) = (seen[0].1.attempt.unwrap(), seen[1].1.attempt.unwrap());
+    let first = seen[0].1.attempt.unwrap();
+    let second = seen[1].1.attempt.unwrap();
     assert_eq!((first.sequence, first.answered_below), (1, 1));
     assert_eq!((second.sequence, second.answered_below), (2, 2));
     assert_eq!(first.session, second.session);

@@ -47,14 +47,16 @@ enum Fate {
 
 impl World {
     fn new(first: Mode) -> World {
-        let (table, ran) = (BTreeMap::new(), BTreeMap::new());
+        let table = BTreeMap::new();
+        let ran = BTreeMap::new();
         World(Arc::new(Mutex::new(State { first, epoch: 1, table, ran, position: 0 })))
     }
 
     /// Three members. `fate` decides about each request, counted from 0, and may switch the
     /// namespace first.
     fn fake(&self, mut fate: impl FnMut(&mut State, usize, u32) -> Fate + Send + 'static) -> Fake {
-        let (world, first) = (self.clone(), self.0.lock().unwrap().first);
+        let world = self.clone();
+        let first = self.0.lock().unwrap().first;
         let mut count = 0;
         let fake = Fake::new(3, move |node, request| {
             let mut state = world.0.lock().unwrap();
@@ -96,7 +98,8 @@ impl State {
     }
 
     fn changed(&self) -> Act {
-        let (epoch, mode) = (Epoch(self.epoch), self.mode(self.epoch));
+        let epoch = Epoch(self.epoch);
+        let mode = self.mode(self.epoch);
         fails(Error::EpochChanged { namespace: name(), epoch, mode })
     }
 
@@ -456,7 +459,8 @@ async fn a_namespace_created_anew_begins_with_its_first_epoch_again() {
     let orders = fake.orders().await;
     fake.stage(|stage| {
         stage.modes.insert(0, ("other".into(), Mode::Strong, vec![1, 2, 3], Some(1)));
-        (stage.epoch, stage.version) = (1, 2);
+        stage.epoch = 1;
+        stage.version = 2;
     });
     orders.put("a", "v").await.unwrap();
     assert_eq!(orders.epoch(), Epoch(1));
@@ -518,7 +522,8 @@ async fn a_scan_goes_on_behind_its_last_key_and_says_so() {
         data(Outcome::Page { entries, next }, Meta { epoch, ..crate::fake::meta(1) })
     });
     let mut scan = fake.orders().await.scan(KeyRange::all()).page(2);
-    let (mut keys, mut crossed) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut crossed = Vec::new();
     while let Some(entry) = scan.next().await {
         keys.extend_from_slice(&entry.unwrap().key);
         crossed.extend(scan.crossed().map(|crossed| (keys.len(), crossed)));

@@ -323,7 +323,8 @@ impl Handle {
         disk: DiskGuard,
         clock: Arc<NodeClock>,
     ) -> Handle {
-        let (node, token_wait) = (config.replica.node, config.token_wait);
+        let node = config.replica.node;
+        let token_wait = config.token_wait;
         Handle { node, token_wait, drivers, board, store, disk, committer, clock, retained_rows: Arc::default() }
     }
 
@@ -351,7 +352,8 @@ impl Handle {
         request: impl Into<Box<DataRequest>>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let (id, request) = (EpochId { namespace, epoch }, request.into());
+        let id = EpochId { namespace, epoch };
+        let request = request.into();
         let window = self.board.windows().get(&id).cloned();
         let window = window.ok_or(Error::NotHere { members: Vec::new() })?;
         // The step reads the records that this write replaces, and other writes wait for the step.

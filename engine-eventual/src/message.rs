@@ -311,7 +311,10 @@ mod tests {
             ack: true,
             writes: vec![Written { hlc: Hlc(9), key: "k".into(), body: Body::Value("v".into()) }],
         };
-        let (namespace, epoch, version, time_ms) = (NamespaceId(3), Epoch(1), 5, 1000);
+        let namespace = NamespaceId(3);
+        let epoch = Epoch(1);
+        let version = 5;
+        let time_ms = 1000;
         Envelope { namespace, epoch, version, time_ms, message: Message::Push(push), origin: None }
     }
 

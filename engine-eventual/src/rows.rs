@@ -167,14 +167,17 @@ pub(crate) fn beyond(
     range: &KeyRange,
     bytes: usize,
 ) -> Result<Option<Vec<Update>>, StoreError> {
-    let (namespace, epoch) = (id.namespace, id.epoch);
+    let namespace = id.namespace;
+    let epoch = id.epoch;
     let meta = Meta::read(view, namespace, epoch)?;
     let is_listed =
         |trimmed: &Frontier| trimmed.iter().all(|(origin, hlc)| hlc.min(written.get(origin)) <= known.get(origin));
     if !meta.is_some_and(|meta| is_listed(&meta.trimmed) && known.covers(&meta.floor)) {
         return Ok(None);
     }
-    let (mut updates, mut size, mut keys) = (Vec::new(), 0, BTreeSet::new());
+    let mut updates = Vec::new();
+    let mut size = 0;
+    let mut keys = BTreeSet::new();
     for row in Beyond::new(view, (namespace, epoch), known, (NodeId(0), Hlc::ZERO))? {
         let (.., key) = row?;
         let key = marker::subject(&key).unwrap_or(key);
@@ -244,7 +247,8 @@ mod tests {
             covered in prop::collection::btree_map(1..6u32, 1..9u64, 0..5),
             at in (0..7u32, 0..10u64),
         ) {
-            let (store, mut batch) = (MemoryStore::new(), Batch::new());
+            let store = MemoryStore::new();
+            let mut batch = Batch::new();
             rows.iter().for_each(|(origin, hlc)| batch.put(Family::Origin, key(*origin, *hlc), "k"));
             store.write(batch).unwrap();
             let frontier: Frontier = covered.iter().map(|(origin, hlc)| (NodeId(*origin), Hlc(*hlc))).collect();

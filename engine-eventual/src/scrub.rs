@@ -21,7 +21,8 @@ pub(crate) async fn scrub(
     mut damaged: impl FnMut(Bytes),
 ) -> Result<bool, StoreError> {
     let Some(meta) = Meta::read(&*view, id.namespace, id.epoch)? else { return Ok(true) };
-    let (mut found, mut unreadable) = (Summary::EMPTY, false);
+    let mut found = Summary::EMPTY;
+    let mut unreadable = false;
     let (mut from, to) = layout::prefix_range(layout::namespace_prefix(id.namespace));
     loop {
         let mut read = 0;

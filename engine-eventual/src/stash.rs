@@ -71,7 +71,8 @@ pub(crate) fn waiting(
     bytes: usize,
 ) -> Result<Vec<(Bytes, Record)>, StoreError> {
     let (from, to) = range(namespace, WAITING);
-    let (mut waiting, mut size) = (Vec::new(), 0);
+    let mut waiting = Vec::new();
+    let mut size = 0;
     for row in view.scan(Family::Namespace, &from, Some(&to))?.take(limit) {
         let (row, value) = row?;
         size += value.len();
@@ -92,10 +93,12 @@ pub(crate) fn count(view: &dyn View, namespace: NamespaceId, limit: usize) -> Re
 /// Returns the namespaces with late writes, their results or conflicts on this disk. This takes a few seeks
 /// for each namespace with rows.
 pub(crate) fn namespaces(view: &dyn View) -> Result<Vec<NamespaceId>, StoreError> {
-    let (mut found, mut at) = (Vec::new(), Bytes::new());
+    let mut found = Vec::new();
+    let mut at = Bytes::new();
     while let Some(row) = view.scan(Family::Namespace, &at, None)?.next() {
         let (namespace, _) = layout::split_data_key(&row?.0)?;
-        let ((from, _), (_, to)) = (range(namespace, WAITING), range(namespace, RESULT));
+        let (from, _) = range(namespace, WAITING);
+        let (_, to) = range(namespace, RESULT);
         if view.scan(Family::Namespace, &from, Some(&to))?.next().is_some() || conflicts::exist(view, namespace)? {
             found.push(namespace);
         }

@@ -188,15 +188,16 @@ mod tests {
     /// Another thread may run the driver at any point of a read.
     #[test]
     fn a_read_without_a_snapshot_counts_only_if_no_step_overlaps_it() {
-        let (id, store) = (EpochId { namespace: NamespaceId(1), epoch: Epoch(1) }, MemoryStore::new());
+        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+        let store = MemoryStore::new();
         let config = Config::new(NodeId(1), Boot(1));
         let (replica, _) =
             Replica::create(config, id.namespace, id.epoch, Start::Founder, Members::default(), None).unwrap();
         let window = || Window::new(id, "a".parse().unwrap(), Ok(&replica));
         let counts =
             |window: Window, meanwhile: &dyn Fn(&Window)| window.between_steps(|_| meanwhile(&window)).is_some();
-        let (begin, end) =
-            (|window: &Window| window.close(store.snapshot()), |window: &Window| window.open(&replica));
+        let begin = |window: &Window| window.close(store.snapshot());
+        let end = |window: &Window| window.open(&replica);
 
         assert!(counts(window(), &|_| ()));
         assert!(!counts(window(), &begin));

@@ -310,7 +310,8 @@ impl Handle {
         request: impl Into<Box<DataRequest>>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let (id, request) = (EpochId { namespace, epoch }, request.into());
+        let id = EpochId { namespace, epoch };
+        let request = request.into();
         let write = request.op.is_write();
         // Load the rows here, because all groups wait while the driver reads from the disk.
         prefetch(&self.store, namespace, request.op.keys(), deadline).await;
@@ -378,7 +379,8 @@ impl Handle {
         command: impl FnOnce(RequestId) -> machine::Command + Send + 'static,
         deadline: Instant,
     ) -> Result<Stamp, Error> {
-        let (id, (reply, answer)) = (EpochId { namespace, epoch }, oneshot::channel());
+        let id = EpochId { namespace, epoch };
+        let (reply, answer) = oneshot::channel();
         let command = Proposal(Box::new(command));
         if self.drivers.of(namespace).send(Command::Propose { id, command, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });

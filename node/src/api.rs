@@ -98,7 +98,8 @@ struct Connection {
 
 impl Connection {
     async fn who(&self, token: Option<&str>) -> Option<Who> {
-        let (Api { clients, roles }, caller) = (&*self.api, &self.caller);
+        let Api { clients, roles } = &*self.api;
+        let caller = &self.caller;
         let proved = || {
             Some(match clients.user(token, caller)? {
                 Who::Client { name, .. } if roles.admins.contains(&name) => Who::Client { name, role: Role::Admin },

@@ -43,7 +43,8 @@ enum Signal {
 
 /// Asks the peers for their clocks, and answers them. Never ends.
 pub(crate) async fn compare(node: Node) -> String {
-    let (peers, clock) = (node.endpoint().peers().clone(), node.clock().clone());
+    let peers = node.endpoint().peers().clone();
+    let clock = node.clock().clone();
     let Some(mut signals) = peers.take_signals() else { return std::future::pending().await };
     let mut next = Instant::now();
     let mut logged = (Standing::Confirmed, false);
@@ -84,7 +85,8 @@ pub(crate) async fn compare(node: Node) -> String {
 
 /// Logs when the wall clock becomes wrong or right, and when the time of the cluster is lost or found.
 fn log_change(clock: &NodeClock, logged: &mut (Standing, bool)) {
-    let (standing, offset_ms) = (clock.standing(), offset_ms(clock));
+    let standing = clock.standing();
+    let offset_ms = offset_ms(clock);
     let wrong = standing == Standing::Confirmed && offset_ms.unsigned_abs() > clock.drift_ms();
     if wrong != logged.1 {
         if wrong {

@@ -214,7 +214,8 @@ pub fn certificates(config: &Resolved) -> Result<Tls, CertificateError> {
     let identity = tls.identity();
     if identity.node_id() != Some(config.node) {
         let found = identity.to_string();
-        let (origin, cert) = (origin.clone(), cert.clone());
+        let origin = origin.clone();
+        let cert = cert.clone();
         return Err(CertificateError::NotThisNode { origin, cert, found, expected: config.node });
     }
     Ok(tls)
@@ -401,7 +402,8 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
             let _ = http_stopped.await;
         }));
     }
-    let ((stop_fronts, fronts_stopped), mut fronts) = (watch::channel(false), Vec::new());
+    let (stop_fronts, fronts_stopped) = watch::channel(false);
+    let mut fronts = Vec::new();
     let host = node.host();
     if let Some(server) = etcd {
         fronts.push(tokio::spawn(server.run(host.clone(), fronts_stopped.clone())));
@@ -410,7 +412,8 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         [(api, node.config().api_users.clone(), false), (web, ApiUsers::default(), true)]
     {
         let Some(front) = front else { continue };
-        let (api, has_tls) = (Api::new(&node, front.users(), roles, None), front.has_tls());
+        let api = Api::new(&node, front.users(), roles, None);
+        let has_tls = front.has_tls();
         if has_console {
             api.record_load();
         }

@@ -110,8 +110,8 @@ fn text() -> String {
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });
-        let (namespace, terms) =
-            ("orders".parse().unwrap(), duet_proto::NamespacePolicy { quota, ..Default::default() });
+        let namespace = "orders".parse().unwrap();
+        let terms = duet_proto::NamespacePolicy { quota, ..Default::default() };
         let usage = duet_proto::Usage { namespace, terms, amount, watches: 1, unrecorded: false };
         let storage = duet_proto::Storage {
             namespace: usage.namespace.clone(),
@@ -240,7 +240,8 @@ fn named(text: &str, all: &BTreeMap<String, Shape>) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn the_tables_match_the_metrics() {
-    let (shown, documented) = (shown(&text()), documented());
+    let shown = shown(&text());
+    let documented = documented();
     let names = |of: BTreeSet<&String>, but: BTreeSet<&String>| of.difference(&but).map(|n| n.to_string()).collect();
     let missing: Vec<String> = names(shown.keys().collect(), documented.keys().collect());
     let gone: Vec<String> = names(documented.keys().collect(), shown.keys().collect());
@@ -281,8 +282,8 @@ fn values<'a>(text: &'a str, key: &str) -> Vec<&'a str> {
 
 #[test]
 fn each_alert_has_a_description_and_two_tests() {
-    let (rules, tests) =
-        (file("packaging/prometheus/duet.rules.yml"), file("packaging/prometheus/duet.rules.test.yml"));
+    let rules = file("packaging/prometheus/duet.rules.yml");
+    let tests = file("packaging/prometheus/duet.rules.test.yml");
     let alerts = values(&rules, "alert:");
     assert!(alerts.len() > 15, "{alerts:?}");
     assert_eq!(alerts.iter().collect::<BTreeSet<_>>().len(), alerts.len(), "two alerts have the same name");
@@ -312,9 +313,11 @@ fn each_alert_has_a_description_and_two_tests() {
 /// Prometheus would print nothing in the place of a label that the alert does not have.
 #[tokio::test]
 async fn alerts_use_existing_labels() {
-    let (shown, rules) = (shown(&text()), file("packaging/prometheus/duet.rules.yml"));
+    let shown = shown(&text());
+    let rules = file("packaging/prometheus/duet.rules.yml");
     for block in rules.split("- alert:").skip(1) {
-        let (expr, scraped) = (values(block, "expr:")[0], SCRAPED.map(str::to_owned));
+        let expr = values(block, "expr:")[0];
+        let scraped = SCRAPED.map(str::to_owned);
         let has: BTreeSet<String> = match expr.split_once("by (").and_then(|(_, rest)| rest.split_once(')')) {
             Some((labels, _)) => labels.split(", ").map(str::to_owned).collect(),
             None => named(expr, &shown).iter().flat_map(|name| shown[name].labels.clone()).chain(scraped).collect(),

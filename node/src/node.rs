@@ -535,7 +535,8 @@ impl Node {
         let (status, _) = self.status_at_once().await;
         // Gossip remembers removed nodes for a day, and forgets silent ones after a day. The
         // metrics need the nodes of the catalog.
-        let (view, mut gossip) = (inner.router.view(), inner.eventual.alive());
+        let view = inner.router.view();
+        let mut gossip = inner.eventual.alive();
         gossip.retain(|node, _| view.is_active(*node));
         if inner.config.gossip.is_some() {
             let others = inner.router.topology().nodes;
@@ -653,7 +654,8 @@ impl Node {
 /// Makes the transport refuse peers whose build does not support the cluster's feature level. Ends
 /// if this node's own build does not support it.
 async fn keep_out_old_builds(node: Node) -> String {
-    let (peers, mut required) = (node.endpoint().peers().clone(), node.router().required_level());
+    let peers = node.endpoint().peers().clone();
+    let mut required = node.router().required_level();
     let follow = async {
         loop {
             peers.require(*required.borrow_and_update());

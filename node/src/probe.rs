@@ -30,7 +30,8 @@ pub fn probe(address: Option<SocketAddr>, state: &str) -> Result<(), String> {
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<String> {
-    let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT)?, String::new());
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    let mut answer = String::new();
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.take(ANSWER_BYTES).read_to_string(&mut answer)?;

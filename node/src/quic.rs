@@ -41,7 +41,8 @@ pub(crate) async fn accept(node: Node) {
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
     let client = node.router().gate().context(requester);
-    let (version, mut waiting) = (connection.version, FuturesUnordered::new());
+    let version = connection.version;
+    let mut waiting = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;

@@ -103,7 +103,8 @@ impl Rotation {
 fn load(config: &Resolved, node: &Node) -> Result<Tls, String> {
     let tls = certificates(config).map_err(|error: CertificateError| error.to_string())?;
     node.renew(&tls).map_err(|error| error.to_string())?;
-    let (revoked, expires_unix_s) = (tls.revoked().len(), tls.expires());
+    let revoked = tls.revoked().len();
+    let expires_unix_s = tls.expires();
     log_remarks(&tls);
     tracing::info!(identity = %tls.identity(), expires_unix_s, revoked, "loaded the certificates from their files");
     Ok(tls)
@@ -166,7 +167,10 @@ mod tests {
             let listen: SocketAddr = "127.0.0.1:7400".parse().unwrap();
             let founders = BTreeMap::from([(NodeId(1), listen.to_string())]);
             let mut config = Resolved::in_memory(NodeId(1), cluster, listen, founders);
-            let (ca_file, cert, key, revoked) = (path("ca"), path("cert"), path("key"), Some(path("revoked")));
+            let ca_file = path("ca");
+            let cert = path("cert");
+            let key = path("key");
+            let revoked = Some(path("revoked"));
             config.tls = TlsFiles { ca: ca_file, cert, key, revoked, origin: String::new() };
             let mut files = Files { dir, ca, config };
             files.write("ca", files.ca.cert());

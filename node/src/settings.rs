@@ -95,7 +95,8 @@ impl Settings {
 
     /// Lets a simulation shrink the sizes that are settings of the engines.
     fn in_portions(mut self) -> Settings {
-        let (strong, eventual) = (&mut self.strong, &mut self.eventual.replica);
+        let strong = &mut self.strong;
+        let eventual = &mut self.eventual.replica;
         strong.keep_entries = Portion::new("kept entries", strong.keep_entries as usize, 2).get() as u64;
         for (name, size, least) in [
             ("cached log", &mut strong.tail_bytes, 100),
@@ -157,7 +158,8 @@ pub(crate) fn endpoint(
 /// Describes the disk for the peers. They refuse the node if its disk has gone back in time.
 pub(crate) fn disk(id: DiskId, store: &Arc<dyn Store>) -> Disk {
     // The endpoint must not keep the store open.
-    let (opened, store) = (store.opened(), Arc::downgrade(store));
+    let opened = store.opened();
+    let store = Arc::downgrade(store);
     Disk::new(id, opened, move || store.upgrade().map_or(0, |store| store.synced()))
 }
 

@@ -26,7 +26,8 @@ impl Node {
                 Err(Error::NotHere { members: view.members(&entry.record) })
             }
             LocalTerm::Untold => {
-                let (needs, has) = (Level::CLOCKS, self.router().view().cluster_level().level);
+                let needs = Level::CLOCKS;
+                let has = self.router().view().cluster_level().level;
                 Err(Error::NeedsUpgrade { what: "terms".into(), needs, has })
             }
         }
@@ -41,7 +42,8 @@ impl Node {
             return LocalTerm::Untold;
         }
         let Some(entry) = view.namespace(name) else { return LocalTerm::Elsewhere };
-        let (id, epoch) = (entry.record.id, entry.record.epoch);
+        let id = entry.record.id;
+        let epoch = entry.record.epoch;
         let group = match entry.record.mode {
             Mode::Strong => self.router().term(id, epoch),
             Mode::Eventual => Some(0),
@@ -53,7 +55,8 @@ impl Node {
 /// Puts the parts together. If one is too large, the rest is as large as possible: the number may then stay the same, but it
 /// never falls.
 fn term(namespace: NamespaceId, epoch: Epoch, group: u64) -> u64 {
-    let (mut number, mut full) = (0, false);
+    let mut number = 0;
+    let mut full = false;
     for (part, bits) in [(namespace.0, 24), (epoch.0.into(), 16), (group, 24)] {
         let most = (1 << bits) - 1;
         full |= part > most;

@@ -72,7 +72,9 @@ impl UserClients {
     /// Returns the client of a user on the caller's host.
     pub(crate) fn session(&self, who: Who, caller: &Caller) -> Option<Arc<Session>> {
         caller.note_user(&who);
-        let (host, address, mut kept) = (&self.host, caller.address, self.kept.lock());
+        let host = &self.host;
+        let address = caller.address;
+        let mut kept = self.kept.lock();
         let known = kept.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
         let client = match known.and_then(|at| kept.remove(at)) {
             Some((_, _, client)) => client,

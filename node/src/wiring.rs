@@ -35,10 +35,12 @@ pub(crate) fn strong(peers: &Peers, drivers: usize) -> (StrongLink, impl Future<
     let raft_out = sink(peers, Lane::Raft);
     let (bulk_out, bulk) = mpsc::channel(BULK_OUT);
     let sorter = StrongSorter::new(drivers);
-    let (frames, pieces) = (sorter.clone(), sorter.clone());
+    let frames = sorter.clone();
+    let pieces = sorter.clone();
     let raft_in = peers.sort_incoming(Lane::Raft, sorter.drivers(), move |from, frame| frames.raft(from, frame));
     let bulk_in = peers.sort_incoming(Lane::Bulk, sorter.drivers(), move |_, piece| pieces.bulk(piece));
-    let (raft_in, bulk_in) = (raft_in.unwrap_or_default(), bulk_in.unwrap_or_default());
+    let raft_in = raft_in.unwrap_or_default();
+    let bulk_in = bulk_in.unwrap_or_default();
     let link = StrongLink { raft_out, raft_in, bulk_out, bulk_in, sorter };
     let to = peers.clone();
     let send = move |node, piece| {
@@ -59,7 +61,8 @@ pub(crate) fn eventual(peers: &Peers, drivers: usize) -> (EventualLink, impl Fut
     let sorter = EventualSorter::new(drivers);
     let frames = sorter.clone();
     let sync_in = peers.sort_incoming(Lane::Sync, sorter.drivers(), move |from, frame| frames.sync(from, frame));
-    let (sync_in, gossip_in) = (sync_in.unwrap_or_default(), incoming(peers, Lane::Gossip));
+    let sync_in = sync_in.unwrap_or_default();
+    let gossip_in = incoming(peers, Lane::Gossip);
     let link = EventualLink { sync_out, sync_in, gossip_out, gossip_in, sorter };
     (link, send_or_drop(Lane::Gossip, gossip, peers.clone()))
 }
@@ -149,7 +152,8 @@ mod tests {
         let (sent, mut arrived) = mpsc::unbounded_channel();
         let (open, stuck) = tokio::sync::watch::channel(false);
         let pump = tokio::spawn(send_in_order(pieces, move |node, piece: Bytes| {
-            let (sent, mut stuck) = (sent.clone(), stuck.clone());
+            let sent = sent.clone();
+            let mut stuck = stuck.clone();
             async move {
                 // Smaller numbers take longer, so the order shows whether the function waits for
                 // each piece.

@@ -281,7 +281,8 @@ impl ActionResult {
     /// Returns the result of a `Read` that has found these records. `keys_only` leaves out the values.
     #[must_use]
     pub fn read(found: Vec<(Bytes, Record)>, more: bool, keys_only: bool) -> ActionResult {
-        let (mut entries, mut attributes) = (Vec::with_capacity(found.len()), Vec::new());
+        let mut entries = Vec::with_capacity(found.len());
+        let mut attributes = Vec::new();
         for (key, record) in found {
             let known = record.body.attributes();
             if known != Attributes::default() {

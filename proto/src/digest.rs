@@ -25,7 +25,8 @@ impl Digest {
     #[must_use]
     pub fn of(key: &[u8], record: &Record) -> Digest {
         let Some(value) = record.live() else { return Digest::EMPTY };
-        let (len, stamp) = ((key.len() as u32).to_le_bytes(), record.stamp.to_bytes());
+        let len = (key.len() as u32).to_le_bytes();
+        let stamp = record.stamp.to_bytes();
         let parts: [&[u8]; 4] = [&len, key, &stamp, value];
         Digest(if parts.iter().map(|part| part.len()).sum::<usize>() <= SHORT {
             at_once(parts)
@@ -80,7 +81,8 @@ impl Summary {
 const SHORT: usize = 512;
 
 fn at_once(parts: [&[u8]; 4]) -> u128 {
-    let (mut bytes, mut end) = ([0; SHORT], 0);
+    let mut bytes = [0; SHORT];
+    let mut end = 0;
     for part in parts {
         bytes[end..end + part.len()].copy_from_slice(part);
         end += part.len();
@@ -134,7 +136,8 @@ mod tests {
     #[test]
     fn a_summary_counts_values_and_tombstones() {
         let at = |hlc| Stamp { epoch: Epoch(1), hlc: Hlc(hlc), node: NodeId(1) };
-        let (value, gone) = (Record::value(at(1), "1".into()), Record::tombstone(at(2)));
+        let value = Record::value(at(1), "1".into());
+        let gone = Record::tombstone(at(2));
         let mut summary = Summary::EMPTY;
         summary.replace(b"a", None, Some(&value));
         summary.replace(b"b", None, Some(&value));
@@ -148,7 +151,8 @@ mod tests {
     #[test]
     fn order_and_tombstones_do_not_matter() {
         let at = |hlc| Stamp { epoch: Epoch(1), hlc: Hlc(hlc), node: NodeId(1) };
-        let (a, b) = (Record::value(at(1), "1".into()), Record::value(at(2), "2".into()));
+        let a = Record::value(at(1), "1".into());
+        let b = Record::value(at(2), "2".into());
         let gone = Record::tombstone(at(3));
         let mut one = Digest::EMPTY;
         one.replace(b"a", None, Some(&a));

@@ -84,7 +84,8 @@ mod tests {
             assert_eq!(keys, vec![Bytes::from_static(b"user/7"); keys.len()]);
         }
         let owned = format!("user/{}", 7);
-        let (text, bytes): (&str, &[u8]) = (&owned, owned.as_bytes());
+        let text: &str = &owned;
+        let bytes: &[u8] = owned.as_bytes();
         let list = [text];
         all(vec![text.into_bytes(), bytes.into_bytes(), (&owned).into_bytes(), "user/7".into_bytes()]);
         all(list.iter().map(IntoBytes::into_bytes).collect());

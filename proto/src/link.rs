@@ -43,7 +43,8 @@ impl FlowMeter {
     /// Counts a message, and returns its flow. `now_ms` never decreases.
     pub fn count(&mut self, namespace: NamespaceId, bytes: usize, now_ms: u64) -> Flow {
         if self.second != now_ms / 1000 {
-            (self.second, self.bytes) = (now_ms / 1000, 0);
+            self.second = now_ms / 1000;
+            self.bytes = 0;
         }
         self.bytes += bytes;
         if self.bytes > BUSY_BYTES {
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_namespace_leaves_the_shared_flow_with_its_first_large_message_and_returns_late() {
-        let (mut meter, id) = (FlowMeter::default(), NamespaceId(3));
+        let mut meter = FlowMeter::default();
+        let id = NamespaceId(3);
         assert!((0..100).all(|tenth| meter.count(id, 6000, tenth * 100) == Flow::Shared));
         let own = meter.count(id, 1 << 20, 10_000);
         assert!(matches!(own, Flow::Busy(_)));

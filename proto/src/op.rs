@@ -576,7 +576,8 @@ mod tests {
         assert_eq!(keys(Op::Write { mutation: Mutation::delete("b") }), "b");
         assert_eq!(keys(Op::CompareAndSet { expect: Expect::Absent, mutation: Mutation::put("c", "1") }), "c");
         let compares = vec![Compare { key: "d".into(), expect: Expect::Present }];
-        let (then, otherwise) = (vec![Mutation::put("e", "1")], vec![Mutation::delete("f"), Mutation::put("g", "1")]);
+        let then = vec![Mutation::put("e", "1")];
+        let otherwise = vec![Mutation::delete("f"), Mutation::put("g", "1")];
         assert_eq!(keys(Op::Transaction { compares, then, otherwise, reads: vec!["h".into()] }), "defgh");
         assert_eq!(keys(Op::Scan { range: KeyRange::all(), limit: ScanLimit::default(), cursor: None }), "");
     }

@@ -79,7 +79,8 @@ fn parse_time(
 ) -> Result<Duration, String> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let malformed = || format!("{text:?} is not a time: expected a number and a unit, as in 5s or 1h30m");
-    let (mut seconds, mut rest) = (0.0, text);
+    let mut seconds = 0.0;
+    let mut rest = text;
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
@@ -117,9 +118,11 @@ pub fn left(seconds: i64) -> String {
 /// follows Hinnant, "chrono-Compatible Low-Level Date Algorithms".
 #[must_use]
 pub fn moment(ms: u64) -> String {
-    let (days, of_day) = (ms / 86_400_000, ms / 1000 % 86_400);
+    let days = ms / 86_400_000;
+    let of_day = ms / 1000 % 86_400;
     let z = days + 719_468;
-    let (era, day_of_era) = (z / 146_097, z % 146_097);
+    let era = z / 146_097;
+    let day_of_era = z % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted = (5 * day_of_year + 2) / 153;

@@ -15,9 +15,9 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::receipt::is_receipt;
 use crate::{
-    Attributes, Body, Element, Epoch, Expiry, Hlc, KeyRange, Kind, NodeId, Record, Stamp, escape, frame, unescape,
+    Attributes, Body, Element, Epoch, Expiry, Hlc, KeyRange, Kind, NodeId, Record, Stamp, escape, frame,
+    receipt::is_receipt, unescape,
 };
 
 /// The prefix of all rows. No user's key may begin with it.
@@ -121,7 +121,8 @@ pub fn owner(key: &[u8]) -> Cow<'_, [u8]> {
 
 /// Returns the parts of a range that are not reserved, in order.
 pub fn plain_parts(range: &KeyRange) -> impl Iterator<Item = KeyRange> + use<> {
-    let (first, after) = (Bytes::from_static(RESERVED), Bytes::from_static(AFTER_RESERVED));
+    let first = Bytes::from_static(RESERVED);
+    let after = Bytes::from_static(AFTER_RESERVED);
     let below = range.end.clone().map_or(first.clone(), |end| end.min(first));
     let below = KeyRange { start: range.start.clone(), end: Some(below) };
     let above = KeyRange { start: range.start.clone().max(after), end: range.end.clone() };
@@ -180,7 +181,8 @@ pub fn split_part(key: &[u8]) -> Option<(&[u8], Part)> {
     let (prefix, &[n0, n1, n2, n3, e0, e1, e2, e3, slot]) = key.split_last_chunk::<SUFFIX>()?;
     let slot =
         [Slot::Value, Slot::Sum, Slot::Removed, Slot::Reversal].into_iter().find(|other| *other as u8 == slot)?;
-    let (node, epoch) = (NodeId(u32::from_be_bytes([n0, n1, n2, n3])), Epoch(u32::from_be_bytes([e0, e1, e2, e3])));
+    let node = NodeId(u32::from_be_bytes([n0, n1, n2, n3]));
+    let epoch = Epoch(u32::from_be_bytes([e0, e1, e2, e3]));
     Some((prefix, Part { writer: Writer { node, epoch }, slot }))
 }
 
@@ -345,7 +347,8 @@ mod tests {
     proptest! {
         #[test]
         fn rows_read_back_and_sort_by_their_meaning(one in parts(), other in parts()) {
-            let (key, life) = (part_key(&one.0, one.1), life_key(&one.0.key));
+            let key = part_key(&one.0, one.1);
+            let life = life_key(&one.0.key);
             prop_assert_eq!(Row::parse(&key), Some(Row::Part(one.0.clone(), one.1)));
             prop_assert_eq!(Row::parse(&life), Some(Row::Life(one.0.key.clone())));
             prop_assert!(life < key && is_life(&life) && !is_life(&key));
@@ -360,7 +363,8 @@ mod tests {
         fn a_range_has_the_rows_of_its_keys(part in parts(), start in texts(), end in prop::option::of(texts())) {
             // The empty key has the receipts and markers.
             prop_assume!(!part.0.key.is_empty());
-            let (range, key) = (KeyRange { start, end }, part_key(&part.0, part.1));
+            let range = KeyRange { start, end };
+            let key = part_key(&part.0, part.1);
             prop_assert_eq!(rows_of(&range).contains(&key), range.contains(&part.0.key));
             prop_assert_eq!(rows_of(&range).contains(&life_key(&part.0.key)), range.contains(&part.0.key));
             prop_assert!(!plain_parts(&range).any(|plain| plain.contains(&key)));

@@ -59,7 +59,8 @@ impl FromStr for Stamp {
             let mut parts = text.splitn(3, '-');
             let epoch = parts.next()?.parse().ok()?;
             let (millis, counter) = parts.next()?.split_once('.')?;
-            let (millis, counter): (u64, u16) = (millis.parse().ok()?, counter.parse().ok()?);
+            let millis: u64 = millis.parse().ok()?;
+            let counter: u16 = counter.parse().ok()?;
             let node = parts.next()?.parse().ok()?;
             (millis < 1 << 48).then_some(Stamp { epoch, hlc: Hlc(millis << 16 | u64::from(counter)), node })
         };

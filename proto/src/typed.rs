@@ -213,7 +213,8 @@ impl Element {
         if self.kind == Kind::Counter && !self.name.is_empty() {
             return invalid("a counter has no members or fields".into());
         }
-        let (size, most) = (self.name.len(), limits::TYPED_KEY_MAX);
+        let size = self.name.len();
+        let most = limits::TYPED_KEY_MAX;
         if size > most {
             return invalid(format!("a member or the name of a field has {size} bytes, but the limit is {most}"));
         }

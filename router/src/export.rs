@@ -222,7 +222,8 @@ impl Export {
             return Ok((block, (number + 1 < blocks).then_some(Cursor::Block(number + 1))));
         }
         let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
-        let (mut block, mut rows) = (block::Builder::default(), self.rows(from)?);
+        let mut block = block::Builder::default();
+        let mut rows = self.rows(from)?;
         while !block.is_full()
             && let Some(row) = rows.next()
         {

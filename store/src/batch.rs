@@ -67,7 +67,8 @@ impl Batch {
 
     /// Sets a key.
     pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.bytes += key.len() + value.len();
         self.edits.push(Edit::Put(family, key, value));
     }
@@ -82,7 +83,8 @@ impl Batch {
     /// Removes every key in `from..to`. The cost does not depend on the number of keys. An empty
     /// range adds no change.
     pub fn delete_range(&mut self, family: Family, from: impl Into<Bytes>, to: impl Into<Bytes>) {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         if from < to {
             self.bytes += from.len() + to.len();
             self.edits.push(Edit::DeleteRange(family, from, to));

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn only_the_time_within_turns_counts() {
-        let (mut busy, began) = (Busy::default(), thread_time());
+        let mut busy = Busy::default();
+        let began = thread_time();
         let work = || black_box((0..200_000_u64).fold(7, |sum, next| black_box(sum ^ next)));
         for _ in 0..4 * MEASURED {
             busy.begin();

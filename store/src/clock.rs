@@ -62,7 +62,8 @@ impl NodeClock {
     /// follow it.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        let (mut time, steady_ms) = (self.time(), self.steady_ms());
+        let mut time = self.time();
+        let steady_ms = self.steady_ms();
         time.uncorrected_ms(steady_ms).unwrap_or_else(|| time.now_ms(self.wall.now_ms(), steady_ms))
     }
 

@@ -223,7 +223,8 @@ impl Committer {
             }
         }
 
-        let (bytes, mut written) = (batch.bytes(), Ok(()));
+        let bytes = batch.bytes();
+        let mut written = Ok(());
         if self.submitters_write
             && !self.queue.is_closed()
             && let Some(store) = self.store.upgrade()
@@ -405,7 +406,8 @@ impl Worker {
         *self.shared.sync_began() = None;
         let count = completions.len() as u64;
         let bucket = |figure: u64| (figure.max(1).next_power_of_two().ilog2() as usize).min(15);
-        let (ms, size) = (bucket((duration.as_micros() as u64).div_ceil(1000)), bucket(count));
+        let ms = bucket((duration.as_micros() as u64).div_ceil(1000));
+        let size = bucket(count);
         self.shared.groups.fetch_add(1, Ordering::Relaxed);
         self.shared.batches.fetch_add(count, Ordering::Relaxed);
         self.shared.bytes.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -41,11 +41,10 @@ pub fn take_found(
     bytes: usize,
     batch: &mut Batch,
 ) -> Result<Vec<Conflict>, StoreError> {
-    let (from, to) = (
-        layout::namespace_key(namespace, FOUND, &from_ms.to_be_bytes()),
-        layout::namespace_key(namespace, LISTED, &[]),
-    );
-    let (mut found, mut size) = (Vec::new(), 0);
+    let from = layout::namespace_key(namespace, FOUND, &from_ms.to_be_bytes());
+    let to = layout::namespace_key(namespace, LISTED, &[]);
+    let mut found = Vec::new();
+    let mut size = 0;
     for row in view.scan(Family::Namespace, &from, Some(&to))? {
         let (key, value) = row?;
         found.extend(decode::<Vec<Conflict>>(&key, &value).unwrap_or_default());

@@ -46,7 +46,8 @@ pub fn measure(store: &dyn Store, namespace: NamespaceId) -> Result<DiskSpace, S
             if (number >= COUNTED_ROWS || bytes >= COUNTED_BYTES)
                 && let Some(estimate) = store.table_bytes(range)
             {
-                (bytes, space.is_estimate) = (bytes.max(estimate), true);
+                bytes = bytes.max(estimate);
+                space.is_estimate = true;
                 break;
             }
         }

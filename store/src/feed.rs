@@ -68,7 +68,8 @@ impl Update {
     #[must_use]
     pub fn between(key: &Bytes, old: Option<&Record>, new: Option<&Record>, stamp: Stamp) -> Option<Update> {
         let value = |record: Option<&Record>| record.filter(|record| record.live().is_some()).map(|r| r.body.clone());
-        let (before, after) = (value(old), value(new));
+        let before = value(old);
+        let after = value(new);
         let stamp = new.map_or(stamp, |new| new.stamp);
         let changes = before.is_some() || after.is_some();
         let expired = new.is_some_and(|new| matches!(new.body, Body::Removal { swept: true, .. }));
@@ -385,7 +386,9 @@ impl Feed {
             return Err(Gap);
         }
         let mut part = Part { commits: Vec::new(), next: known, place, end: true };
-        let (mut size, mut looked, mut found) = (0, 0, Vec::new());
+        let mut size = 0;
+        let mut looked = 0;
+        let mut found = Vec::new();
         state.index();
         for commit in state.commits.range(skip.min(state.commits.len())..) {
             if size >= bytes || looked >= LOOKED_AT.get() {
@@ -452,8 +455,10 @@ impl FeedState {
         self.first = self.end() + 2;
         self.commits.clear();
         self.latest.clear();
-        (self.bytes, self.packer) = (0, Packer::default());
-        (self.from, self.place) = (place.clone(), place);
+        self.bytes = 0;
+        self.packer = Packer::default();
+        self.from = place.clone();
+        self.place = place;
         self.waiting.wake_all();
     }
 
@@ -538,7 +543,8 @@ mod tests {
     }
 
     fn update(key: &str) -> Update {
-        let (key, new) = (Bytes::copy_from_slice(key.as_bytes()), Some(Body::Value("v".into())));
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        let new = Some(Body::Value("v".into()));
         Update { key, stamp: Stamp::default(), old: None, new, expired: false }
     }
 
@@ -671,7 +677,8 @@ mod tests {
     async fn a_reader_can_wait_for_a_revision() {
         let feed = feed();
         feed.reached(&strong(1)).await;
-        let (next, publish) = (strong(2), async { feed.publish(strong(2), vec![update("a")]) });
+        let next = strong(2);
+        let publish = async { feed.publish(strong(2), vec![update("a")]) };
         tokio::join!(feed.reached(&next), publish);
     }
 

@@ -294,7 +294,9 @@ mod tests {
     #[test]
     fn a_build_that_is_too_old_is_refused_and_changes_nothing() {
         let store = MemoryStore::new();
-        let (me, new, old) = (identity("c", 1), Build::new("2"), Build::first());
+        let me = identity("c", 1);
+        let new = Build::new("2");
+        let old = Build::first();
         open_node(&*store, &me, DiskId(7), &old).unwrap();
         store.write(level_batch(&me, Level(2), &new).unwrap()).unwrap();
         let refused = open_node(&*store, &me, DiskId(7), &old).unwrap_err();

@@ -181,7 +181,8 @@ impl MemoryStore {
     }
 
     fn with_tables(tables: Tables) -> Arc<MemoryStore> {
-        let (opened, now) = (tables.1, tables.clone());
+        let opened = tables.1;
+        let now = tables.clone();
         let state = State { now, durable: tables, opened, free: MemoryStore::FREE, ..State::default() };
         Arc::new(MemoryStore { state: Mutex::new(state) })
     }

@@ -21,8 +21,11 @@ pub fn scan_page(
 ) -> Result<Outcome, (Bytes, ReadError)> {
     let after = cursor.map_or_else(Bytes::new, |cursor| next_key(&cursor.last));
     let rest = KeyRange { start: after.max(range.start.clone()), end: range.end.clone() };
-    let (most, room) = (limit.entries.min(limits::SCAN_ENTRIES) as usize, PAGE_BYTES.get().min(limit.bytes as usize));
-    let (mut entries, mut size, mut passed) = (Vec::<Entry>::new(), 0, 0);
+    let most = limit.entries.min(limits::SCAN_ENTRIES) as usize;
+    let room = PAGE_BYTES.get().min(limit.bytes as usize);
+    let mut entries = Vec::<Entry>::new();
+    let mut size = 0;
+    let mut passed = 0;
     for found in plain_records(view, namespace, &rest, Overlay::new()) {
         let (key, record) = found.map_err(|error| (Bytes::new(), error.into()))?;
         let record = record.map_err(|error| (key.clone(), error.into()))?;

@@ -110,7 +110,8 @@ mod tests {
             over in prop::collection::btree_map(0u8..9, any::<Option<u8>>(), 0..9),
             (from, to) in (0u8..9, prop::option::of(0u8..10)),
         ) {
-            let (store, mut batch) = (MemoryStore::new(), Batch::new());
+            let store = MemoryStore::new();
+            let mut batch = Batch::new();
             let record = |value: u8| Record::value(Stamp::default(), vec![value].into());
             let key = |key: u8| Bytes::from(vec![key]);
             for (at, value) in &stored {

@@ -451,12 +451,14 @@ impl View for RocksSnapshot {
     }
 
     fn scan(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let (handle, options) = (handle(self.snapshot.borrow_owner(), family)?, range_options(from, to));
+        let handle = handle(self.snapshot.borrow_owner(), family)?;
+        let options = range_options(from, to);
         Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::Start)))
     }
 
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let (handle, options) = (handle(self.snapshot.borrow_owner(), family)?, range_options(from, to));
+        let handle = handle(self.snapshot.borrow_owner(), family)?;
+        let options = range_options(from, to);
         Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::End)))
     }
 
@@ -736,7 +738,8 @@ mod tests {
         let (events_tx, events_rx) = mpsc::channel();
         let next = || events_rx.recv_timeout(std::time::Duration::from_secs(60));
         stop_at("0");
-        let (writer, begun) = (store.clone(), events_tx.clone());
+        let writer = store.clone();
+        let begun = events_tx.clone();
         runtime.spawn(async move {
             let mut batch = Batch::new();
             batch.put(Family::Data, "k", "v");
@@ -823,7 +826,8 @@ mod tests {
             if at % 32768 + 11 > 32768 {
                 at = at.next_multiple_of(32768);
             }
-            let (length, kind) = (usize::from(u16::from_le_bytes([log[at + 4], log[at + 5]])), log[at + 6]);
+            let length = usize::from(u16::from_le_bytes([log[at + 4], log[at + 5]]));
+            let kind = log[at + 6];
             if at >= from && matches!(kind, 5 | 6) {
                 return at;
             }

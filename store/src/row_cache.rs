@@ -14,8 +14,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use duet_proto::NamespaceId;
-use parking_lot::Mutex;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quick_cache::DefaultHashBuilder;
 
 use self::shards::Shards;
@@ -350,7 +349,8 @@ mod tests {
     #[test]
     fn side_caches_see_neither_each_other_nor_the_rows() {
         let cache = Arc::new(RowCache::new(1 << 20));
-        let (one, other) = (cache.side(), cache.side());
+        let one = cache.side();
+        let other = cache.side();
         one.set(KEY, Some(b"list"));
         assert_eq!((one.get(KEY), other.get(KEY)), (Some("list".into()), None));
         assert_eq!(cache.get(KEY, None, || 0, || Ok(None)).unwrap(), None);
@@ -379,7 +379,8 @@ mod tests {
         let mut cleared = Batch::new();
         cleared.delete_range(Family::Data, "a", "z");
         for (batch, after) in [(put("new"), Some(Bytes::from("new"))), (delete(), None), (cleared, None)] {
-            let (one, other) = (SmallStore::new(), SmallStore::new());
+            let one = SmallStore::new();
+            let other = SmallStore::new();
             let slow = |small: &SmallStore| {
                 small.write(&batch);
                 Ok(Some("old".into()))
@@ -406,7 +407,8 @@ mod tests {
 
     #[test]
     fn a_write_of_another_namespace_stops_neither_writes_nor_the_cache() {
-        let (small, mut other) = (SmallStore::new(), Batch::new());
+        let small = SmallStore::new();
+        let mut other = Batch::new();
         other.put(Family::Data, crate::layout::data_key(duet_proto::NamespaceId(1), KEY), "other");
         small.write_and(&other, || {
             assert!(!small.cache.stripes[stripe_of(KEY)].writing.is_locked());

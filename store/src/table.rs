@@ -202,7 +202,8 @@ impl Table {
                 Err(ReadError::Store(error)) => Err(error),
             };
         }
-        let (mut range, most) = (KeyRange::prefix(prefix.clone()), key_lists::KEYS.get());
+        let mut range = KeyRange::prefix(prefix.clone());
+        let most = key_lists::KEYS.get();
         // A new counter also asks whether its key has another type. Those rows follow, so one seek answers both.
         if let Some(counter) = row::element_of(prefix).filter(|element| element.kind == Kind::Counter) {
             range.end = row::rows_of_kinds(&counter.key, Kind::Counter, Kind::Set).end;

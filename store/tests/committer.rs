@@ -30,7 +30,8 @@ async fn waiting_batches_share_one_sync_and_complete_in_order() {
     let committer = Committer::start_task(store.clone(), || Duration::from_millis(5));
     let order = Arc::new(Mutex::new(Vec::new()));
     for n in 0..100 {
-        let (order, store) = (order.clone(), store.clone());
+        let order = order.clone();
+        let store = store.clone();
         committer.submit_with(one(n), move |result| {
             assert_eq!(result, Ok(()));
             assert_eq!(store.unsynced(), 0, "told only what is durable");
@@ -59,7 +60,8 @@ async fn an_empty_batch_makes_direct_writes_durable() {
 async fn submitters_that_write_share_a_sync_and_write_nothing_after_the_stop() {
     let store = MemoryStore::new();
     let committer = Committer::start_task(store.clone(), || Duration::from_millis(5)).submitters_write(true);
-    let (first, second) = (committer.submit(one(1)), committer.submit(one(2)));
+    let first = committer.submit(one(1));
+    let second = committer.submit(one(2));
     assert_eq!((held(&*store), store.unsynced()), (vec![1, 2], 2));
     assert_eq!((first.await, second.await), (Ok(()), Ok(())));
     assert_eq!((store.unsynced(), store.stats().syncs, committer.stats().bytes), (0, 1, 10));
@@ -93,7 +95,8 @@ async fn a_failure_is_reported_to_all_and_ends_all_writes() {
         });
         tokio::task::yield_now().await;
         store.fail(fault);
-        let (a, b) = (committer.submit(one(1)), committer.submit(one(2)));
+        let a = committer.submit(one(1));
+        let b = committer.submit(one(2));
         let first = a.await.unwrap_err();
         match b.await {
             // The second batch was a write of its own, after the failure.

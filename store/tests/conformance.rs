@@ -306,7 +306,8 @@ fn agrees_with_a_model<D: Disk>() {
     let config = ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(steps in steps())| {
         let mut disk = D::new();
-        let (mut model, mut ahead) = (Model::new(), Model::new());
+        let mut model = Model::new();
+        let mut ahead = Model::new();
         let mut batch = Batch::new();
         let mut snapshots = Vec::new();
         for step in steps {

@@ -353,14 +353,17 @@ fn cached_rows_match_the_store() {
                     assert_eq!(got(&*snapshot, turn), scanned(&*snapshot, turn), "a snapshot");
                     // The even keys are never removed.
                     let even = turn / 2 * 2;
-                    let (seen, now, later) = (scanned(&store, even), got(&store, even), scanned(&store, even));
+                    let seen = scanned(&store, even);
+                    let now = got(&store, even);
+                    let later = scanned(&store, even);
                     assert!(seen <= now && now <= later, "{seen:?} {now:?} {later:?}");
                 }
             });
         }
         let write = |half| {
             for n in (0..WRITES).filter(|n| n % KEYS / 4 == half) {
-                let (k, mut batch) = (n % KEYS, Batch::new());
+                let k = n % KEYS;
+                let mut batch = Batch::new();
                 match n / KEYS % 3 {
                     2 if k % 4 == 1 => batch.delete(Family::Data, key(k).to_vec()),
                     2 if k % 4 == 3 => batch.delete_range(Family::Data, key(k).to_vec(), key(k + 1).to_vec()),
@@ -408,7 +411,8 @@ async fn rows_are_loaded_into_memory() {
 #[test]
 fn the_space_of_a_namespace_is_measured_and_reclaimed_in_every_family() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, id) = (open(dir.path()).unwrap(), duet_proto::NamespaceId(7));
+    let store = open(dir.path()).unwrap();
+    let id = duet_proto::NamespaceId(7);
     let key = |number: u8| duet_store::layout::namespace_key(id, 0x16, &[number]);
     let wait_for = |reclaim: &dyn Fn(), size: std::ops::Range<u64>| {
         let began = std::time::Instant::now();
@@ -418,7 +422,8 @@ fn the_space_of_a_namespace_is_measured_and_reclaimed_in_every_family() {
             thread::sleep(Duration::from_millis(10));
         }
     };
-    let (mut puts, mut deletes) = (Batch::new(), Batch::new());
+    let mut puts = Batch::new();
+    let mut deletes = Batch::new();
     for number in 0..30 {
         puts.put(Family::Namespace, key(number), vec![number; 1_000_000]);
         deletes.delete(Family::Namespace, key(number));

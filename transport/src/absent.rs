@@ -88,7 +88,8 @@ impl Reports {
 
 /// Waits until a node answers or should have answered. Returns whether it was silent.
 async fn is_silent(connection: &quinn::Connection) -> bool {
-    let (began, then) = (Instant::now(), connection.stats());
+    let began = Instant::now();
+    let then = connection.stats();
     loop {
         sleep(LOOK).await;
         let now = connection.stats();

@@ -32,7 +32,10 @@ impl Authorities {
     /// Reads authorities. Those outside their validity period are ignored, as long as at least one
     /// is valid.
     pub(crate) fn read(source: &Source<'_>) -> Result<Authorities, TlsError> {
-        let (mut roots, mut valid, mut next, mut ignored) = (RootCertStore::empty(), Vec::new(), None, None);
+        let mut roots = RootCertStore::empty();
+        let mut valid = Vec::new();
+        let mut next = None;
+        let mut ignored = None;
         for authority in source.certificates()? {
             let facts = Facts::read(&authority).map_err(|why| source.invalid(why))?;
             match in_time(source.part, &facts) {
@@ -64,7 +67,9 @@ impl Authorities {
 
 /// Checks the validity period of a certificate.
 pub(crate) fn in_time(part: Part, facts: &Facts) -> Result<(), TlsError> {
-    let (from, until, now) = (facts.from, facts.until, unix_now());
+    let from = facts.from;
+    let until = facts.until;
+    let now = unix_now();
     if (from..=until).contains(&now) { Ok(()) } else { Err(TlsError::NotNow { part, from, until, now }) }
 }
 
@@ -160,7 +165,8 @@ impl Chain {
         at: i64,
     ) -> Result<(), rustls::Error> {
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at.try_into().unwrap_or_default()));
-        let (own, others) = (&self.certificates[0], &self.certificates[1..]);
+        let own = &self.certificates[0];
+        let others = &self.certificates[1..];
         match side {
             Side::Client => {
                 let verifier = client_verifier(roots, provider).map_err(|e| rustls::Error::General(e.to_string()))?;
@@ -206,13 +212,16 @@ impl Chain {
 
     /// Finds the authority whose certificate is missing between this one and a trusted one.
     fn missing_issuer(&self, authorities: &Authorities, (ca, cert): (&Source<'_>, &Source<'_>)) -> Option<String> {
-        let (mut der, mut facts) = (&self.certificates[0], &self.facts[0]);
+        let mut der = &self.certificates[0];
+        let mut facts = &self.facts[0];
         for (next, issuer) in self.certificates.iter().zip(&self.facts).skip(1) {
             if issuer.subject == facts.issuer {
-                (der, facts) = (next, issuer);
+                der = next;
+                facts = issuer;
             }
         }
-        let (name, issuer) = (&facts.name, &facts.issuer_name);
+        let name = &facts.name;
+        let issuer = &facts.issuer_name;
         let mut same_name = authorities.facts.iter().filter(|root| root.subject == facts.issuer).peekable();
         if same_name.peek().is_none() {
             return Some(format!(

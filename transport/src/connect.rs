@@ -155,8 +155,10 @@ impl Connector {
     /// seed for simulations.
     #[must_use]
     pub fn with(tls: Tls, network: Arc<dyn Network>, limits: Limits, seed: Option<u64>) -> Connector {
-        let (identity, resolver) = (tls.identity().clone(), Resolver::new(network.clone()));
-        let (tls, endpoints) = (tls.into(), Mutex::default());
+        let identity = tls.identity().clone();
+        let resolver = Resolver::new(network.clone());
+        let tls = tls.into();
+        let endpoints = Mutex::default();
         let absent = AbsentPorts::default();
         Connector(Arc::new(Inner {
             tls,
@@ -223,7 +225,9 @@ impl Connector {
         let mut attempts = JoinSet::new();
         loop {
             if let Some(to) = left.next() {
-                let (connector, client, revoked) = (self.clone(), client.clone(), tls.revoked().clone());
+                let connector = self.clone();
+                let client = client.clone();
+                let revoked = tls.revoked().clone();
                 let address = address.to_owned();
                 attempts.spawn(async move {
                     let attempt = connector.attempt((client, &revoked), to, &address, node);
@@ -302,7 +306,8 @@ impl Connector {
                 .inspect(|(_, generation)| self.fence(generation))
                 .map(|(welcome, _)| timed(welcome)),
         };
-        let (server, generation) = (found.node_id().unwrap_or_default(), self.0.generation.clone());
+        let server = found.node_id().unwrap_or_default();
+        let generation = self.0.generation.clone();
         if generation.borrow().is_lost(server) {
             return Err(refused(Refusal::Lost));
         }
@@ -396,7 +401,8 @@ impl Connection {
         tokio::spawn(write_large(quic.0.clone(), large_frames));
         tokio::spawn(receive(quic.0.clone(), reader, into.clone(), small.clone(), say_goodbye));
         tokio::spawn(receive_large(quic.0.clone(), into));
-        let (large, answers) = (Some(large).into(), Some(answers).into());
+        let large = Some(large).into();
+        let answers = Some(answers).into();
         Connection(Arc::new(ConnectionState { quic, server, version, time, small, large, answers, goodbye }))
     }
 
@@ -574,7 +580,8 @@ async fn receive(
 
 async fn receive_large(connection: quinn::Connection, into: mpsc::Sender<Bytes>) {
     while let Ok(stream) = connection.accept_uni().await {
-        let (connection, into) = (connection.clone(), into.clone());
+        let connection = connection.clone();
+        let into = into.clone();
         tokio::spawn(async move {
             match FrameReader::new(stream, CLIENT_FRAME).next().await {
                 Ok(Some(body)) => drop(into.send(body).await),

@@ -130,7 +130,8 @@ impl CertificateAuthority {
         let source = |part, bytes| Source { part, path: None, bytes };
         let certificates = source(Part::Authority, cert.as_bytes()).certificates().map_err(|e| not(e.to_string()))?;
         let keys = source(Part::Key, key.as_bytes()).keys().map_err(|e| not(e.to_string()))?;
-        let (der, key) = (&certificates[0], KeyPair::try_from(&keys[0]).map_err(|e| not(format!("key: {e}")))?);
+        let der = &certificates[0];
+        let key = KeyPair::try_from(&keys[0]).map_err(|e| not(format!("key: {e}")))?;
         let facts = Facts::read(der).map_err(not)?;
         if facts.public_key != key.public_key_raw() {
             return Err(not("the key does not belong to the certificate".into()));

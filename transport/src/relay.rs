@@ -229,7 +229,8 @@ mod tests {
     /// a datagram that was dropped is one that does not come before the next.
     #[tokio::test]
     async fn a_cut_link_drops_what_is_sent_and_a_healed_one_does_not() {
-        let (one, two) = (socket(0).unwrap(), socket(0).unwrap());
+        let one = socket(0).unwrap();
+        let two = socket(0).unwrap();
         let port = |s: &UdpSocket| s.local_addr().unwrap().port();
         let relay = port(&socket(0).unwrap());
         let links = Links::open([(NodeId(2), relay, port(&two))]).unwrap();

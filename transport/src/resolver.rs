@@ -90,7 +90,8 @@ mod tests {
 
         fn resolve<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
             let mut left = self.0.lock();
-            let (seconds, port) = (left.pop().unwrap(), left.len() as u16);
+            let seconds = left.pop().unwrap();
+            let port = left.len() as u16;
             Box::pin(async move {
                 sleep(Duration::from_secs(seconds)).await;
                 if seconds == 0 {

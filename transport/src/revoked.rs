@@ -324,7 +324,8 @@ impl Reader<'_> {
     fn certificate(&mut self, facts: Facts, line: usize) {
         let in_chain = self.previous.as_ref().is_some_and(|previous| previous.issuer == facts.subject);
         if facts.is_authority {
-            let (name, key_info) = (facts.name.clone(), facts.key_info.clone());
+            let name = facts.name.clone();
+            let key_info = facts.key_info.clone();
             if in_chain && !facts.is_root() {
                 self.list.remarks.push(self.source.about(format_args!(
                     "line {line}: the authority {name:?} is not revoked, because its certificate follows one that it \
@@ -341,7 +342,8 @@ impl Reader<'_> {
     }
 
     fn crl(&mut self, crl: &CertificateRevocationList<'_>, der: &[u8]) {
-        let (issuer, issuer_name) = (crl.issuer().as_raw().to_vec(), readable(crl.issuer()));
+        let issuer = crl.issuer().as_raw().to_vec();
+        let issuer_name = readable(crl.issuer());
         let serials: BTreeSet<_> =
             crl.iter_revoked_certificates().map(|entry| plain(entry.raw_serial()).to_vec()).collect();
         self.named.extend(serials.iter().cloned());
@@ -365,7 +367,9 @@ mod tests {
     #[test]
     fn a_list_that_becomes_empty_gives_a_warning() {
         let list = |text: &str| Revoked::parse(text.as_bytes()).unwrap();
-        let (two, one, none) = (list("4f1a\n4f1b\n"), list("4f1a"), list("# restored from an empty backup\n"));
+        let two = list("4f1a\n4f1b\n");
+        let one = list("4f1a");
+        let none = list("# restored from an empty backup\n");
         let warning = none.lifts_all_of(&two).unwrap();
         assert!(warning.contains("2 certificates"), "{warning}");
         assert!(Revoked::default().lifts_all_of(&one).unwrap().contains("1 certificate can"));

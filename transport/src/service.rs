@@ -111,7 +111,8 @@ fn displaced(all: &BTreeMap<usize, Registered>, new: &Principal) -> Option<usize
     let mut held = std::collections::HashMap::new();
     for (number, Registered { principal, .. }) in all {
         let (count, latest) = held.entry(principal).or_insert((0, 0));
-        (*count, *latest) = (*count + 1, *number);
+        *count += 1;
+        *latest = *number;
     }
     let beyond = |principal, count: usize| count.saturating_sub(reserved(principal));
     let own = beyond(new, held.get(new).map_or(0, |(count, _)| *count) + 1);
@@ -415,7 +416,8 @@ impl ClientConnection {
 
     /// Asks the client to leave now, because the node stops.
     fn ask_to_leave(&mut self) {
-        let (now, connection) = (Instant::now(), &self.queue.connection);
+        let now = Instant::now();
+        let connection = &self.queue.connection;
         self.queue.leaving.set(()).ok();
         self.goodbye = None;
         self.ends = self.ends.min(now + LEAVE_TIMEOUT);
@@ -614,8 +616,10 @@ async fn receive_large(
 ) {
     while let Ok(stream) = connection.accept_uni().await {
         add(&counters.streams, 1);
-        let (connection, memory, into, counters) =
-            (connection.clone(), memory.clone(), into.clone(), counters.clone());
+        let connection = connection.clone();
+        let memory = memory.clone();
+        let into = into.clone();
+        let counters = counters.clone();
         tokio::spawn(async move {
             let mut reader = FrameReader::new(stream, CLIENT_FRAME);
             let mut began = false;

@@ -330,7 +330,8 @@ impl World {
             IpAddr::V4(ip) => u64::from(u32::from(ip)),
             IpAddr::V6(ip) => u128::from(ip) as u64 ^ (u128::from(ip) >> 64) as u64,
         };
-        let (from, to) = (&packet.from, &packet.to);
+        let from = &packet.from;
+        let to = &packet.to;
         let at = u64::try_from(packet.at.as_nanos()).unwrap_or(u64::MAX);
         let words = [at, host(from), port(from), host(to), port(to), packet.size as u64, packet.fate as u64];
         for byte in words.iter().flat_map(|word| word.to_le_bytes()) {
@@ -347,7 +348,8 @@ impl World {
             return Some(vec![address]);
         }
         let (name, port) = address.rsplit_once(':')?;
-        let (port, hosts) = (port.parse().ok()?, self.names.get(name).filter(|hosts| !hosts.is_empty())?);
+        let port = port.parse().ok()?;
+        let hosts = self.names.get(name).filter(|hosts| !hosts.is_empty())?;
         Some(hosts.iter().map(|host| SocketAddr::new(*host, port)).collect())
     }
 

@@ -278,7 +278,9 @@ const DASHES: &str = "-----";
 
 /// Splits a text into PEM blocks and the text around them.
 pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
-    let (mut pieces, mut rest, mut line) = (Vec::new(), text, 1);
+    let mut pieces = Vec::new();
+    let mut rest = text;
+    let mut line = 1;
     while let Some(begin) = rest.find(BEGIN) {
         let (before, block) = rest.split_at(begin);
         pieces.push(Piece::Text(line, before));

@@ -188,7 +188,8 @@ impl Tls {
     /// client offers.
     pub(crate) fn server(&self, alpn: &[&[u8]]) -> Result<quinn::ServerConfig, TlsError> {
         let Inner { authorities, chain, key, provider, .. } = &*self.inner;
-        let (roots, chain) = (&authorities.roots, &chain.certificates);
+        let roots = &authorities.roots;
+        let chain = &chain.certificates;
         let verifier = client_verifier(roots, provider).map_err(|e| invalid(Part::Authority, e))?;
         let mut config = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
@@ -204,7 +205,8 @@ impl Tls {
 
     pub(crate) fn client(&self, alpn: &[&[u8]]) -> Result<quinn::ClientConfig, TlsError> {
         let Inner { authorities, chain, key, provider, .. } = &*self.inner;
-        let (roots, chain) = (&authorities.roots, &chain.certificates);
+        let roots = &authorities.roots;
+        let chain = &chain.certificates;
         let verifier = AnyNode { roots: roots.clone(), provider: provider.clone() };
         let mut config = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])

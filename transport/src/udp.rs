@@ -244,7 +244,8 @@ mod tests {
 
     #[tokio::test]
     async fn whatever_comes_between_batches_is_received() {
-        let (from, to) = (bound(), bound());
+        let from = bound();
+        let to = bound();
         let mut got = Vec::new();
         for burst in [1, FEW - 1, FEW, FEW + 1, 2 * FEW, BATCH_SIZE, BATCH_SIZE + FEW, 1, 100] {
             let before = got.len();
@@ -265,7 +266,8 @@ mod tests {
         let nowhere = net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
         socket.connect(nowhere).unwrap();
         socket.send(&[1]).unwrap();
-        let (at, socket) = (socket.local_addr().unwrap(), UdpSocket::new(socket).unwrap());
+        let at = socket.local_addr().unwrap();
+        let socket = UdpSocket::new(socket).unwrap();
         let there = net::UdpSocket::bind(nowhere).unwrap();
         there.send_to(&[7], at).unwrap();
         assert_eq!(receive(&socket).await, [7]);
@@ -273,8 +275,10 @@ mod tests {
 
     #[tokio::test]
     async fn after_there_was_no_room_it_is_waited_for() {
-        let (from, to) = (bound(), bound());
-        let (mut one, mut other) = (from.clone().create_io_poller(), from.clone().create_io_poller());
+        let from = bound();
+        let to = bound();
+        let mut one = from.clone().create_io_poller();
+        let mut other = from.clone().create_io_poller();
         poll_fn(|cx| one.as_mut().poll_writable(cx)).await.unwrap();
         // A local socket always has room, so the test asks for reports itself.
         from.notice_room().unwrap();

@@ -64,7 +64,8 @@ impl Queue {
         for part in self.parts.drain(..) {
             let from = at.min(part.len());
             let to = (from + size).min(part.len());
-            (at, size) = (at - from, size - (to - from));
+            at -= from;
+            size -= to - from;
             kept.extend([part.slice(..from), part.slice(to..)].into_iter().filter(|piece| !piece.is_empty()));
         }
         self.parts = kept;

@@ -161,7 +161,8 @@ mod tests {
         let mut report = cluster(Mode::Strong, [up(1), up(2), None]);
         assert_eq!(troubles(&report), [(false, "Replica missing", "duet node replace 3".into())]);
         report.nodes.push(duet_report::status::NodeRow { id: NodeId(4), ..report.nodes[0].clone() });
-        let (quota, used) = (Quota { keys: Some(2), ..Quota::default() }, Used { keys: Some(2), ..Used::default() });
+        let quota = Quota { keys: Some(2), ..Quota::default() };
+        let used = Used { keys: Some(2), ..Used::default() };
         report.quotas.insert("orders".into(), (quota, used));
         assert_eq!(
             troubles(&report),

@@ -27,11 +27,13 @@ pub(crate) struct Asked {
 }
 
 pub(crate) async fn page(client: &Client, asked: Asked) -> Result<Value, Failure> {
-    let (admin, mut entries) = (client.admin(), Vec::new());
+    let admin = client.admin();
+    let mut entries = Vec::new();
     let mut before = (admin.audit_end().await?.number + 1).min(asked.before.unwrap_or(u64::MAX));
     for _ in 0..CHUNKS {
         let first = before.saturating_sub(CHUNK).max(1);
-        let (mut chunk, mut from) = (Vec::new(), first);
+        let mut chunk = Vec::new();
+        let mut from = first;
         // Long entries fill an answer of the catalog before the chunk is complete.
         while from < before {
             let read = Vec::from_iter(admin.audit(from).await?.iter().filter_map(|line| numbered(line)));
@@ -74,7 +76,9 @@ mod tests {
 
     #[test]
     fn an_entry_must_pass_all_filters() {
-        let (user, action, outcome) = (Some("Ada".into()), "grant".into(), "ok".into());
+        let user = Some("Ada".into());
+        let action = "grant".into();
+        let outcome = "ok".into();
         let grant = AuditEvent { user, action, outcome, ..AuditEvent::default() };
         let finds = |words: &str| Asked { words: words.into(), ..Asked::default() }.selects(&grant);
         assert_eq!(["", "GRANT  ada", "ada revoke"].map(finds), [true, true, false]);

@@ -43,7 +43,8 @@ struct ListedKey {
 
 pub(crate) async fn list(client: &Client, asked: Asked) -> Result<Value, Failure> {
     let readable = readable(client, &asked.namespace).await?;
-    let (namespace, prefix) = (client.namespace(asked.namespace.as_str())?, &asked.prefix.0);
+    let namespace = client.namespace(asked.namespace.as_str())?;
+    let prefix = &asked.prefix.0;
     let from = asked.from.map(|key| key.0);
     let (lines, next) = match asked.containing {
         None if asked.descending => descend(&namespace, &readable, prefix, from).await?,
@@ -91,7 +92,9 @@ async fn descend(
         lines.reverse();
         return Ok((lines, None));
     }
-    let (mut before, mut lines, mut scans) = (before.or(KeyRange::prefix(prefix.clone()).end), Vec::new(), 0);
+    let mut before = before.or(KeyRange::prefix(prefix.clone()).end);
+    let mut lines = Vec::new();
+    let mut scans = 0;
     while lines.len() < LINES && scans < 2 * LINES {
         let Some(range) = readable.iter().rev().find_map(|range| clipped(range, prefix, before.as_ref())) else {
             return Ok((lines, None));
@@ -117,7 +120,8 @@ async fn descend(
 
 /// Returns the part of a range from `start` to before `end`, unless it is empty.
 fn clipped(range: &KeyRange, start: &Bytes, end: Option<&Bytes>) -> Option<KeyRange> {
-    let (start, end) = (start.max(&range.start), range.end.iter().chain(end).min());
+    let start = start.max(&range.start);
+    let end = range.end.iter().chain(end).min();
     end.is_none_or(|end| start < end).then(|| KeyRange { start: start.clone(), end: end.cloned() })
 }
 
@@ -179,7 +183,8 @@ struct Walk {
 
 impl Walk {
     fn new(prefix: &Bytes, containing: Option<Bytes>, from: Bytes) -> Walk {
-        let (within, position) = (KeyRange::prefix(prefix.clone()), Some(from.max(prefix.clone())));
+        let within = KeyRange::prefix(prefix.clone());
+        let position = Some(from.max(prefix.clone()));
         Walk { within, containing: containing.map(|text| lowercase(&text)), position, lines: Vec::new() }
     }
 
@@ -232,7 +237,8 @@ mod tests {
 
     /// Lists [`KEYS`] in pages of two. Returns the lines, and the number of scans.
     fn lines(readable: &[KeyRange], prefix: &'static str, containing: Option<&'static str>) -> (String, usize) {
-        let (mut walk, mut scans) = (Walk::new(&prefix.into(), containing.map(Bytes::from), Bytes::new()), 0);
+        let mut walk = Walk::new(&prefix.into(), containing.map(Bytes::from), Bytes::new());
+        let mut scans = 0;
         while let Some(range) = walk.next_range(readable) {
             assert!(readable.iter().any(|allowed| allowed.includes(&range)), "{range:?}");
             let keys: Keys = KEYS

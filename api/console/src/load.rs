@@ -67,7 +67,8 @@ impl Load {
         }
         let mut busiest = Vec::from_iter(by_namespace.into_values());
         busiest.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-        let (mut rows, mut is_complete) = (Vec::new(), true);
+        let mut rows = Vec::new();
+        let mut is_complete = true;
         for (_, more) in busiest {
             is_complete &= rows.len() + more.len() <= ROWS;
             if is_complete {

@@ -62,7 +62,8 @@ impl Recorder {
 }
 
 async fn record(recorder: Weak<Recorder>, client: Client) {
-    let (mut ticks, mut last) = (interval(Duration::from_millis(STEP_MS)), None::<Counts>);
+    let mut ticks = interval(Duration::from_millis(STEP_MS));
+    let mut last = None::<Counts>;
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -87,7 +88,8 @@ struct Counts {
 
 impl Counts {
     async fn fetch(client: &Client) -> Result<Counts, ClientError> {
-        let (at_ms, mut status) = (now_ms(), client.status().await?);
+        let at_ms = now_ms();
+        let mut status = client.status().await?;
         // Without the namespaces, the report does not compare their replicas.
         let namespaces = mem::take(&mut status.topology.namespaces);
         let answers = status.nodes.into_iter().map(|node| (node.info.id, node.status.map_err(|why| why.to_string())));

@@ -106,7 +106,8 @@ impl Observer {
             at = Instant::now();
             report = collect::report(client).await?;
         }
-        let (mut by_namespace, mut by_node) = (None, BTreeMap::new());
+        let mut by_namespace = None;
+        let mut by_node = BTreeMap::new();
         if let Some(before) = last.as_ref().filter(|before| at - before.at < STALE) {
             let between = |now| traffic::between(&before.report.nodes, now, at - before.at);
             by_namespace = between(&report.nodes);

@@ -48,14 +48,17 @@ fn after_longer_prefix(key: &Bytes, end: &[u8]) -> Option<Bytes> {
 /// Returns the mean of two keys, read as fractions in base 256. No end stands for 1.
 fn middle(start: &[u8], end: Option<&[u8]>) -> Bytes {
     let digit = |key: &[u8], at: usize| u16::from(key.get(at).copied().unwrap_or(0));
-    let (mut digits, mut carry) = (vec![0; start.len().max(end.map_or(0, <[u8]>::len))], 0);
+    let mut digits = vec![0; start.len().max(end.map_or(0, <[u8]>::len))];
+    let mut carry = 0;
     for (at, place) in digits.iter_mut().enumerate().rev() {
         let sum = digit(start, at) + end.map_or(255, |end| digit(end, at)) + carry;
-        (*place, carry) = (sum as u8, sum >> 8);
+        *place = sum as u8;
+        carry = sum >> 8;
     }
     for place in &mut digits {
         let sum = (carry << 8) | u16::from(*place);
-        (*place, carry) = ((sum / 2) as u8, sum % 2);
+        *place = (sum / 2) as u8;
+        carry = sum % 2;
     }
     digits.into()
 }

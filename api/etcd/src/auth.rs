@@ -67,7 +67,8 @@ pub(crate) fn refuse(api: &Api, caller: &Caller, action: &str, claimed: Option<&
 /// Tells whether clients need a user.
 pub(crate) async fn status(api: &Api, caller: &Caller) -> pb::AuthStatusResponse {
     api.gate().catch_up().await;
-    let (policy, name) = (api.gate().policy(), caller.namespace.as_ref());
+    let policy = api.gate().policy();
+    let name = caller.namespace.as_ref();
     let users = &api.users().access().users;
     let in_file = users.values().any(|namespace| name.is_none_or(|name| name == namespace));
     let realms = [policy.cluster(), name.and_then(|name| policy.rights_table_of(name))];

@@ -95,7 +95,8 @@ impl Filter {
                 continue;
             }
             let Some(block) = block(&self.input)? else { break };
-            let (mut plain, mut is_invalid) = (Vec::new(), false);
+            let mut plain = Vec::new();
+            let mut is_invalid = false;
             let decoded = self.decoder.decode_with_cb(&block.fragments, |name, value| {
                 if *name == *b":authority" && Authority::try_from(&*value).is_err() {
                     is_invalid = true;
@@ -148,14 +149,16 @@ fn block(bytes: &[u8]) -> io::Result<Option<Block>> {
             return Err(invalid("the headers do not end"));
         }
         block.fragments.extend_from_slice(payload);
-        (block.length, last) = (block.length + HEAD + payload.len(), head[4]);
+        block.length = block.length + HEAD + payload.len();
+        last = head[4];
     }
     Ok(Some(block))
 }
 
 /// Writes the frames for the headers of a block. Servers may ignore priorities, so they are left out.
 fn write_headers(block: &Block, mut headers: &[u8], output: &mut BytesMut) {
-    let (mut kind, mut flags) = (HEADERS, block.flags & END_STREAM);
+    let mut kind = HEADERS;
+    let mut flags = block.flags & END_STREAM;
     loop {
         let (part, rest) = headers.split_at(headers.len().min(FRAME_BYTES));
         output.put_uint(part.len() as u64, 3);
@@ -165,7 +168,9 @@ fn write_headers(block: &Block, mut headers: &[u8], output: &mut BytesMut) {
         if rest.is_empty() {
             return;
         }
-        (kind, flags, headers) = (CONTINUATION, 0, rest);
+        kind = CONTINUATION;
+        flags = 0;
+        headers = rest;
     }
 }
 
@@ -221,7 +226,8 @@ mod tests {
 
     /// Returns the frames of three requests. The second one has headers for several frames.
     fn requests(authority: &str) -> Vec<u8> {
-        let (mut encoder, mut frames) = (Encoder::new(), BytesMut::from(&[0, 0, 0, 4, 0, 0, 0, 0, 0][..]));
+        let mut encoder = Encoder::new();
+        let mut frames = BytesMut::from(&[0, 0, 0, 4, 0, 0, 0, 0, 0][..]);
         for (stream, size) in [(1, 10), (3, 20_000), (5, 10)] {
             let token = vec![b'x'; size];
             let headers = [(&b":authority"[..], authority.as_bytes()), (b":path", b"/call"), (b"token", &token)];
@@ -250,7 +256,8 @@ mod tests {
         #[test]
         fn an_invalid_authority_is_removed_from_every_request(cut in 0usize..21_000) {
             let read = filtered(&requests("#initially=[127.0.0.1:2379]"), cut).unwrap();
-            let (mut rest, mut decoder) = (&read[HEAD..], Decoder::new());
+            let mut rest = &read[HEAD..];
+            let mut decoder = Decoder::new();
             for size in [10, 20_000, 10] {
                 let block = block(rest).unwrap().unwrap();
                 let expected = [(b":path".to_vec(), b"/call".to_vec()), (b"token".to_vec(), vec![b'x'; size])];

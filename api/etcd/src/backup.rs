@@ -1,11 +1,11 @@
 //! Sends a namespace as a snapshot that a real etcd can restore.
 
-use std::time::Duration;
 use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Read},
     path::PathBuf,
+    time::Duration,
 };
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -51,7 +51,9 @@ pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client
 async fn write(api: &Api, space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
     space.with_history(false).await?;
     let (leases, now) = space.leases(None).await?;
-    let (gate, requester, name) = (api.gate(), space.context()?.requester(), space.name());
+    let gate = api.gate();
+    let requester = space.context()?.requester();
+    let name = space.name();
     gate.catch_up().await;
     let rights = duet_gate::exported(&*gate.policy(), requester, name);
     let mut writer = blocking(move || SnapshotWriter::create(&folder)).await?;
@@ -129,7 +131,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 /// Sends the file, and its hash at the end. No thread waits for the client.
 async fn send_file(file: File, client: &Outbox<SnapshotResponse>) -> Result<(), Status> {
     let mut left = file.metadata().map_err(|error| Status::internal(error.to_string()))?.len();
-    let (mut file, mut hash) = (file, Context::new(&SHA256));
+    let mut file = file;
+    let mut hash = Context::new(&SHA256);
     loop {
         let share = unless_stalled(client.room.take()).await?.shrink(PART_BYTES);
         let size = PART_BYTES.min(usize::try_from(left).unwrap_or(PART_BYTES));

@@ -76,7 +76,8 @@ mod tests {
 
     #[tokio::test]
     async fn all_calls_run_beside_their_connection() {
-        let (starter, (done, mut answers)) = (Starter::default(), mpsc::unbounded_channel());
+        let starter = Starter::default();
+        let (done, mut answers) = mpsc::unbounded_channel();
         let calls = 3 * HERE;
         let start = starter.clone();
         let mut begun = false;

@@ -244,7 +244,8 @@ mod tests {
 
     #[test]
     fn only_connected_nodes_that_have_started_since_are_asked() {
-        let (members, name) = (Members::default(), NamespaceName::new("orders").unwrap());
+        let members = Members::default();
+        let name = NamespaceName::new("orders").unwrap();
         let node = |id, boot| NodeInfo { id: NodeId(id), address: format!("host:{id}"), boot: Boot(boot) };
         let peer = |id, connected| PeerStatus { node: NodeId(id), connected, ..PeerStatus::default() };
         let due = |nodes: &[NodeInfo], peers: &[PeerStatus]| {

@@ -28,6 +28,7 @@ use axum::{
     http::{HeaderMap, Response},
 };
 use bytes::Bytes;
+use duet_front::Caller;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore};
@@ -40,7 +41,6 @@ use crate::{
     service::{Api, unknown},
     unary::Unary,
 };
-use duet_front::Caller;
 
 /// The size from which a request is large. Smaller parts of answers do not count as unread.
 const LARGE: usize = 16 << 10;
@@ -100,7 +100,8 @@ impl Connection {
             state.unread.room().await;
         }
         let mut call = method.map(|method| state.counts.begin(method));
-        let (is_unary, uri) = (method.is_some_and(Method::is_unary), request.uri().clone());
+        let is_unary = method.is_some_and(Method::is_unary);
+        let uri = request.uri().clone();
         let first = if is_unary && for_keys { next_part(request.body_mut()).await } else { None };
         let room = (!is_unary).then(|| Room::new(&state.streams));
         let mut response = match state.short_message(&request, &first) {
@@ -309,7 +310,9 @@ impl Answer {
         if let (Some(trailers), Some(call)) = (frame.trailers_ref(), &mut self.call) {
             call.end(Status::from_header_map(trailers).map_or(Code::Unknown, |status| status.code()));
         }
-        let (unread, call, room) = (&self.unread, &self.call, &self.room);
+        let unread = &self.unread;
+        let call = &self.call;
+        let room = &self.room;
         Poll::Ready(Some(Ok(frame.map_data(|data| {
             if let Some(call) = call {
                 call.sent(data.len());

@@ -84,7 +84,8 @@ pub(crate) fn observe(
     room: Room,
 ) -> Answers<LeaderResponse> {
     let (client, answers) = room.channel();
-    let (api, space) = (api.clone(), space.clone());
+    let api = api.clone();
+    let space = space.clone();
     tokio::spawn(async move {
         let follow = async {
             let wait_queue = WaitQueue::new(&api, &space, &request.name).await?.within(&room);

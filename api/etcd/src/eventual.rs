@@ -204,8 +204,10 @@ impl EtcdNamespace {
         mut range: KeyRange,
         now: ReadPoint,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
-        let (needed, consistency) = (read_limit(request), read_consistency(request.serializable));
-        let (mut selection, mut total) = (Selection::new(request), 0);
+        let needed = read_limit(request);
+        let consistency = read_consistency(request.serializable);
+        let mut selection = Selection::new(request);
+        let mut total = 0;
         loop {
             let room = needed.saturating_sub(total as usize);
             let keys_only = room == 0;
@@ -318,7 +320,8 @@ impl EtcdNamespace {
     /// Runs a batch whose last action is a write with a lease.
     pub(crate) async fn with_lease(&self, lease: i64, mut actions: Vec<Action>) -> Result<Done, Status> {
         for _ in 0..2 {
-            let (mode, began) = (self.mode().await?, self.began());
+            let mode = self.mode().await?;
+            let began = self.began();
             let done = match mode {
                 Mode::Strong => self.batch(Consistency::Linearizable, actions.clone()).await,
                 Mode::Eventual => {
@@ -406,7 +409,8 @@ mod tests {
 
     #[test]
     fn a_lease_without_values_has_ended_only_if_it_had_some() {
-        let (state, lease) = (Eventual::default(), lease_id(1, 30, NodeId(3)));
+        let state = Eventual::default();
+        let lease = lease_id(1, 30, NodeId(3));
         assert_eq!(
             [0, 0, 5000, 0, 0].map(|ttl_ms| state.full_time(lease, ttl_ms)),
             [30_000, 30_000, 5000, 0, 30_000]
@@ -415,14 +419,17 @@ mod tests {
 
     #[test]
     fn no_lease_gets_an_id_twice() {
-        let (node, mut ids) = (NodeId(3), BTreeSet::new());
+        let node = NodeId(3);
+        let mut ids = BTreeSet::new();
         // Two starts of a node, each with more leases than milliseconds.
         for begin_ms in [revisions::time_of(0), revisions::time_of(0) + 40_000] {
             let numbers = LeaseNumbers::default();
             ids.extend((0..35_000).map(|n| numbers.next(begin_ms + n / 10, 30, node)));
         }
         assert_eq!(ids.len(), 70_000);
-        let (state, now, id) = (Eventual::default(), Instant::now(), lease_id(1, 30, node));
+        let state = Eventual::default();
+        let now = Instant::now();
+        let id = lease_id(1, 30, node);
         let grant = |after| state.grant(id, now + Duration::from_secs(after), Duration::from_secs(30));
         assert_eq!([grant(0), grant(29), grant(31)], [true, false, true]);
         state.revoked(id);

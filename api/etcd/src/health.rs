@@ -10,6 +10,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use duet_front::Caller;
 use futures::{StreamExt, stream};
 use serde_json::json;
 use tonic::{Code, Request, Status};
@@ -27,7 +28,6 @@ use crate::{
         },
     },
 };
-use duet_front::Caller;
 
 /// A group of checks, and its path.
 #[derive(Clone, Copy, Debug)]
@@ -131,8 +131,10 @@ impl Checks {
     }
 
     async fn run(self, api: &Api, caller: &Caller, names: Vec<&'static str>, verbose: bool) -> Response {
-        let (space, counts) = (api.selected(caller), api.counts(caller));
-        let (mut good, mut results) = (true, String::new());
+        let space = api.selected(caller);
+        let counts = api.counts(caller);
+        let mut good = true;
+        let mut results = String::new();
         for name in names {
             let result = match &space {
                 Some(space) => check(api, space, name).await,

@@ -163,7 +163,8 @@ impl EtcdNamespace {
         let needed = read_limit(request);
         let keys_only = request.keys_only && request.sort_target() != SortTarget::Value;
         let mut total = self.counts().get(&range, revision);
-        let (mut selection, mut found) = (Selection::new(request), 0);
+        let mut selection = Selection::new(request);
+        let mut found = 0;
         loop {
             let most = (needed - found).min(limits::SCAN_ENTRIES as usize) as u32;
             let limit = ScanLimit { entries: most, bytes: limits::SCAN_BYTES, keys_only };
@@ -251,7 +252,8 @@ impl EtcdNamespace {
             actions.push(Action::get(request.key.clone()));
         }
         let previous = request.prev_kv;
-        let (lease, write) = (request.lease, txn::put(request));
+        let lease = request.lease;
+        let write = txn::put(request);
         actions.push(write);
         let mut done = match lease {
             0 => self.batch(Consistency::Linearizable, actions).await?,
@@ -272,14 +274,17 @@ impl EtcdNamespace {
         self.free();
         let mut has_gathered = rest.only_key().is_none() && self.is_eventual();
         let mut member = if has_gathered { Box::pin(self.gather()).await } else { None };
-        let (mut deleted, mut prev_kvs, mut has_written) = (0, Vec::new(), false);
+        let mut deleted = 0;
+        let mut prev_kvs = Vec::new();
+        let mut has_written = false;
         loop {
             // A client must not take the error of a later part for a refusal of the whole request.
             let failed = |status: Status| match has_written {
                 false => status,
                 true => Status::unknown(format!("{deleted} keys were deleted, and then: {}", status.message())),
             };
-            let (mut part, mut actions) = (rest.clone(), Vec::with_capacity(2));
+            let mut part = rest.clone();
+            let mut actions = Vec::with_capacity(2);
             let mut limit = u32::MAX;
             if request.prev_kv {
                 part = self.fitting(&rest).await.map_err(failed)?;

@@ -31,7 +31,8 @@ impl EtcdNamespace {
             };
             match self.try_grant(id, ttl_s).await {
                 Ok(Some(at)) => {
-                    let (id, ttl) = (id.0.cast_signed(), ttl_s.cast_signed());
+                    let id = id.0.cast_signed();
+                    let ttl = ttl_s.cast_signed();
                     return Ok(LeaseGrantResponse { header: self.header(at), id, ttl, error: String::new() });
                 }
                 Ok(None) if request.id != 0 => break,
@@ -75,7 +76,8 @@ impl EtcdNamespace {
 
     /// Changes a lease. Returns its full time in milliseconds.
     async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(u64, ReadPoint), Status> {
-        let (op, began) = (Op::Lease { id, change }, self.began());
+        let op = Op::Lease { id, change };
+        let began = self.began();
         let answer = match self.mode().await? {
             Mode::Strong => self.run(Consistency::Linearizable, op).await?,
             Mode::Eventual => self.at_home(id, op).await?,

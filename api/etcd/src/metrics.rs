@@ -52,7 +52,8 @@ const CODES: [&str; 17] = [
 static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
     let methods = DESCRIPTORS.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let method = |(at, method): (usize, prost_reflect::MethodDescriptor)| {
-        let (service, name) = (method.parent_service().full_name().to_owned(), method.name().to_owned());
+        let service = method.parent_service().full_name().to_owned();
+        let name = method.name().to_owned();
         let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
             (false, false) => "unary",
             (true, false) => "client_stream",
@@ -344,7 +345,8 @@ impl Samples {
     }
 
     fn into_text(self) -> Result<String, fmt::Error> {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         encode_registry(&mut text, &registry).map(|()| text)
     }

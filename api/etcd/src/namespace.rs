@@ -149,7 +149,8 @@ pub(crate) struct Done {
 impl EtcdNamespace {
     /// Returns a namespace for a monitor.
     pub(crate) fn new(host: Arc<dyn Host>, name: &NamespaceName, leases: Arc<LeaseNumbers>) -> EtcdNamespace {
-        let (known, eventual) = (host.namespace(name), Eventual::default());
+        let known = host.namespace(name);
+        let eventual = Eventual::default();
         if let Some(known) = &known {
             eventual.note(known.mode);
         }
@@ -374,7 +375,8 @@ impl EtcdNamespace {
 
     /// Returns the present moment. Right after a switch to strong, this waits until the history begins.
     pub(crate) async fn with_history(&self, serializable: bool) -> Result<ReadPoint, Status> {
-        let (consistency, deadline) = (read_consistency(serializable), Instant::now() + HISTORY_BEGINS);
+        let consistency = read_consistency(serializable);
+        let deadline = Instant::now() + HISTORY_BEGINS;
         loop {
             let now = self.now(consistency).await?;
             let begins = now.mode == Mode::Strong && now.compacted == 0 && self.keeps_history();
@@ -422,7 +424,8 @@ impl EtcdNamespace {
     /// client that compares revisions never overlooks a change.
     pub(crate) fn present_values(&self, read: ActionResult, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
         let begins = at.mode == Mode::Strong && at.compacted == 0 && self.keeps_history();
-        let (created, changed) = (at.revision, at.revision);
+        let created = at.revision;
+        let changed = at.revision;
         self.translate(read, at.mode, begins.then_some(Revisions { created, changed, writes: 1 }))
     }
 

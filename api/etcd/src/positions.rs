@@ -157,7 +157,9 @@ mod tests {
         /// The clock may also go back.
         #[test]
         fn no_client_misses_a_change(steps in steps()) {
-            let (mut positions, mut now, mut changes) = (Positions::default(), 10_000i64, 0);
+            let mut positions = Positions::default();
+            let mut now = 10_000i64;
+            let mut changes = 0;
             let mut under_way: Vec<(Option<u64>, u64)> = Vec::new();
             let mut known: Vec<(u64, u64)> = Vec::new();
             for step in steps {

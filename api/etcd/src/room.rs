@@ -103,13 +103,15 @@ impl Default for Room {
 impl Room {
     /// Returns the memory for another stream of a connection.
     pub(crate) fn new(connection: &Arc<ConnectionRoom>) -> Room {
-        let (connection, turn) = (connection.clone(), Arc::new(Semaphore::new(1)));
+        let connection = connection.clone();
+        let turn = Arc::new(Semaphore::new(1));
         Room(Arc::new(Stream { connection, turn, framed: Some(Mutex::default()) }))
     }
 
     /// Returns the memory for a watch that the node itself reads.
     pub(crate) fn within(&self) -> Room {
-        let (connection, turn) = (self.0.connection.clone(), Arc::new(Semaphore::new(1)));
+        let connection = self.0.connection.clone();
+        let turn = Arc::new(Semaphore::new(1));
         Room(Arc::new(Stream { connection, turn, framed: None }))
     }
 
@@ -126,7 +128,8 @@ impl Room {
 
     /// Returns memory for an answer that is already there, or `None` if it must go.
     pub(crate) fn try_take(&self, size: usize) -> Option<Share> {
-        let (connection, units) = (&self.0.connection, units(size) as u32);
+        let connection = &self.0.connection;
+        let units = units(size) as u32;
         if let Ok(memory) = connection.common.clone().try_acquire_many_owned(units) {
             return Some(Share { memory, _turn: None });
         }
@@ -137,7 +140,8 @@ impl Room {
 
     /// Waits until there is room for an answer of the usual size.
     pub(crate) async fn take(&self) -> Share {
-        let (connection, units) = (&self.0.connection, units(ANSWER) as u32);
+        let connection = &self.0.connection;
+        let units = units(ANSWER) as u32;
         let common = async {
             let memory = connection.common.clone().acquire_many_owned(units).await.ok()?;
             Some(Share { memory, _turn: None })

@@ -48,7 +48,8 @@ impl Selection<'_> {
 /// Filters and sorts entries as a request asks for. Equal entries are in the order of their keys.
 pub(crate) fn arrange(request: &RangeRequest, entries: &mut Vec<KeyValue>) {
     entries.retain(|entry| is_wanted(request, entry));
-    let (target, descending) = (request.sort_target(), request.sort_order() == SortOrder::Descend);
+    let target = request.sort_target();
+    let descending = request.sort_order() == SortOrder::Descend;
     entries.sort_by(|one, other| {
         let order = match target {
             SortTarget::Key => one.key.cmp(&other.key),
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_descending_range_keeps_few_entries_and_the_right_ones() {
-        let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Version.into());
+        let sort_order = SortOrder::Descend.into();
+        let sort_target = SortTarget::Version.into();
         let request = RangeRequest { limit: 2, sort_order, sort_target, ..RangeRequest::default() };
         let entry = |at: i64| KeyValue { key: format!("{at:04}").into(), version: at % 700, ..KeyValue::default() };
         let mut selection = Selection::new(&request);

@@ -298,7 +298,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_ends_no_header_has_to_leave() {
         for begin in [&b""[..], b"PRI * HTTP/2.0\r\n", b"GET /version HTTP/1.1\r\nHost: test\r\n"] {
-            let (mut client, began) = (connect(), Instant::now());
+            let mut client = connect();
+            let began = Instant::now();
             client.write_all(begin).await.unwrap();
             let mut answer = Vec::new();
             client.read_to_end(&mut answer).await.unwrap();

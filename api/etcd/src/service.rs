@@ -179,7 +179,8 @@ impl Api {
         space: EtcdNamespace,
         requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     ) -> Answers<LeaseKeepAliveResponse> {
-        let (api, space) = (self.clone(), space.free());
+        let api = self.clone();
+        let space = space.free();
         let renewals = requests.map(move |request| {
             let space = api.current(&space);
             async move { space.keep_alive(request?).await }
@@ -239,7 +240,8 @@ macro_rules! service {
         #[tonic::async_trait]
         impl $service for Api {
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                let ($api, $space) = (self, &self.of(request.metadata(), request.extensions()).await?);
+                let $api = self;
+                let $space = &self.of(request.metadata(), request.extensions()).await?;
                 let $message = request.into_inner();
                 $call.await.map(Response::new)
             })*

@@ -202,7 +202,8 @@ fn keys_once(request: &TxnRequest) -> Result<Changed, Status> {
         Ok(changed)
     };
     // Only one of the branches runs.
-    let (mut changed, other) = (branch(&request.success)?, branch(&request.failure)?);
+    let mut changed = branch(&request.success)?;
+    let other = branch(&request.failure)?;
     changed.put.extend(other.put);
     changed.deleted.extend(other.deleted);
     Ok(changed)

@@ -113,11 +113,14 @@ mod tests {
 
     #[test]
     fn only_one_whole_plain_message_takes_the_short_way() {
-        let (path, plain, body) = ("/etcdserverpb.KV/Put", HeaderMap::new(), b"\0\0\0\0\x03\x0a\x01k");
+        let path = "/etcdserverpb.KV/Put";
+        let plain = HeaderMap::new();
+        let body = b"\0\0\0\0\x03\x0a\x01k";
         let put = PutRequest { key: "k".into(), ..PutRequest::default() };
         assert_eq!(Unary::decode(path, &plain, body), Some(Unary::Put(put)));
-        let (compressed, damaged, longer) =
-            (b"\x01\0\0\0\x03\x0a\x01k", b"\0\0\0\0\x03\x0a\x02k", b"\0\0\0\0\0\x0a\x01k");
+        let compressed = b"\x01\0\0\0\x03\x0a\x01k";
+        let damaged = b"\0\0\0\0\x03\x0a\x02k";
+        let longer = b"\0\0\0\0\0\x0a\x01k";
         for other in (0..body.len()).map(|length| &body[..length]).chain([&compressed[..], damaged, longer]) {
             assert_eq!(Unary::decode(path, &plain, other), None, "{other:?}");
         }

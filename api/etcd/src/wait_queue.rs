@@ -139,7 +139,8 @@ impl WaitQueue {
             // Without the key, the lease has ended, or an earlier call of the client has removed it.
             while let Some((wait_queue, at)) = self.find(&place.write.key).await? {
                 let Some(before) = at.checked_sub(1) else {
-                    let (key, created) = (place.write.key.clone(), wait_queue.kvs[at].create_revision);
+                    let key = place.write.key.clone();
+                    let created = wait_queue.kvs[at].create_revision;
                     return Ok(Holder { header: wait_queue.header, key, created, lease });
                 };
                 if place.earlier {
@@ -187,7 +188,8 @@ impl WaitQueue {
         let put = Request::RequestPut(place.write.clone());
         let answer = self.txn(created_at(&place.write.key, place.created), &[put], &[]).await?;
         if answer.succeeded {
-            (place.written, place.earlier) = (revision(answer.header.as_ref()), false);
+            place.written = revision(answer.header.as_ref());
+            place.earlier = false;
         }
         Ok(())
     }
@@ -247,7 +249,8 @@ impl WaitQueue {
 
     /// Returns the request for a watch of the whole line from a revision on.
     pub(crate) fn changes(&self, start_revision: i64) -> WatchCreateRequest {
-        let (key, range_end) = (self.prefix.clone(), self.end());
+        let key = self.prefix.clone();
+        let range_end = self.end();
         WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
     }
 

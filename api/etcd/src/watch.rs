@@ -427,7 +427,9 @@ struct Follower {
 impl Follower {
     async fn run(mut self) {
         let usual = if self.requires_leader { LEADER_HOLD_MS } else { limits::WATCH_HOLD_MS };
-        let (mut hold_ms, mut answered, mut share) = (usual, Instant::now(), None);
+        let mut hold_ms = usual;
+        let mut answered = Instant::now();
+        let mut share = None;
         loop {
             let page = tokio::select! {
                 biased;
@@ -511,7 +513,8 @@ impl Follower {
             return self.compacted(None).await;
         }
         self.cursor = page.next;
-        let (mut events, mut stamps) = (Vec::with_capacity(page.events.len()), Vec::new());
+        let mut events = Vec::with_capacity(page.events.len());
+        let mut stamps = Vec::new();
         for event in page.events {
             let WatchEvent::Changed(change) = event else { continue };
             let kind = if change.value.is_some() { FilterType::Noput } else { FilterType::Nodelete };

@@ -6,8 +6,7 @@ use duet_gate::{ClientContext, Gate};
 use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
 use parking_lot::Mutex;
 
-use crate::Denied;
-use crate::connections::Slot;
+use crate::{Denied, connections::Slot};
 
 /// The number of users that a connection remembers. A proxy may send the requests of many.
 const CONTEXTS: usize = 16;
@@ -87,7 +86,8 @@ impl Caller {
     }
 
     fn remembered_context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {
-        let (who, mut contexts) = (Who::Guest(guest), self.contexts.lock());
+        let who = Who::Guest(guest);
+        let mut contexts = self.contexts.lock();
         if let Some(known) = contexts.iter().find(|context| context.requester().who == who) {
             return known.clone();
         }

@@ -59,7 +59,8 @@ impl Connections {
             }
         }
         table.last += 1;
-        let (number, (stay, displaced)) = (table.last, oneshot::channel());
+        let number = table.last;
+        let (stay, displaced) = oneshot::channel();
         table.insert(number, None, stay);
         (Slot { table: self.table.clone(), number, is_known: false.into() }, displaced)
     }

@@ -203,8 +203,8 @@ impl Front {
     pub async fn run(self, protocol: impl Protocol, mut stop: watch::Receiver<bool>) {
         let Front { settings, listeners, certificates, users } = self;
         let section = settings.section;
-        let (connections, sockets) =
-            (Connections::new(settings.connections), settings.connections + CLOSING + listeners.len());
+        let connections = Connections::new(settings.connections);
+        let sockets = settings.connections + CLOSING + listeners.len();
         let slots = Arc::new(Semaphore::new(sockets));
         let shared = Arc::new(Shared { section, protocol, connections, certificates, users, stop: stop.clone() });
         let mut tasks = JoinSet::new();
@@ -262,7 +262,8 @@ async fn accept<S: Protocol>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, boun
                 continue;
             }
         };
-        let (shared, mut caller) = (shared.clone(), Caller::new(address, listener.namespace.clone()));
+        let shared = shared.clone();
+        let mut caller = Caller::new(address, listener.namespace.clone());
         let (place, displaced) = shared.connections.add();
         caller.slot = Some(Arc::new(place));
         tokio::spawn(async move {
@@ -279,7 +280,9 @@ async fn accept<S: Protocol>(shared: Arc<Shared<S>>, slots: Arc<Semaphore>, boun
 impl<S: Protocol> Shared<S> {
     /// Completes the handshake of a connection, and gives it to the service.
     async fn connect(&self, stream: TcpStream, mut caller: Caller) {
-        let (address, section, stop) = (caller.address, self.section, self.stop.clone());
+        let address = caller.address;
+        let section = self.section;
+        let stop = self.stop.clone();
         stream.set_nodelay(true).ok();
         let Some(certificates) = &self.certificates else {
             return self.protocol.serve(stream, caller, std::future::pending(), stop).await;

@@ -269,7 +269,8 @@ impl Users {
         policy: &dyn Policy,
         now_ms: u64,
     ) -> Result<String, Denied> {
-        let (access, connection) = (self.access(), caller.namespace.as_ref());
+        let access = self.access();
+        let connection = caller.namespace.as_ref();
         let table = qualified(name, connection, policy).filter(|(namespace, _)| policy.is_closed(namespace));
         let mut candidates = Vec::new();
         if let Some((namespace, hash)) = access.users.get(name).zip(access.passwords.get(name)) {
@@ -466,7 +467,8 @@ mod tests {
                 passwords: BTreeMap::from([(user.into(), bcrypt::hash("secret", 4).unwrap())]),
                 ..Access::default()
             };
-            let (users, catalog) = (Users::new(access.clone()), closed(user, "other"));
+            let users = Users::new(access.clone());
+            let catalog = closed(user, "other");
             for (password, namespace) in [("secret", "orders"), ("other", "team")] {
                 let token = users.authenticate(user, password, &at("team"), &catalog, 0).await.unwrap();
                 assert!(token.bytes().all(|byte| byte.is_ascii_graphic()), "{token}");
@@ -477,7 +479,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_of_the_table_is_for_one_namespace() {
-        let (none, catalog) = (Access::default(), closed("root", "secret"));
+        let none = Access::default();
+        let catalog = closed("root", "secret");
         let users = Users::new(none.clone());
         assert_eq!(users.authenticate("root", "secret", &at("plain"), &catalog, 0).await, Err(Denied::NoUsers));
         assert_eq!(users.authenticate("root", "wrong", &at("team"), &catalog, 0).await, Err(Denied::WrongPassword));
@@ -491,7 +494,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_needs_the_secret_and_ends_by_the_time_of_the_cluster() {
-        let (none, mut catalog) = (Access::default(), closed("root", "secret"));
+        let none = Access::default();
+        let mut catalog = closed("root", "secret");
         let token =
             Users::new(none.clone()).authenticate("root", "secret", &at("team"), &catalog, 5000).await.unwrap();
         let is_valid = |catalog: &Catalog, now_ms| none.select(Some(&token), &at("team"), catalog, now_ms).is_ok();

@@ -47,7 +47,8 @@ pub(crate) struct Row {
 
 impl Row {
     pub(crate) fn plain(key: Bytes, value: Option<Bytes>, stamp: Stamp) -> Row {
-        let (version, written_ms) = (Some(stamp.to_string()), Some(stamp.hlc.millis()));
+        let version = Some(stamp.to_string());
+        let written_ms = Some(stamp.hlc.millis());
         Row { key: Text(key), value: value.map(Text), version, written_ms, ..Row::default() }
     }
 

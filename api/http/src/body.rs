@@ -47,7 +47,9 @@ async fn collect(body: Body, limit: u64) -> Result<Content, Problem> {
             .map_err(|_| Error::Overloaded { why: "it is receiving too many large requests".into() })
     };
     check(body.size_hint().lower())?;
-    let (mut chunks, mut bytes, mut room) = (body.into_data_stream(), Vec::new(), take(0)?);
+    let mut chunks = body.into_data_stream();
+    let mut bytes = Vec::new();
+    let mut room = take(0)?;
     while let Some(chunk) = chunks.try_next().await.map_err(Problem::invalid)? {
         let size = bytes.len() + chunk.len();
         check(size as u64)?;

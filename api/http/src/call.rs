@@ -73,7 +73,8 @@ impl Call {
         users: Arc<Users>,
         request: Request,
     ) -> Result<Call, Problem> {
-        let ((head, body), mut parameters) = (request.into_parts(), BTreeMap::new());
+        let (head, body) = request.into_parts();
+        let mut parameters = BTreeMap::new();
         let mut binding = head.headers.keys().filter(|name| route.method != Method::GET && BINDING.contains(name));
         if let Some(name) = binding.find(|name| !route.parameters().any(|(known, _)| *name == known)) {
             return Err(Problem::invalid(format!("this route does not support the header {name}")));
@@ -83,7 +84,8 @@ impl Call {
         for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let Some(name) = known().find(|known| *known == name) else {
-                let (name, known) = (quoted(name.as_bytes()), Vec::from_iter(known()).join(", "));
+                let name = quoted(name.as_bytes());
+                let known = Vec::from_iter(known()).join(", ");
                 return Err(Problem::invalid(format!("this route has no parameter {name}; it takes: {known}")));
             };
             if parameters.insert(name, decode(&value.replace('+', " "))).is_some() {

@@ -39,8 +39,10 @@ pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, Try)>, Problem
 
 /// Runs a write whose request has one of the headers.
 pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
-    let (namespace, key) = (call.namespace()?, call.header(&KEY)?.unwrap_or_default());
-    let (user, key) = (call.user.id.as_bytes(), key.trim_matches('"').as_bytes());
+    let namespace = call.namespace()?;
+    let key = call.header(&KEY)?.unwrap_or_default();
+    let user = call.user.id.as_bytes();
+    let key = key.trim_matches('"').as_bytes();
     if !(1..=KEY_BYTES).contains(&key.len()) {
         return Err(Problem::invalid(format!("the header Idempotency-Key must have 1 to {KEY_BYTES} characters")));
     }

@@ -46,7 +46,8 @@ fn reference<T: ToSchema>(schemas: &mut Schemas) -> Value {
 }
 
 fn document() -> Value {
-    let (mut paths, mut schemas) = (json!({}), Schemas::new());
+    let mut paths = json!({});
+    let mut schemas = Schemas::new();
     for route in ROUTES {
         paths[route.path][route.method.as_str().to_lowercase()] = operation(route, &mut schemas);
     }
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn each_parameter_is_described_and_each_name_has_one_meaning() {
-        let (mut schemas, mut known) = (Schemas::new(), BTreeMap::new());
+        let mut schemas = Schemas::new();
+        let mut known = BTreeMap::new();
         for route in ROUTES {
             assert!(
                 !operation(route, &mut schemas)["parameters"].as_array().unwrap().contains(&Value::Null),

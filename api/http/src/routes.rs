@@ -192,7 +192,8 @@ impl Route {
     }
 
     const fn answers(mut self, status: StatusCode, shapes: &'static [Shape]) -> Route {
-        (self.status, self.answers) = (status, shapes);
+        self.status = status;
+        self.answers = shapes;
         self
     }
 

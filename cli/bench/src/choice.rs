@@ -136,12 +136,14 @@ mod tests {
 
     #[test]
     fn latest_follows_the_law_counted_from_the_last_key() {
-        let (shares, law) = (shares(Spread::Latest, 1000), law(1000));
+        let shares = shares(Spread::Latest, 1000);
+        let law = law(1000);
         let of = |from: usize, to: usize, shares: &[f64]| shares[from..to].iter().sum::<f64>();
         let last_first: Vec<f64> = shares.into_iter().rev().collect();
         assert!((last_first[0] - law[0]).abs() < 0.01, "{} is not {}", last_first[0], law[0]);
         for (from, to) in [(1, 10), (10, 100), (100, 1000)] {
-            let (seen, said) = (of(from, to, &last_first), of(from, to, &law));
+            let seen = of(from, to, &last_first);
+            let said = of(from, to, &law);
             // Gray's formula is an approximation between the ranks.
             assert!((seen - said).abs() < 0.03, "ranks {from} to {to}: {seen} is not {said}");
         }

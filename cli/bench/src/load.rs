@@ -143,7 +143,10 @@ pub async fn fill<T: Target>(load: &Load, targets: &[T]) -> Result<(), LoadError
     let values = Values::new(load);
     let mut fillers = JoinSet::new();
     for (number, target) in targets.iter().cycle().take(FILLERS).enumerate() {
-        let (target, next, values, keys) = (target.clone(), Arc::clone(&next), values.clone(), load.keys);
+        let target = target.clone();
+        let next = Arc::clone(&next);
+        let values = values.clone();
+        let keys = load.keys;
         let mut rng = rng(load.seed, u64::MAX - number as u64);
         fillers.spawn(async move {
             loop {
@@ -187,10 +190,12 @@ async fn fill_step<T: Target>(target: &T, entries: Vec<(Bytes, Bytes)>) -> Resul
 /// If there is no target or a client panicked. Failures of requests are in the report.
 pub async fn run<T: Target>(load: &Load, targets: &[T], mut told: impl FnMut(Glimpse)) -> Result<Report, LoadError> {
     let choice = Choice::new(load.spread(), load.keys);
-    let (record, held) = (Arc::new(Record::new()), Arc::new(Held::new(load.keys)));
+    let record = Arc::new(Record::new());
+    let held = Arc::new(Held::new(load.keys));
     let values = Values::new(load);
     let begin = Instant::now();
-    let (from, whole) = (begin + load.warm_up, load.warm_up + load.duration);
+    let from = begin + load.warm_up;
+    let whole = load.warm_up + load.duration;
     let mut clients = JoinSet::new();
     for (number, target) in (0..load.clients.max(1)).zip(targets.iter().cycle()) {
         let client = Client {
@@ -218,7 +223,8 @@ pub async fn run<T: Target>(load: &Load, targets: &[T], mut told: impl FnMut(Gli
         let span = looked.elapsed().as_secs_f64().max(1e-9);
         looked = Instant::now();
         let elapsed = begin.elapsed().min(whole);
-        let (warming, p99) = (looked <= from, Duration::from_micros(p99));
+        let warming = looked <= from;
+        let p99 = Duration::from_micros(p99);
         told(Glimpse { elapsed, whole, warming, per_second: done as f64 / span, p99, failed });
     }
     let mut unsent = 0;

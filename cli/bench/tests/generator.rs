@@ -207,7 +207,8 @@ async fn a_modification_is_a_read_and_then_a_write_of_the_same_key() {
     let puts = (1..asked.len()).filter(|at| asked[*at].1 == "put");
     assert!(puts.clone().count() > 1000);
     puts.for_each(|at| assert_eq!(("get", &asked[at].2), (asked[at - 1].1, &asked[at - 1].2)));
-    let (modify, get) = (report.kinds["modify"].latency_us.p50, report.kinds["get"].latency_us.p50);
+    let modify = report.kinds["modify"].latency_us.p50;
+    let get = report.kinds["get"].latency_us.p50;
     assert!(modify >= 2 * get, "{modify} and {get}");
 }
 

@@ -91,7 +91,8 @@ impl Contexts {
 
     /// Deletes a context.
     pub fn delete(&self, name: &ContextName) -> Result<(), Failure> {
-        let (path, current) = (self.path(name), self.0.join(CURRENT));
+        let path = self.path(name);
+        let current = self.0.join(CURRENT);
         if self.current()?.as_ref() == Some(name) {
             fs::remove_file(&current).map_err(about(&current))?;
         }

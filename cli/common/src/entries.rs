@@ -50,8 +50,9 @@ impl Row {
 
     /// Returns the row of an element.
     pub fn element(Element { key, kind, name }: Element, value: Option<Bytes>, stamp: Option<Stamp>) -> Row {
-        let (row, name, value) =
-            (Row { kind: Some(kind), ..Row::new(key, None, stamp) }, Some(Text(name)), value.map(Text));
+        let row = Row { kind: Some(kind), ..Row::new(key, None, stamp) };
+        let name = Some(Text(name));
+        let value = value.map(Text);
         match kind {
             Kind::Counter => Row { counter: value, ..row },
             Kind::Set => Row { member: name, ..row },
@@ -84,14 +85,15 @@ pub struct Listing {
 impl Listing {
     /// Begins to list. Sets and maps are listed without their elements.
     pub fn new(namespace: &Namespace, range: KeyRange, page: u32, keys_only: bool) -> Listing {
-        let (plain, typed) =
-            (namespace.scan(range.clone()).page(page), namespace.items(range).page(page).first_of_each());
+        let plain = namespace.scan(range.clone()).page(page);
+        let typed = namespace.items(range).page(page).first_of_each();
         Listing { plain: if keys_only { plain.keys_only() } else { plain }, typed, next: [None, None], keys_only }
     }
 
     /// Returns the next row, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Row>, Failure> {
-        let ([plain, typed], values) = (&mut self.next, !self.keys_only);
+        let [plain, typed] = &mut self.next;
+        let values = !self.keys_only;
         if plain.is_none() {
             let entry = self.plain.next().await.transpose()?;
             *plain = entry.map(|entry| Row::new(entry.key, values.then_some(entry.value), Some(entry.stamp)));
@@ -134,6 +136,8 @@ pub async fn first_key(client: &Client, name: &NamespaceName) -> Result<Option<B
 
 /// Says that a namespace changed its mode while its keys were listed.
 pub fn crossing(namespace: &NamespaceName, crossed: &duet_client::Crossed) -> String {
-    let (key, epoch, mode) = (escape(&crossed.last), crossed.epoch, crossed.mode);
+    let key = escape(&crossed.last);
+    let epoch = crossed.epoch;
+    let mode = crossed.mode;
     format!("{namespace} was switched during the scan: the keys after {key} are from epoch {epoch} ({mode})")
 }

@@ -71,7 +71,8 @@ impl Reader<'_> {
             }
             self.broken.get_or_insert(why);
         }
-        (self.first, self.end) = (self.first.or(Some(number)), Chain::after(number, line));
+        self.first = self.first.or(Some(number));
+        self.end = Chain::after(number, line);
         let Audit { namespace, user, verify, all, .. } = self.verb;
         if !verify
             && (*all || user.is_some() || self.printer.json() || !is_step_of_node(&event))
@@ -88,7 +89,9 @@ impl Reader<'_> {
         if !self.verb.verify {
             return Ok(Exit::Done);
         }
-        let (first, last, hash) = (self.first, self.end.number, self.end.hex());
+        let first = self.first;
+        let last = self.end.number;
+        let hash = self.end.hex();
         let document = json!({ "verified": self.broken.is_none(), "why": self.broken, "first": first, "last": last, "hash": hash });
         self.printer.answer(&document, || match (&self.broken, first) {
             (Some(why), _) => format!("✗ {why}"),
@@ -137,7 +140,8 @@ fn render(number: u64, event: &AuditEvent) -> String {
 
 /// Runs the command for the log in the catalog.
 pub(super) async fn of_cluster(client: &Client, verb: &Audit, printer: Printer) -> Result<Exit, Failure> {
-    let (admin, mut reader) = (client.admin(), Reader::new(verb, printer));
+    let admin = client.admin();
+    let mut reader = Reader::new(verb, printer);
     let end = admin.audit_end().await?;
     let is_whole = verb.verify || verb.namespace.is_some() || verb.user.is_some();
     let mut next = verb.from.unwrap_or(if is_whole { 0 } else { end.number.saturating_sub(LAST - 1) }).max(1);
@@ -179,7 +183,10 @@ pub(super) async fn of_files(verb: &Audit, printer: Printer) -> Result<Exit, Fai
 
 async fn read_file(reader: &mut Reader<'_>, path: &Path, follow: bool) -> Result<(), Failure> {
     let open = || File::open(path).map(BufReader::new).map_err(about(path));
-    let (mut file, mut line, mut number, mut is_replaced) = (open()?, Vec::new(), 0u64, false);
+    let mut file = open()?;
+    let mut line = Vec::new();
+    let mut number = 0u64;
+    let mut is_replaced = false;
     while !reader.closed {
         let room = LINE_BYTES.saturating_sub(line.len() as u64);
         let read = (&mut file).take(room).read_until(b'\n', &mut line).map_err(about(path))?;
@@ -194,7 +201,9 @@ async fn read_file(reader: &mut Reader<'_>, path: &Path, follow: bool) -> Result
         } else if read == 0 && !follow {
             break;
         } else if read == 0 && is_replaced {
-            (file, number, is_replaced) = (open()?, 0, false);
+            file = open()?;
+            number = 0;
+            is_replaced = false;
         } else if read == 0 {
             sleep(LOOK).await;
             // The node begins another file when this one is full. The rest of this one comes first.

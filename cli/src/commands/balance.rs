@@ -37,13 +37,15 @@ pub(super) async fn run(client: &Client, verb: &args::Balance, printer: Printer)
 
 /// Shows the progress of the moves that `select` keeps, until they have ended or cannot begin.
 pub(super) async fn wait(client: &Client, select: impl Fn(&mut Balance)) -> Result<Balance, Failure> {
-    let (mut shown, mut still, mut failed) = (String::new(), 0, 0);
+    let mut shown = String::new();
+    let mut still = 0;
+    let mut failed = 0;
     loop {
         match client.admin().balance().await {
             Ok(mut balance) => {
                 select(&mut balance);
-                (still, failed) =
-                    (if is_idle(&balance) || standstill(&balance).is_some() { still + 1 } else { 0 }, 0);
+                still = if is_idle(&balance) || standstill(&balance).is_some() { still + 1 } else { 0 };
+                failed = 0;
                 if still == LOOKS {
                     return Ok(balance);
                 }

@@ -17,7 +17,8 @@ use crate::args::Conflicts;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> Result<(), Failure> {
-    let (name, namespace) = (&verb.namespace, client.namespace(verb.namespace.as_str())?);
+    let name = &verb.namespace;
+    let namespace = client.namespace(verb.namespace.as_str())?;
     let conflicts = namespace.conflicts(verb.range.resolve()?);
     if verb.follow {
         return follow(conflicts.follow(), printer).await;

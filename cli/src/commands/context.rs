@@ -54,7 +54,9 @@ fn described(globals: &Globals) -> Result<Context, Failure> {
 }
 
 fn list(contexts: &Contexts, printer: Printer) -> Result<(), Failure> {
-    let (current, mut documents, mut rows) = (contexts.current()?, Vec::new(), Vec::new());
+    let current = contexts.current()?;
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for name in contexts.names()? {
         let Context { endpoints, cacert, cert, key, zone } = contexts.read(&name)?;
         let mark = if current.as_ref() == Some(&name) { " *" } else { "" };

@@ -101,7 +101,8 @@ async fn delete(
 ) -> Result<(), Failure> {
     let mut keys = std::pin::pin!(keys.enumerate());
     let mut flying = FuturesUnordered::new();
-    let (mut end, mut deleted) = (None, 0);
+    let mut end = None;
+    let mut deleted = 0;
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     while end.is_none() || !flying.is_empty() {
         tokio::select! {

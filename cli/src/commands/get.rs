@@ -41,7 +41,8 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
     if printer.json() {
         return printer.answer(&aged(&namespace, &row), String::new);
     }
-    let (stamp, Text(value)) = (row.version.unwrap_or_default(), row.value.or(row.counter).unwrap_or_default());
+    let stamp = row.version.unwrap_or_default();
+    let Text(value) = row.value.or(row.counter).unwrap_or_default();
     let mut bytes = if verb.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };
     if !verb.raw && io::stdout().is_terminal() && moves_cursor(&value) {
         say("the value has control characters, so it is shown with escapes; --raw prints it unchanged");

@@ -73,7 +73,8 @@ async fn run_command(verb: &args::Lock, lock: Lock, stop: &mut Stop, printer: Pr
     // The command has the last quarter of the lease to end.
     let grace = verb.lease / 4;
     let mut job = Job::start(&verb.command, (TOKEN, lock.token().to_string()), grace, printer)?;
-    let (mut asked, mut too_late) = (false, false);
+    let mut asked = false;
+    let mut too_late = false;
     let status = loop {
         tokio::select! {
             biased;

@@ -96,8 +96,10 @@ async fn close(
     yes: bool,
     printer: Printer,
 ) -> Result<(), Failure> {
-    let (admin, text) = (client.admin(), name.map(NamespaceName::as_str));
-    let (mut losing, mut silent) = (Vec::new(), 0);
+    let admin = client.admin();
+    let text = name.map(NamespaceName::as_str);
+    let mut losing = Vec::new();
+    let mut silent = 0;
     if closed {
         // Without the right or the feature, every node would fail in the same way.
         let keeping = Vec::from_iter(effective::keeping(&admin.rights(text).await?));

@@ -36,7 +36,9 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
         last.truncate(usize::try_from(verb.limit).unwrap_or(usize::MAX));
         last.push_front(row);
     }
-    let (mut rows, mut shown, mut more) = (Vec::new(), 0, false);
+    let mut rows = Vec::new();
+    let mut shown = 0;
+    let mut more = false;
     let mut lines = String::new();
     while let Some(row) = if verb.reverse { last.pop_front() } else { next(&mut entries, verb).await? } {
         if shown == verb.limit {

@@ -64,7 +64,8 @@ async fn run_set(value: Value<'_>, verb: &Set, printer: Printer) -> Result<(), F
     let set = value.namespace.set(value.key.clone());
     match verb {
         Set::Add { members, ends, new, .. } => {
-            let (mut version, mut absent) = (None, 0);
+            let mut version = None;
+            let mut absent = 0;
             for members in value.elements(Kind::Set, members)?.chunks(if *new { AT_ONCE / 2 } else { AT_ONCE }) {
                 let actions = members.iter().flat_map(|member| {
                     new.then(|| TypedAction::Get(member.clone()))
@@ -122,7 +123,8 @@ async fn run_map(value: Value<'_>, verb: &Map, printer: Printer) -> Result<(), F
     let map = value.namespace.map(value.key.clone());
     match verb {
         Map::Set { of, field, value: text, ends, .. } => {
-            let (field, text) = (value.element(Kind::Map, field)?, prompt::value(text, of.escapes).await?);
+            let field = value.element(Kind::Map, field)?;
+            let text = prompt::value(text, of.escapes).await?;
             let stamp = value.write([TypedAction::Put(field.clone(), text)], Some(*ends)).await?.stamp;
             printer.answer(&Row::element(field, None, Some(stamp)), String::new)
         }
@@ -162,7 +164,10 @@ pub(super) async fn list(
     limit: u64,
     printer: Printer,
 ) -> Result<(), Failure> {
-    let (mut rows, mut lines, mut shown, mut more) = (Vec::new(), String::new(), 0, false);
+    let mut rows = Vec::new();
+    let mut lines = String::new();
+    let mut shown = 0;
+    let mut more = false;
     while let Some(item) = if first.is_some() { first.take() } else { rest.next().await.transpose()? } {
         if item.element.kind != kind {
             say(format!(
@@ -220,7 +225,9 @@ impl<'a> Value<'a> {
     }
 
     fn lacks(&self, what: &str, name: &[u8]) -> Failure {
-        let (key, name, namespace) = (escape(&self.key), escape(name), &self.of.namespace);
+        let key = escape(&self.key);
+        let name = escape(name);
+        let namespace = &self.of.namespace;
         missing(&self.namespace, format!("the key {key} has no {what} {name} in namespace {namespace}"))
     }
 

@@ -127,7 +127,8 @@ pub async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(),
             say(format!("{} is left out, because it is being restored and may lack records", info.name));
             continue;
         }
-        let (closed, pinned) = (is_closed(&tables, &info.name), safeguards.pinned);
+        let closed = is_closed(&tables, &info.name);
+        let pinned = safeguards.pinned;
         list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info, node).await? });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
@@ -201,15 +202,19 @@ async fn keep(
     let (done, incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
-    let (admin, namespace) = (client.admin(), open(client, &info.name, false)?);
-    let (admin, namespace) = (admin.timeout(patience(client, verb)), namespace.timeout(patience(client, verb)));
+    let admin = client.admin();
+    let namespace = open(client, &info.name, false)?;
+    let admin = admin.timeout(patience(client, verb));
+    let namespace = namespace.timeout(patience(client, verb));
     let history = setting(verb, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
     let placement = setting(verb, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
     let revision = match info.mode {
         Mode::Strong => setting(verb, &info.name, "revision", revision(&namespace)).await?,
         Mode::Eventual => None,
     };
-    let (name, mode, copies) = (info.name.clone(), info.mode, info.copies);
+    let name = info.name.clone();
+    let mode = info.mode;
+    let copies = info.copies;
     Ok(Kept {
         name,
         mode,

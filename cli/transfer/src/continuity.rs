@@ -33,7 +33,8 @@ impl Access<'_> {
         if self.table.is_none() && !self.closed {
             return Ok(());
         }
-        let (admin, name) = (client.admin(), self.name.map(NamespaceName::as_str));
+        let admin = client.admin();
+        let name = self.name.map(NamespaceName::as_str);
         let whose = name.unwrap_or("the cluster");
         let present = once_supported(async || admin.rights(name).await).await?;
         let of = |name| present.iter().find(|part| part.namespace.as_ref() == name).map(|part| &part.realm);
@@ -119,7 +120,8 @@ pub(super) async fn raise_revision(client: &Client, name: &NamespaceName, above:
 
 /// Waits until later writes get a revision from `first` on.
 async fn wait_for_revision(client: &Client, name: &NamespaceName, first: u64) -> Result<(), Failure> {
-    let (namespace, deadline) = (open(client, name, false)?, Instant::now() + START_TIME);
+    let namespace = open(client, name, false)?;
+    let deadline = Instant::now() + START_TIME;
     while revision(&namespace).await?.is_some_and(|revision| revision < first) {
         if Instant::now() >= deadline {
             return Err(Failure::failed(format!(

@@ -45,7 +45,8 @@ impl ExportFormat {
 
     /// One record with its newline.
     fn record(self, record: Record) -> Result<Vec<u8>, Failure> {
-        let (key, value) = (record.name.key(), &record.value);
+        let key = record.name.key();
+        let value = &record.value;
         Ok(match (self, &record.name) {
             (ExportFormat::Jsonl, _) => record.json_line().into_bytes(),
             (_, Name::Element(element)) => return Err(needs_json(element)),
@@ -137,7 +138,8 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     }
     let mut options = fs::File::options();
     options.read(true).write(true).create(true).truncate(!verb.resume);
-    let (mut file, mut after) = (None, None);
+    let mut file = None;
+    let mut after = None;
     if verb.resume {
         let mut begun = options.open(&verb.file).map_err(about(&verb.file))?;
         after = last_name(&mut begun, format)?;
@@ -150,7 +152,8 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     }
     let mut records = Records::new(namespace, range, after, !verb.local).await;
     let started = Instant::now();
-    let (mut done, mut formulas) = (Exported::default(), 0);
+    let mut done = Exported::default();
+    let mut formulas = 0;
     let bar = bar(None);
     let mut next = records.next().await?;
     // Opening the file empties it, so first the cluster must have answered: a mistyped namespace
@@ -247,7 +250,8 @@ impl Out {
 /// Cuts off an incomplete last record of an export, and returns the name of the record before it.
 fn last_name(file: &mut fs::File, format: ExportFormat) -> Result<Option<Name>, Failure> {
     file.rewind()?;
-    let (mut last, mut end) = (None, 0);
+    let mut last = None;
+    let mut end = 0;
     let mut lines = io::BufReader::new(&mut *file);
     let mut line = Vec::new();
     loop {

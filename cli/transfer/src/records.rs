@@ -185,7 +185,8 @@ impl Records {
         let Answer { outcome, meta } = match from.routing().run(op).await {
             Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if self.ends => {
                 // No value has an end yet.
-                (self.ends, self.past) = (false, None);
+                self.ends = false;
+                self.past = None;
                 return Ok(());
             }
             Err(error) if self.leaves_past(&error) => return Ok(()),

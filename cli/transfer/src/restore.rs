@@ -92,7 +92,9 @@ fn read_rights(dir: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
 
 /// Restores the quota and the recording of a namespace, each unless it has one.
 async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy) -> Result<(), ClientError> {
-    let (admin, name, none) = (client.admin(), name.as_str(), NamespacePolicy::default());
+    let admin = client.admin();
+    let name = name.as_str();
+    let none = NamespacePolicy::default();
     let present = admin.terms(name).await?;
     if present.recording == none.recording {
         once_supported(async || admin.set_recording(name, terms.recording).await).await?;
@@ -110,7 +112,9 @@ impl Restorer<'_> {
     }
 
     async fn namespace(&self, kept: &Kept) -> Result<(), Failure> {
-        let (client, admin, name) = (self.client, self.client.admin(), &kept.name);
+        let client = self.client;
+        let admin = self.client.admin();
+        let name = &kept.name;
         let is_created = self.create(kept).await?;
         let is_empty = is_created || first_key(client, name).await?.is_none();
         let was_interrupted = self.has_safeguards && !is_created && admin.safeguards(name.as_str()).await?.restoring;
@@ -190,7 +194,8 @@ impl Restorer<'_> {
 
     /// Creates a namespace that serves no client yet. Returns `false` if it exists.
     async fn create(&self, kept: &Kept) -> Result<bool, ClientError> {
-        let (admin, name) = (self.client.admin(), kept.name.as_str());
+        let admin = self.client.admin();
+        let name = kept.name.as_str();
         if self.has_safeguards {
             match admin.namespace(name).await {
                 Err(ClientError::Cluster(Error::NamespaceNotFound { .. })) => admin.set_restoring(name, true).await?,
@@ -210,7 +215,9 @@ impl Restorer<'_> {
 
     /// Writes the records, and then sets the quota, because a namespace may have been over it.
     async fn records_and_terms(&self, kept: &Kept) -> Result<(), Failure> {
-        let (admin, name, written) = (self.client.admin(), kept.name.as_str(), self.records(kept).await);
+        let admin = self.client.admin();
+        let name = kept.name.as_str();
+        let written = self.records(kept).await;
         let Some(terms) = kept.terms else { return written };
         match written {
             Ok(()) => Ok(set_terms(self.client, &kept.name, terms).await?),
@@ -235,7 +242,9 @@ impl Restorer<'_> {
         if done.records == kept.records {
             return Ok(());
         }
-        let (found, file, expected) = (counted(done.records, "record"), import.file.display(), count(kept.records));
+        let found = counted(done.records, "record");
+        let file = import.file.display();
+        let expected = count(kept.records);
         Err(Failure::failed(format!("{file} contains {found}, but {expected} were written; the file is incomplete")))
     }
 }

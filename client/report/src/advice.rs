@@ -91,8 +91,8 @@ impl Distances<'_> {
         let strong = mean(weights.iter().map(|(node, weight)| (self.strong(*node), *weight)))?;
         let eventual = mean(weights.iter().map(|(node, weight)| (self.reach(*node, copies), *weight)))?;
         let (now, then) = if self.namespace.mode == Mode::Strong { (strong, eventual) } else { (eventual, strong) };
-        let (verb, ms) =
-            (if then > now { "cost" } else { "save" }, |us: u64| format!("{:.1} ms", us as f64 / 1000.0));
+        let verb = if then > now { "cost" } else { "save" };
+        let ms = |us: u64| format!("{:.1} ms", us as f64 / 1000.0);
         Some(format!(
             "the switch would {verb} each {kind} about {}: it waits {} for other nodes now, and {} then ({} lately)",
             ms(now.abs_diff(then)),
@@ -142,7 +142,8 @@ mod tests {
 
     /// Nodes 1 and 2 are 2 ms apart, and 80 ms from node 3, which has all clients.
     fn lines(mode: Mode, leader: Option<NodeId>, recent: RecentRequests) -> Vec<String> {
-        let (name, members) = (NamespaceName::new("shop").unwrap(), [1, 2, 3].map(NodeId).to_vec());
+        let name = NamespaceName::new("shop").unwrap();
+        let members = [1, 2, 3].map(NodeId).to_vec();
         let info = NamespaceInfo {
             id: NamespaceId(2),
             name,

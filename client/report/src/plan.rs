@@ -91,7 +91,8 @@ impl Plan {
         let reached = namespace.members.iter().filter_map(|node| Some((*node, replica(node)?)));
         let look = Look { info, reports, replicas: reached.collect(), without };
         let members: Vec<MemberRow> = namespace.members.iter().map(|node| look.row(*node)).collect();
-        let (count, copies) = (namespace.members.len(), namespace.copies.max(1) as usize);
+        let count = namespace.members.len();
+        let copies = namespace.copies.max(1) as usize;
         let majority = count / 2 + 1;
         let mut plan = Plan {
             namespace: namespace.name.to_string(),
@@ -200,7 +201,8 @@ impl Plan {
         if !self.without.is_empty() {
             self.blocks.push("--without is not needed: any quorum completes a switch to eventual".into());
         }
-        let (members, copies) = (look.info.namespace.members.len(), self.copies);
+        let members = look.info.namespace.members.len();
+        let copies = self.copies;
         if copies as usize > members {
             self.blocks.push(format!(
                 "copies = {copies}, but there are only {members} replicas; lower it first with duet ns set-copies"

@@ -209,7 +209,8 @@ impl Report {
             .map(|info| namespace_row(info, &topology.nodes, answers, &mut problems))
             .collect();
         let notes = namespaces.iter().filter_map(NamespaceRow::unfinished_change).collect();
-        let (cluster, healthy) = (topology.cluster.to_string(), problems.is_empty());
+        let cluster = topology.cluster.to_string();
+        let healthy = problems.is_empty();
         let exists = !namespaces.is_empty() || topology.nodes.iter().any(|node| node.boot.0 > 0);
         Report {
             cluster,

@@ -74,13 +74,15 @@ fn traffic(sum: &Answered, elapsed: Duration) -> Traffic {
 /// linear within a bucket, and the last bound for longer requests.
 fn quantile(took: &[u64], quantile: f64) -> Option<u64> {
     let rank = quantile * took.iter().sum::<u64>() as f64;
-    let (mut below, mut from) = (0.0, 0.0);
+    let mut below = 0.0;
+    let mut from = 0.0;
     let bounds = Answered::BOUNDS_US.iter().map(|bound| *bound as f64);
     for (bound, count) in bounds.zip(took).map(|(bound, count)| (bound, *count as f64)) {
         if count > 0.0 && below + count >= rank {
             return Some((from + (bound - from) * (rank - below) / count) as u64);
         }
-        (below, from) = (below + count, bound);
+        below += count;
+        from = bound;
     }
     (rank > 0.0).then_some(from as u64)
 }

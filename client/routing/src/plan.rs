@@ -64,7 +64,8 @@ impl<'a> RequestPlan<'a> {
         }
         let numbered = self.session.filter(|_| request.op.is_write());
         let number = self.namespace.with(|state| {
-            (self.id, request.epoch) = (state.id, state.epoch);
+            self.id = state.id;
+            request.epoch = state.epoch;
             if self.in_session {
                 request.tokens = state.seen.show();
                 request.options.session_uses_types = state.seen.uses_types();
@@ -84,7 +85,8 @@ impl<'a> RequestPlan<'a> {
         });
         match (position, &mut request.attempt) {
             (Some((epoch, position)), Some(number)) => {
-                (number.epoch, number.seen) = (epoch.max(Epoch::FIRST), position);
+                number.epoch = epoch.max(Epoch::FIRST);
+                number.seen = position;
                 request.epoch = epoch;
             }
             _ => self.renew(request),

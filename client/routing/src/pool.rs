@@ -369,7 +369,8 @@ async fn keep_young(pool: Weak<Pool>, mut connection: Weak<NodeConnection>, mut 
 /// if the first one has ended meanwhile.
 async fn connect_again(pool: &Weak<Pool>, connection: &Weak<NodeConnection>) -> Option<Connection> {
     loop {
-        let (pool, old) = (pool.upgrade()?, connection.upgrade().filter(|old| !old.is_closed())?);
+        let pool = pool.upgrade()?;
+        let old = connection.upgrade().filter(|old| !old.is_closed())?;
         if let Ok(connection) = pool.connector.as_ref()?.connect(&old.address, Some(old.node)).await {
             return Some(connection);
         }

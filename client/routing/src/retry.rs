@@ -259,7 +259,8 @@ mod tests {
     /// Returns an error of every kind.
     fn errors() -> Vec<Error> {
         let why = || "why".to_string();
-        let (node, namespace) = (NodeId(1), name());
+        let node = NodeId(1);
+        let namespace = name();
         vec![
             Error::NoQuorum { namespace: name(), seen: QuorumView::default() },
             Error::OutcomeUnknown { why: why() },
@@ -411,7 +412,8 @@ mod tests {
     #[test]
     fn pauses_grow_within_their_bounds() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let (min, max) = (Duration::from_millis(10), Duration::from_millis(500));
+        let min = Duration::from_millis(10);
+        let max = Duration::from_millis(500);
         for round in 0..100 {
             let pause = backoff(round, min, max, &mut rng);
             let full = (10u128 << round.min(20)).min(500);

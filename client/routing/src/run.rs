@@ -505,7 +505,8 @@ impl<'a> RequestRun<'a> {
     /// Marks the members that have held the request for too long as suspect. The next attempt asks
     /// another one.
     fn mark_slow_members(&mut self) {
-        let (now, patience) = (Instant::now(), self.patience());
+        let now = Instant::now();
+        let patience = self.patience();
         for attempt in &self.attempts {
             match attempt {
                 Attempt::Sent { connection, since, .. } if now >= *since + patience => connection.suspect(),
@@ -636,7 +637,8 @@ impl<'a> RequestRun<'a> {
         }
         // The home can still be reached, and then has the changes.
         if matches!(error, Error::Compacted { first: None, .. }) && self.waits_for_home() {
-            (self.last_error, self.next_attempt) = (Some(error), None);
+            self.last_error = Some(error);
+            self.next_attempt = None;
             return None;
         }
         self.not_found += u32::from(matches!(error, Error::NamespaceNotFound { .. }));
@@ -644,7 +646,8 @@ impl<'a> RequestRun<'a> {
         if matches!(error, Error::SessionExpired { .. }) && !self.uncertain && self.waits_for_answer() {
             // The answer to the other copy decides: if that one is refused as well, the write did
             // not run.
-            (self.last_error, self.next_attempt) = (Some(error), None);
+            self.last_error = Some(error);
+            self.next_attempt = None;
             return None;
         }
         self.learn_from_refusal(connection.node, &error);

@@ -218,7 +218,8 @@ impl<'a> SentWrite<'a> {
     }
 
     fn remember(&mut self, mut request: Option<PendingRequest>) {
-        let (keys, limit) = (std::mem::take(&mut self.keys), self.limit);
+        let keys = std::mem::take(&mut self.keys);
+        let limit = self.limit;
         self.namespace.with(|state| {
             for key in keys {
                 // The answer can tell only one later write that it need not wait.

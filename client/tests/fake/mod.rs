@@ -169,7 +169,8 @@ impl Fake {
         });
         let endpoint = Arc::new(endpoint.unwrap());
         self.endpoints.push(endpoint.clone());
-        let (stage, nodes) = (self.stage.clone(), self.nodes);
+        let stage = self.stage.clone();
+        let nodes = self.nodes;
         tokio::spawn(async move {
             while let Some(client) = endpoint.accept().await {
                 tokio::spawn(serve(node, nodes, client, stage.clone()));
@@ -280,7 +281,8 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
             Act::Hold(time, response) => {
                 let why = "the connection is about to close".into();
                 let refusal = answer(Response::Error(Error::Unavailable { node: NodeId(node), why }));
-                let (body, mut reply) = (answer(response), incoming.reply);
+                let body = answer(response);
+                let mut reply = incoming.reply;
                 assert!(reply.hold());
                 tokio::spawn(async move {
                     let held = tokio::time::timeout(time, reply.due()).await;

@@ -27,7 +27,8 @@ pub(super) fn live_records(
     seen: &mut dyn FnMut(Stamp),
 ) -> Result<Live, (Bytes, ReadError)> {
     let unreadable = |error: StoreError| (Bytes::new(), error.into());
-    let (mut found, mut size) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut size = 0;
     for next in plain_records(view, id.namespace, range, over) {
         let (key, record) = next.map_err(unreadable)?;
         let record = record.map_err(|error| (key.clone(), error.into()))?;
@@ -62,7 +63,8 @@ fn deleted(limit: u32) -> (usize, usize) {
 /// Refuses a part of a range if the action asks for all of it.
 fn whole(limit: u32, (found, more): Live) -> Result<Live, Error> {
     if limit == 0 && more {
-        let (what, size) = (Resource::TransactionOps, found.len() as u64);
+        let what = Resource::TransactionOps;
+        let size = found.len() as u64;
         return Err(Error::TooLarge { what, size: size + 1, limit: size });
     }
     Ok((found, more))
@@ -79,7 +81,8 @@ pub(super) fn run(
     actions: Vec<Action>,
     window: StampWindow,
 ) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
-    let (node, epoch) = (writer.step.state.config.node, writer.step.state.epoch);
+    let node = writer.step.state.config.node;
+    let epoch = writer.step.state.epoch;
     let mut stamp = Stamp { epoch, hlc: Hlc::ZERO, node };
     let mut results = Vec::with_capacity(actions.len());
     let work = &mut BatchWork::default();

@@ -60,7 +60,8 @@ impl WaitingWrites {
 
     /// Answers the writes that enough members have synced, and those that have timed out.
     pub(super) fn answer(&mut self, step: &mut Step<'_>) {
-        let (state, answers) = (&*step.state, &mut step.effects.answers);
+        let state = &*step.state;
+        let answers = &mut step.effects.answers;
         let need = |write: &Waiting| write.copies.max(state.meta.members.copies).max(1);
         let is_held = |write: &Waiting| holders(state, write).nth(need(write) as usize - 1).is_some();
         for queue in self.queues.values_mut() {
@@ -91,7 +92,8 @@ impl WaitingWrites {
 
 /// Returns the members that have a write, beginning with this one. Only members of the same version count (rule 8).
 fn holders(state: &State, write: &Waiting) -> impl Iterator<Item = NodeId> {
-    let (me, members) = (state.config.node, &state.meta.members);
+    let me = state.config.node;
+    let members = &state.meta.members;
     let mut any_version = false;
     planted_bug!(state.config, CopiesOfAnyVersion, any_version = true);
     let peers = state

@@ -65,7 +65,8 @@ fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Resul
 
 /// Raises the replica's own part of the frontier if its clock has reached the next deadline.
 fn reach_deadline(step: &mut Step<'_>, next: u64) {
-    let (now_ms, node) = (step.cx.clock.now_ms(), step.state.config.node);
+    let now_ms = step.cx.clock.now_ms();
+    let node = step.state.config.node;
     let able = step.state.meta.copy_state == CopyState::Whole
         && step.state.meta.members.nodes.contains(&node)
         && !step.is_fenced();

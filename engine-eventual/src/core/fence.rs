@@ -96,7 +96,8 @@ impl Replica {
     /// # Errors
     /// If the records cannot be read.
     pub fn base(&self, view: &dyn View) -> Result<Base, StoreError> {
-        let (synced, epoch) = (&self.state.synced, self.state.epoch);
+        let synced = &self.state.synced;
+        let epoch = self.state.epoch;
         let claimed = synced.frontier.iter().map(|(node, hlc)| Stamp { epoch, hlc, node });
         let mut last = claimed.fold(synced.begin, Stamp::max);
         let mut at = (NodeId(0), Hlc::ZERO);
@@ -150,7 +151,8 @@ pub(super) fn stash(step: &mut Step<'_>, beyond: &Frontier, from: Stamp) -> Resu
     if step.state.meta.stashed {
         return Ok(None);
     }
-    let (id, epoch) = (step.state.id(), step.state.epoch);
+    let id = step.state.id();
+    let epoch = step.state.epoch;
     let mut bytes = 0;
     for row in Beyond::new(step.cx.view, id, beyond, (from.node, from.hlc))? {
         let (node, hlc, key) = row?;

@@ -142,7 +142,8 @@ impl IndexRows {
             // A scan would have to pass the markers of deleted rows, so it is avoided here.
             let few = if self.added > step.state.config.few_rows { 0 } else { step.state.config.few_rows };
             step.registers.clear(&self.cleared, trimmed, few)?;
-            (self.added, self.cleared_ms) = (0, step.cx.now_ms);
+            self.added = 0;
+            self.cleared_ms = step.cx.now_ms;
             self.cleared = trimmed.clone();
         }
         Ok(())
@@ -152,7 +153,8 @@ impl IndexRows {
 /// Returns the frontier that every member has durably reached, or `None` if a member has not
 /// reported it in this version of the members.
 pub(super) fn horizon(step: &Step<'_>) -> Option<Frontier> {
-    let (members, mut horizon) = (&step.state.synced.members, step.state.synced.frontier.clone());
+    let members = &step.state.synced.members;
+    let mut horizon = step.state.synced.frontier.clone();
     if members.keep_tombstones
         || step.state.synced.copy_state != CopyState::Whole
         || step.state.meta.members != *members

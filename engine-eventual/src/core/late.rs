@@ -24,7 +24,8 @@ pub(super) fn merge(
     writer: &mut Writer<'_, '_>,
     LateWrites { records, seen, .. }: LateWrites,
 ) -> Result<Result<(), Error>, StoreError> {
-    let (state, now_ms) = (&writer.step.state, writer.step.cx.clock.now_ms());
+    let state = &writer.step.state;
+    let now_ms = writer.step.cx.clock.now_ms();
     if !state.meta.members.keep_tombstones || records.iter().any(|(_, record)| record.stamp.epoch >= state.epoch) {
         return Ok(Err(Error::InvalidRequest { why: "the namespace does not wait for these late writes".into() }));
     }

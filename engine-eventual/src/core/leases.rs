@@ -34,7 +34,8 @@ fn lease(body: Option<&Body>) -> Option<LeaseId> {
 
 fn follow(leased: &mut Keys, updates: &[Update]) {
     for Update { key, old, new, .. } in updates {
-        let (old, new) = (lease(old.as_ref()), lease(new.as_ref()));
+        let old = lease(old.as_ref());
+        let new = lease(new.as_ref());
         if old == new {
             continue;
         }

@@ -244,7 +244,8 @@ impl Replica {
         members: Members,
         base: Option<Base>,
     ) -> Result<(Replica, Batch), StoreError> {
-        let (mut meta, mut batch) = (Meta::new(CopyState::Whole, members), Batch::new());
+        let mut meta = Meta::new(CopyState::Whole, members);
+        let mut batch = Batch::new();
         let Base { last, summary } = base.unwrap_or_default();
         meta.begin = last;
         match start {

@@ -140,7 +140,8 @@ pub(super) fn reported(
         let lacks = !mine.frontier.covers(&report.frontier);
         peer.lacking = lacks.then(|| (step.cx.now_ms, report.frontier.clone()));
     }
-    (peer.heard_ms, peer.reported_ms) = (step.cx.now_ms, step.cx.now_ms);
+    peer.heard_ms = step.cx.now_ms;
+    peer.reported_ms = step.cx.now_ms;
     peer.report = Some(report);
     if step.is_fenced() {
         return Ok(None);

@@ -95,7 +95,8 @@ impl Reader {
         token: Option<&Token>,
         damaged: &mut Option<Bytes>,
     ) -> Result<Answer, Error> {
-        let (node, EpochId { namespace, epoch }) = (self.node, self.id);
+        let node = self.node;
+        let EpochId { namespace, epoch } = self.id;
         if !self.whole {
             return Err(Error::Unavailable { node, why: "it is still receiving its first copy of the data".into() });
         }
@@ -172,7 +173,8 @@ impl Reader {
         returned: &mut dyn FnMut(Stamp),
         damaged: &mut Option<Bytes>,
     ) -> Result<Outcome, Error> {
-        let (mut results, mut size) = (Vec::with_capacity(actions.len()), 0);
+        let mut results = Vec::with_capacity(actions.len());
+        let mut size = 0;
         let mut work = BatchWork::default();
         for action in actions {
             let result = match action {
@@ -192,7 +194,8 @@ impl Reader {
             let bytes = entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
             size += bytes;
             if size > limits::TXN_BYTES && bytes < size {
-                let (what, limit) = (Resource::TransactionBytes, limits::TXN_BYTES as u64);
+                let what = Resource::TransactionBytes;
+                let limit = limits::TXN_BYTES as u64;
                 return Err(Error::TooLarge { what, size: size as u64, limit });
             }
             results.push(result);

@@ -38,7 +38,8 @@ impl fmt::Debug for Count {
 impl Count {
     /// Reads a page. Returns the keys of its unreadable records, and whether it was the last page.
     fn page(&mut self, to: &Bytes, rows: usize) -> Result<(Vec<Bytes>, bool), StoreError> {
-        let (mut read, mut damaged) = (0, Vec::new());
+        let mut read = 0;
+        let mut damaged = Vec::new();
         for row in self.snapshot.scan(Family::Data, &self.from, Some(to))?.take(rows) {
             let (place, value) = row?;
             let (_, key) = layout::split_data_key(&place)?;
@@ -66,7 +67,8 @@ impl Recount {
     /// Starts a recount, because the digest or the counts may be wrong. It begins with the durable
     /// state after this step.
     pub(super) fn begin(&mut self, step: &mut Step<'_>) {
-        (step.state.meta.miscounted, self.count) = (true, None);
+        step.state.meta.miscounted = true;
+        self.count = None;
     }
 
     /// Continues the recount, if one is needed.

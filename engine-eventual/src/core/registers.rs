@@ -103,7 +103,8 @@ impl<'a> Registers<'a> {
             }
             return Merge::Same;
         }
-        let (mine, stamp) = (old.rank(key), new.stamp);
+        let mine = old.rank(key);
+        let stamp = new.stamp;
         let theirs = LWWReg { marker: new.rank(key), val: new.body };
         let mut register = LWWReg { val: old.body.clone(), marker: mine };
         if register.validate_merge(&theirs).is_err() {
@@ -171,7 +172,8 @@ impl<'a> Registers<'a> {
     pub(crate) fn clear(&mut self, from: &Frontier, to: &Frontier, few: usize) -> Result<(), StoreError> {
         for (origin, to) in to.iter().filter(|(origin, to)| from.get(*origin) < *to) {
             let place = |hlc: Hlc| layout::origin_key(self.namespace, self.epoch, origin, hlc.next());
-            let (from, to) = (place(from.get(origin)), place(to));
+            let from = place(from.get(origin));
+            let to = place(to);
             if few > 0 {
                 let rows = self.view.scan(Family::Origin, &from, Some(&to))?.take(few + 1);
                 let rows = rows.map(|row| Ok(row?.0)).collect::<Result<Vec<_>, StoreError>>()?;
@@ -253,7 +255,8 @@ mod tests {
     }
 
     fn merged(writes: impl IntoIterator<Item = Write>) -> (Arc<MemoryStore>, Meta) {
-        let (store, mut meta) = (MemoryStore::new(), Meta::new(CopyState::Whole, Members::default()));
+        let store = MemoryStore::new();
+        let mut meta = Meta::new(CopyState::Whole, Members::default());
         for (at, record) in writes {
             merge(&store, &mut meta, at, record);
         }
@@ -322,7 +325,8 @@ mod tests {
             let (place, mut record) = at.get(&log).clone();
             prop_assume!(winners(&log)[&place] == record);
             let (store, mut meta) = merged(log);
-            let (before, summary) = (rows(&store), meta.summary);
+            let before = rows(&store);
+            let summary = meta.summary;
             record.body = Body::Value("another".into());
             prop_assert_eq!(merge(&store, &mut meta, place, record), Merge::Conflict);
             prop_assert_eq!((rows(&store), meta.summary), (before, summary));

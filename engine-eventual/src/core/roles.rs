@@ -220,7 +220,8 @@ impl Roles {
         if !lifts {
             return;
         }
-        (step.state.meta.fence, step.state.meta.stashed) = (None, false);
+        step.state.meta.fence = None;
+        step.state.meta.stashed = false;
         self.end_sessions(step);
         // The replica has ignored pushes during the fence, and they are not repeated. Clients of
         // other members may wait for copies.

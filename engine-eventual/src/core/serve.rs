@@ -149,7 +149,8 @@ impl Walks {
     /// Sends the next chunk. The walk covers all records beyond the receiver's frontier up to the
     /// end of the index, including those beyond this replica's own frontier.
     fn walk(&mut self, step: &mut Step<'_>, to: NodeId, mut serving: Serving) -> Result<(), StoreError> {
-        let (mut items, mut size) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut size = 0;
         let mut ended = false;
         serving.before = serving.at;
         let view = &*serving.snapshot;
@@ -222,7 +223,8 @@ fn read_range(
         Some(to) => next_key(&layout::data_key(namespace, to)),
         None => layout::after_prefix(&layout::namespace_prefix(namespace)),
     };
-    let (mut items, mut size) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut size = 0;
     for row in step.cx.view.scan(Family::Data, &from, Some(&end))? {
         if size >= bytes {
             return Ok(Some((items, false)));
@@ -259,7 +261,8 @@ pub(super) fn serve_copy(
     target.meet(&mine);
     let message = match read_range(step, after.as_ref(), None, step.state.config.chunk_bytes_for(from))? {
         Some((items, last)) => {
-            let (floor, begin) = (step.state.synced.floor.clone(), step.state.synced.begin);
+            let floor = step.state.synced.floor.clone();
+            let begin = step.state.synced.begin;
             Message::Copied(Copied { nonce, frontier: mine, floor, target, begin, after, items, last })
         }
         None => Message::Refused { nonce, why: Refusal::Damaged },
@@ -275,7 +278,8 @@ pub(super) fn serve_fetch(step: &mut Step<'_>, from: NodeId, keys: &[Bytes]) -> 
     if step.state.synced.copy_state != CopyState::Whole {
         return Ok(());
     }
-    let (mut items, mut size) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut size = 0;
     for key in keys {
         if size >= step.state.config.chunk_bytes {
             break;
@@ -317,7 +321,8 @@ pub(super) fn range(step: &mut Step<'_>, after: Option<&Bytes>) -> Result<Option
     let found = read_range(step, after, None, step.state.config.chunk_bytes)?;
     Ok(found.map(|(items, last)| {
         let to = items.last().map(|(key, _)| key.clone()).filter(|_| !last);
-        let (frontier, digest) = (step.state.synced.frontier.clone(), digest_of(&items));
+        let frontier = step.state.synced.frontier.clone();
+        let digest = digest_of(&items);
         Compare { frontier, after: after.cloned(), to, digest }
     }))
 }

@@ -128,7 +128,8 @@ impl Sessions {
     /// others only briefly. Silent ones come last.
     fn next(&self, ready: impl Fn(&&NodeId) -> bool) -> Option<NodeId> {
         let speaks = |node: &&NodeId| ready(node) && !self.is_silent(**node);
-        let (wanted, after) = (&self.wanted, NodeId(self.last.0.saturating_add(1)));
+        let wanted = &self.wanted;
+        let after = NodeId(self.last.0.saturating_add(1));
         let next = wanted.range(after..).find(speaks).or_else(|| wanted.iter().find(speaks));
         next.or_else(|| wanted.range(after..).find(&ready)).or_else(|| wanted.iter().find(&ready)).copied()
     }
@@ -233,7 +234,8 @@ impl Sessions {
 
     /// Notes that the last request was answered.
     fn note_progress(&mut self, step: &mut Step<'_>) {
-        let (now_ms, quick_ms) = (step.cx.now_ms, step.state.config.stall_ms / 4);
+        let now_ms = step.cx.now_ms;
+        let quick_ms = step.state.config.stall_ms / 4;
         let Some(pull) = &mut self.pull else { return };
         if let Some(peer) = step.state.peers.get_mut(&pull.from).filter(|_| now_ms - pull.moved_ms < quick_ms) {
             peer.slow = 0;
@@ -243,7 +245,8 @@ impl Sessions {
 
     fn begin_session(&mut self, step: &mut Step<'_>, from: NodeId, resumed: Option<Frontier>) {
         self.last = from;
-        let (nonce, now_ms) = (step.state.next_nonce(), step.cx.now_ms);
+        let nonce = step.state.next_nonce();
+        let now_ms = step.cx.now_ms;
         let mut frontier = step.state.meta.frontier.clone();
         if let Some(walked) = &resumed {
             frontier.join(walked);
@@ -273,7 +276,9 @@ impl Sessions {
         if !pull.accepts(from, version, &chunk) {
             return Ok(None);
         }
-        let (nonce, walk, version) = (pull.nonce, chunk.walk, pull.version);
+        let nonce = pull.nonce;
+        let walk = chunk.walk;
+        let version = pull.version;
         let sequence = chunk.sequence + 1;
         if !step.is_mergeable(&chunk.frontier, &chunk.items) {
             self.give_up(step, from);
@@ -304,7 +309,8 @@ impl Sessions {
         }
         self.note_progress(step);
         if let Some(pull) = &mut self.pull {
-            (pull.sequence, pull.repeats) = (sequence, 0);
+            pull.sequence = sequence;
+            pull.repeats = 0;
         }
         let Some(summary) = chunk.last else {
             step.send([from], Message::More { nonce, walk, sequence });
@@ -408,7 +414,8 @@ impl Sessions {
             self.keep_for_later(from, push, step.state.config.early_bytes);
             return Ok(());
         }
-        let (epoch, mut merged) = (step.state.epoch, true);
+        let epoch = step.state.epoch;
+        let mut merged = true;
         for write in push.writes {
             let stamp = Stamp { epoch, hlc: write.hlc, node: from };
             merged &= step.merge(&write.key, Record { stamp, body: write.body }, &push.frontier)?;
@@ -439,7 +446,10 @@ impl Sessions {
 
 impl Pull {
     fn new(from: NodeId, nonce: Nonce, now_ms: u64, walked: Frontier) -> Pull {
-        let (walk, sequence, version, repeats) = (None, 0, 0, 0);
+        let walk = None;
+        let sequence = 0;
+        let version = 0;
+        let repeats = 0;
         Pull { from, nonce, walk, sequence, version, began_ms: now_ms, moved_ms: now_ms, repeats, walked }
     }
 
@@ -450,7 +460,8 @@ impl Pull {
             return false;
         }
         if chunk.sequence == 0 {
-            (self.version, self.walk) = (version, Some(walk));
+            self.version = version;
+            self.walk = Some(walk);
         }
         true
     }
@@ -459,7 +470,8 @@ impl Pull {
     /// repetitions is not reached.
     fn repeat(&mut self, now_ms: u64) -> Option<Message> {
         let walk = self.walk.filter(|_| self.repeats < REPEATS)?;
-        (self.repeats, self.moved_ms) = (self.repeats + 1, now_ms);
+        self.repeats += 1;
+        self.moved_ms = now_ms;
         Some(Message::More { nonce: self.nonce, walk, sequence: self.sequence })
     }
 }

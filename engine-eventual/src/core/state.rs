@@ -101,7 +101,9 @@ impl State {
     /// time, or of the latest times that most members have. If all clocks were ahead and have been
     /// corrected, such times remain, and new stamps must follow them. That is harmless.
     pub(super) fn reaches(&self, hlc: Hlc, clock: &dyn Clock) -> Result<(), ClockFault> {
-        let (time_ms, now_ms, allowed_ms) = (hlc.millis(), clock.now_ms(), clock.reach_ms());
+        let time_ms = hlc.millis();
+        let now_ms = clock.now_ms();
+        let allowed_ms = clock.reach_ms();
         if time_ms <= now_ms + allowed_ms || time_ms <= self.held_by_most().millis() + allowed_ms {
             return Ok(());
         }

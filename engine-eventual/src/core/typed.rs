@@ -28,7 +28,8 @@ impl Writer<'_, '_> {
         mut write: impl FnMut(&mut Editor<'_>) -> Result<T, Fault>,
     ) -> Edited<T> {
         // All rows get this millisecond. Otherwise the end of the value could lie between the decision and the row.
-        let (state, now_ms) = (&self.step.state, self.step.cx.clock.now_ms());
+        let state = &self.step.state;
+        let now_ms = self.step.cx.clock.now_ms();
         let hlc = HlcState::above(state.stamps.last().max(window.after)).tick(now_ms);
         let cx = Context {
             stamp: Stamp { epoch: state.epoch, hlc, node: state.config.node },
@@ -47,7 +48,8 @@ impl Writer<'_, '_> {
             (Ok(_), Some(after)) => return self.edit(StampWindow { after, ..window }, write),
             (Err(fault), _) => return self.answer(fault).map(Err),
         };
-        let (mut last, mut window) = (None, window);
+        let mut last = None;
+        let mut window = window;
         for (key, record) in changes.into_iter().filter_map(|(key, record)| Some((key, record?))) {
             match self.write_record(key, window, now_ms, |_| record.body)? {
                 Ok(stamp) => (last, window.before) = (Some(stamp), Hlc::MAX),
@@ -77,7 +79,8 @@ impl Writer<'_, '_> {
             let deleted =
                 editor.delete(range, most.unwrap_or(limits::DELETED_KEYS), from.clone().unwrap_or_default())?;
             if most.is_none() && deleted.rest.is_some() {
-                let (what, limit) = (Resource::TransactionOps, limits::DELETED_KEYS as u64);
+                let what = Resource::TransactionOps;
+                let limit = limits::DELETED_KEYS as u64;
                 return Err(Error::TooLarge { what, size: limit + 1, limit }.into());
             }
             Ok(deleted)

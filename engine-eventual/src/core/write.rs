@@ -86,7 +86,8 @@ impl OwnWrites {
         let mut previous = std::mem::replace(&mut self.pushed, latest.hlc);
         let mut writes = std::mem::take(&mut self.unpushed).into_iter().peekable();
         while writes.peek().is_some() && !to.is_empty() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while bytes < step.state.config.chunk_bytes
                 && let Some(write) = writes.next()
             {

@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn a_long_partition_needs_no_more_memory() {
-        let (begin, mut lag) = (Instant::now(), Lag::default());
+        let begin = Instant::now();
+        let mut lag = Lag::default();
         for at in 1..=100_000 {
             lag.add(Hlc(at), Hlc(at), 1, begin);
         }

@@ -99,7 +99,8 @@ impl Driver {
     }
 
     fn create_new(&mut self, spec: EventualReplicaSpec, reply: Reply<()>) {
-        let (id, EventualReplicaSpec { name, start, members, base, .. }) = (spec.id(), spec);
+        let id = spec.id();
+        let EventualReplicaSpec { name, start, members, base, .. } = spec;
         let config = self.config.replica.clone();
         match Replica::create(config, id.namespace, id.epoch, start, members, base) {
             Ok((replica, state)) => {

@@ -21,6 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
+pub use config::EngineConfig;
 use duet_proto::{EpochId, Error, Flow, FrameSink, NamespaceName, NodeId};
 use duet_store::{Batch, Busy, Committer, DiskGuard, NodeClock, Snapshot, Store, StoreError};
 use tokio::{
@@ -28,8 +29,6 @@ use tokio::{
     task::JoinSet,
     time::{Instant, Sleep, sleep_until},
 };
-
-pub use config::EngineConfig;
 use tracing::Instrument;
 
 pub use self::sorter::Sorter;
@@ -98,10 +97,13 @@ impl EventualEngine {
     ) -> (Handle, impl Future<Output = StoreError> + Send + 'static) {
         let board = Arc::new(Board::default());
         let PeerLink { sync_out, sync_in, gossip_out, mut gossip_in, sorter } = link;
-        let (gossip, identity) = (config.gossip.clone(), (config.replica.node, config.replica.boot));
-        let (origin, sent) = (Instant::now(), Arc::default());
+        let gossip = config.gossip.clone();
+        let identity = (config.replica.node, config.replica.boot);
+        let origin = Instant::now();
+        let sent = Arc::default();
         let listed = rows::list(&*store);
-        let (mut inboxes, mut drivers) = (Vec::new(), Vec::new());
+        let mut inboxes = Vec::new();
+        let mut drivers = Vec::new();
         for (index, sync_in) in sync_in.into_iter().enumerate() {
             let (to, inbox) = mpsc::unbounded_channel();
             let busy = Busy::default();
@@ -445,7 +447,8 @@ impl Driver {
     /// affects only its own replica. All steps share one batch, and readers share one snapshot of
     /// the store until the batch is durable.
     fn step_all(&mut self, now: Instant) {
-        let (mut again, mut turn) = (BTreeSet::new(), StepResults::default());
+        let mut again = BTreeSet::new();
+        let mut turn = StepResults::default();
         while let Some(id) = self.ready.pop_first() {
             let Some(LocalReplica { serial, state: ReplicaState::Running(running), .. }) = self.replicas.get_mut(&id)
             else {
@@ -542,7 +545,8 @@ impl Driver {
         let effects = running.persisted(persisting, wrote, now);
         self.perform(id, effects, now);
         let Ok((running, context)) = self.running(id, now) else { return };
-        let (before, wake) = (running.wake, running.schedule(&context));
+        let before = running.wake;
+        let wake = running.schedule(&context);
         running.wake = wake;
         let moved = running.has_new_members();
         self.wakes.remove(&(before, id));
@@ -580,7 +584,8 @@ impl Driver {
             running.answer_order(ticket, result);
         }
         for ticket in effects.fenced {
-            let (namespace, why) = (name.clone(), "its epoch is ending for a switch".to_owned());
+            let namespace = name.clone();
+            let why = "its epoch is ending for a switch".to_owned();
             running.answer(ticket, Err(Error::Changing { namespace, why }));
         }
         for (ticket, answer) in effects.answers {

@@ -235,7 +235,8 @@ impl Driver {
 
     /// Begins anti-entropy with the members whose digests have differed for long. Their reports may be stuck behind writes.
     fn repair_differences(&mut self, own: &BTreeMap<NamespaceId, ReplicaGossip>, now: Instant) {
-        let (nodes, before) = (self.board.alive(), std::mem::take(&mut self.peers.differing));
+        let nodes = self.board.alive();
+        let before = std::mem::take(&mut self.peers.differing);
         for (id, local) in &mut self.replicas {
             let (ReplicaState::Running(running), Some(own)) = (&mut local.state, own.get(&id.namespace)) else {
                 continue;

@@ -29,7 +29,8 @@ pub(super) type Listed = (EpochId, Result<NamespaceName, StoreError>);
 /// Returns all replicas in the list. This takes a few seeks per namespace, no matter how many other
 /// rows there are.
 pub(crate) fn list(view: &dyn View) -> Result<Vec<Listed>, StoreError> {
-    let (mut replicas, mut at) = (Vec::new(), Bytes::new());
+    let mut replicas = Vec::new();
+    let mut at = Bytes::new();
     while let Some(row) = view.scan(Family::Namespace, &at, None)?.next() {
         let (key, _) = row?;
         let (namespace, _) = layout::split_data_key(&key)?;

@@ -270,7 +270,8 @@ impl Running {
     }
 
     fn take_inputs(&mut self, context: &StepContext<'_>) -> Vec<Input> {
-        let (mut inputs, mut bytes) = (Vec::with_capacity(self.queue.len() + 2), 0);
+        let mut inputs = Vec::with_capacity(self.queue.len() + 2);
+        let mut bytes = 0;
         for (ticket, order, reply) in self.orders.drain(..) {
             inputs.push(Input::Order(ticket, order));
             self.order_replies.insert(ticket, reply);
@@ -303,7 +304,8 @@ impl Running {
                 }
             }
         }
-        (self.urgent, self.gather_until) = (!self.queue.is_empty(), None);
+        self.urgent = !self.queue.is_empty();
+        self.gather_until = None;
         inputs
     }
 

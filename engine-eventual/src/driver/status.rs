@@ -14,7 +14,8 @@ use crate::{ReplicaGossip, Standing, gossip::hash};
 /// Returns the durable state of a replica for the router, or `None` if it cannot be read.
 pub(super) fn standing(running: &Running, context: &StepContext<'_>) -> Option<Standing> {
     let Running { replica, window, .. } = running;
-    let (status, look) = (replica.status(), window.read_view(&**context.store).ok()?);
+    let status = replica.status();
+    let look = window.read_view(&**context.store).ok()?;
     Some(Standing {
         version: status.version,
         moved: status.moved,
@@ -49,7 +50,8 @@ impl Driver {
             let ReplicaState::Running(running) = &local.state else { return None };
             let (frontier, digest) = running.replica.claims();
             let lag_ms = running.lag.age_ms(self.clock.now_ms());
-            let (epoch, mode) = (id.epoch, Mode::Eventual);
+            let epoch = id.epoch;
+            let mode = Mode::Eventual;
             Some((id.namespace, ReplicaGossip { epoch, mode, frontier: hash(frontier), digest, lag_ms }))
         });
         states.collect()

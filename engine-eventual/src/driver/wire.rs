@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn messages_stay_in_order_and_frames_are_limited_in_size() {
-        let (mut outbox, now) = (Outbox::default(), Instant::now());
+        let mut outbox = Outbox::default();
+        let now = Instant::now();
         let large = vec![7; FRAME_BYTES / 2];
         let messages = [&large[..], b"a", &large[..], b"b", b""];
         for message in messages {
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn messages_that_can_wait_leave_with_urgent_ones() {
-        let (mut outbox, start) = (Outbox::default(), Instant::now());
+        let mut outbox = Outbox::default();
+        let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let leave = |outbox: &mut Outbox, now| {
             let frames = outbox.take(now).into_iter();

@@ -62,7 +62,8 @@ impl MachineGossip {
 
     pub(super) fn parse(state: &NodeState) -> Option<MachineGossip> {
         let mut parts = state.get(MACHINE)?.split(' ');
-        let (free, load) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let free = parts.next()?.parse().ok()?;
+        let load = parts.next()?.parse().ok()?;
         Some(MachineGossip { free, load, zone: parts.next()?.parse().ok() })
     }
 }

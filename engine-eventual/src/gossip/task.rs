@@ -76,14 +76,16 @@ fn settings(config: &GossipConfig, chitchat_id: ChitchatId) -> ChitchatConfig {
 /// Runs chitchat's task until it ends.
 async fn run_until_failure(gossip: &ChitchatHandle, config: &GossipConfig, board: &Board) {
     let mut ended = std::pin::pin!(gossip.termination_watcher());
-    let (mut published, mut known) = (Published::default(), Known::default());
+    let mut published = Published::default();
+    let mut known = Known::default();
     loop {
         tokio::select! {
             biased;
             _ = &mut ended => return,
             () = tokio::time::sleep(config.interval) => {}
         }
-        let (replicas, machine) = (board.own_state().clone(), board.machine.lock().clone());
+        let replicas = board.own_state().clone();
+        let machine = board.machine.lock().clone();
         let nodes = gossip.with_chitchat(|chitchat| {
             published.publish(chitchat.self_node_state(), &replicas);
             machine.iter().for_each(|machine| machine.publish(chitchat.self_node_state()));
@@ -112,7 +114,8 @@ impl Known {
         seen.remove(&NodeId(chitchat.self_chitchat_id().node_id.parse().unwrap_or(0)));
         self.0.retain(|node, _| seen.contains_key(node));
         for (node, (id, state)) in seen {
-            let (generation, version) = (id.generation_id, state.max_version());
+            let generation = id.generation_id;
+            let version = state.max_version();
             let known = self.0.entry(node).or_default();
             if (known.0, known.1) != (generation, version) {
                 let node_state = NodeGossip {

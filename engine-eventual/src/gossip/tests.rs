@@ -32,7 +32,8 @@ struct Node {
 }
 
 fn state_of(namespace: u64, lag_ms: u64) -> ReplicaGossip {
-    let (epoch, mode) = (Epoch(namespace as u32), Mode::Eventual);
+    let epoch = Epoch(namespace as u32);
+    let mode = Mode::Eventual;
     ReplicaGossip { epoch, mode, frontier: namespace, digest: Digest(7), lag_ms }
 }
 
@@ -45,7 +46,8 @@ impl Net {
         let node = NodeId(id);
         let (out, mut sent) = mpsc::channel::<(NodeId, Bytes)>(64);
         let (inlet, inbox) = mpsc::channel(64);
-        let (inlets, board) = (self.inlets.clone(), Arc::new(Board::default()));
+        let inlets = self.inlets.clone();
+        let board = Arc::new(Board::default());
         inlets.lock().unwrap().insert(node, inlet.clone());
         tokio::spawn(async move {
             while let Some((to, bytes)) = sent.recv().await {
@@ -120,7 +122,8 @@ async fn the_state_of_many_namespaces_is_limited() {
 /// Builds an answer about the first start of `node`, in which the last version is lower than that
 /// of a key.
 fn poison(node: u32) -> Bytes {
-    let (mut ops, mut bytes) = (vec![0], Vec::new());
+    let mut ops = vec![0];
+    let mut bytes = Vec::new();
     let id = ChitchatId::new(node.to_string(), super::task::RUNS_PER_BOOT, super::wire::address(NodeId(node)));
     id.serialize(&mut ops);
     [0u64, 0].iter().for_each(|version| version.serialize(&mut ops));

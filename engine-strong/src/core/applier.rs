@@ -100,7 +100,8 @@ impl Applier {
     /// Removes the entries for one turn. With a long backlog, that is an eighth of it, so that the backlog stays bounded.
     fn take_share(&mut self) -> Vec<Entry> {
         let sizes = || self.committed.iter().map(|entry| entry.data.len());
-        let (share, mut bytes) = (SHARE_BYTES.get().max(sizes().sum::<usize>() / 8), 0);
+        let share = SHARE_BYTES.get().max(sizes().sum::<usize>() / 8);
+        let mut bytes = 0;
         let last = sizes().position(|size| {
             bytes += size;
             bytes >= share

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_notice_is_due_within_twice_the_delay() {
-        let (mut notices, start) = (CommitNotices::default(), Instant::now());
+        let mut notices = CommitNotices::default();
+        let start = Instant::now();
         let at = |micros| start + Duration::from_micros(micros);
         notices.schedule(group(1), at(0), DELAY);
         notices.schedule(group(2), at(500), DELAY);
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_notice_without_delay_is_due_at_once() {
-        let (mut notices, start) = (CommitNotices::default(), Instant::now());
+        let mut notices = CommitNotices::default();
+        let start = Instant::now();
         notices.schedule(group(1), start, DELAY);
         notices.schedule(group(2), start, Duration::ZERO);
         assert_eq!((notices.alarm(), notices.due(start, DELAY)), (Some(start), vec![group(2)]));
@@ -89,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_stream_of_writes_needs_no_notices_and_few_alarms() {
-        let (mut notices, start) = (CommitNotices::default(), Instant::now());
+        let mut notices = CommitNotices::default();
+        let start = Instant::now();
         let mut alarms = std::collections::BTreeSet::new();
         for write in 0..100 {
             let now = start + Duration::from_micros(write * 600);

@@ -84,8 +84,12 @@ pub(super) fn campaign(raw: &mut RawNode<Log>, is_distant: bool) -> raft::Result
 
 /// Asks for the votes again. A voter may not have had its replica when the first request arrived.
 fn repeat_requests(raw: &mut RawNode<Log>) {
-    let (voters, raft) = (raw.store().conf.voters.clone(), &mut raw.raft);
-    let (from, term, index, log_term) = (raft.id, raft.term, raft.raft_log.last_index(), raft.raft_log.last_term());
+    let voters = raw.store().conf.voters.clone();
+    let raft = &mut raw.raft;
+    let from = raft.id;
+    let term = raft.term;
+    let index = raft.raft_log.last_index();
+    let log_term = raft.raft_log.last_term();
     let request = |to| Message { to, from, term, index, log_term, ..raft_message(MessageType::MsgRequestVote) };
     raft.msgs.extend(voters.into_iter().filter(|voter| *voter != from).map(request));
 }

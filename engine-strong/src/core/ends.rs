@@ -132,7 +132,8 @@ impl Ends {
         time_ms: Option<u64>,
         cx: &StepContext<'_>,
     ) -> Option<Command> {
-        let (time_ms, now) = (time_ms?, cx.now);
+        let time_ms = time_ms?;
+        let now = cx.now;
         let timeline = machine.timeline().filter(|timeline| self.looks_at_history(*timeline, now))?;
         if machine.state().sealed.is_some() {
             return None;
@@ -154,7 +155,9 @@ impl Ends {
             self.rest -= 1;
             return Vec::new();
         }
-        let (mut ended, mut count, now) = (Vec::new(), 0, cx.now);
+        let mut ended = Vec::new();
+        let mut count = 0;
+        let now = cx.now;
         for (id, ttl_ms, renewed) in machine.leases() {
             count += 1;
             let ttl = Duration::from_millis(ttl_ms);

@@ -355,7 +355,8 @@ impl Group {
         self.write_applied(cx)?;
         self.applier.measure(&self.feed, cx)?;
         let candidate = |role| matches!(role, StateRole::PreCandidate | StateRole::Candidate);
-        let (before, margin) = (self.raw.raft.state, cx.peers.group_margin(self.conf()));
+        let before = self.raw.raft.state;
+        let margin = cx.peers.group_margin(self.conf());
         self.check_all = true;
         if !self.asleep && !self.applier.is_installing() {
             self.election.tick(&mut self.raw, cx.config, margin);
@@ -387,11 +388,13 @@ impl Group {
         }
         // An election needs the margin twice: for its timeout, and for its messages.
         let margin = cx.peers.group_margin(self.conf());
-        let (now, limit) = (cx.now, cx.config.no_quorum_after + 2 * margin);
+        let now = cx.now;
+        let limit = cx.config.no_quorum_after + 2 * margin;
         let majority = cx.peers.majority(self.conf(), now);
         // If a majority is alive, it will soon elect a leader. Each request may wait for that.
         let reachable = majority.is_some_and(|heard| now - heard <= cx.config.doubt_after + margin);
-        let (seen, led_since) = (self.quorum_seen, self.led_since);
+        let seen = self.quorum_seen;
+        let led_since = self.led_since;
         let no_quorum = |arrived: Instant| now - (if reachable { seen.max(arrived) } else { seen }) > limit;
         let view = self.quorum_view(cx.peers, cx.config, now);
         let is_over = |write: &WaitingWrite| {
@@ -492,7 +495,8 @@ impl Group {
     fn notice_leader(&mut self, cx: &StepContext<'_>) {
         let now = (self.raw.raft.term, self.raw.raft.leader_id);
         if now != self.led_by {
-            (self.led_by, self.led_since) = (now, cx.now);
+            self.led_by = now;
+            self.led_since = cx.now;
             self.info_changed = true;
             self.active = cx.now;
             if now.1 != 0 {

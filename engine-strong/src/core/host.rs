@@ -200,7 +200,8 @@ impl Host {
         let Some(Slot::Running(group)) = self.groups.get_mut(&id) else { return None };
         self.ticking.insert(id);
         let was_asleep = group.asleep;
-        let (mut need_snapshot, mut changed) = (Vec::new(), Vec::new());
+        let mut need_snapshot = Vec::new();
+        let mut changed = Vec::new();
         let mut cx = StepContext {
             config: &self.config,
             store: &self.store,
@@ -268,7 +269,8 @@ impl Host {
             None => board.groups.remove(&id),
         };
         drop(board);
-        (self.members_changed, self.counts_changed) = (true, true);
+        self.members_changed = true;
+        self.counts_changed = true;
         self.ticking.insert(id);
     }
 
@@ -350,7 +352,8 @@ impl Host {
 
     /// Tells `peers` which nodes share a group with this one.
     fn update_peers(&mut self) {
-        let (mut nodes, mut joining) = (BTreeSet::new(), false);
+        let mut nodes = BTreeSet::new();
+        let mut joining = false;
         for slot in self.groups.values() {
             if let Slot::Running(group) = slot {
                 // The catalog has many learners, and they need not hear each other.
@@ -378,7 +381,10 @@ impl Host {
     /// Counts the groups by their state, and gives each its part of the memory for entries.
     fn count_groups(&mut self) {
         let metrics = &mut self.metrics;
-        (metrics.groups, metrics.leading, metrics.quiet, metrics.failed) = (0, 0, 0, 0);
+        metrics.groups = 0;
+        metrics.leading = 0;
+        metrics.quiet = 0;
+        metrics.failed = 0;
         let tail = self
             .config
             .tail_bytes
@@ -536,7 +542,8 @@ impl Host {
             let _ = reply.send(Err(error));
             return;
         }
-        let (first, request) = (self.requests.next(), self.requests.next());
+        let first = self.requests.next();
+        let request = self.requests.next();
         self.with(id, now, |group, cx| {
             if op.is_write() {
                 if let Some(full) = group.disk_full(cx, &op) {
@@ -752,7 +759,8 @@ impl Host {
                 }
                 None => State::empty(id.epoch),
             };
-            (state.applied.index, state.term) = (base.index, base.term);
+            state.applied.index = base.index;
+            state.term = base.term;
             let blank = spec.base.is_none_or(|base| !base.keep_answers);
             let group = self.machine_group(id, spec.name.clone());
             let mut machine = Machine::create(&*self.store, group, state, blank, batch)?;
@@ -804,7 +812,8 @@ impl Host {
             }
             if let Some(mut status) = self.with(id, now, |group, cx| Ok(status::status(group, cx))) {
                 for member in status.members.iter_mut().filter(|member| self.sends.is_stalled(id, member.node, now)) {
-                    (member.snapshot, member.active) = (true, false);
+                    member.snapshot = true;
+                    member.active = false;
                 }
                 statuses.push(status);
             } else if let Some(Slot::Failed { name, .. }) = self.groups.get(&id) {

@@ -88,7 +88,8 @@ impl Leadership {
     /// or have a full window do not count: the answer that the leader awaits from them triggers the
     /// next message.
     pub(super) fn has_unannounced(&self, raw: &RawNode<Log>) -> bool {
-        let (raft, committed) = (&raw.raft, raw.raft.raft_log.committed);
+        let raft = &raw.raft;
+        let committed = raw.raft.raft_log.committed;
         let listens = |progress: &Progress| progress.state == ProgressState::Replicate && !progress.is_paused();
         let knows = |id: &u64| *id == raft.id || self.announced.get(id).is_some_and(|index| *index >= committed);
         raft.prs().iter().any(|(id, progress)| listens(progress) && !knows(id))
@@ -144,7 +145,8 @@ impl Leadership {
             let (before, since) = self.progress.entry(*id).or_insert((index, cx.now));
             // The sender of a snapshot notices by itself when the receiver is gone.
             if index > *before || progress.state == ProgressState::Snapshot {
-                (*before, *since) = (index, cx.now);
+                *before = index;
+                *since = cx.now;
             }
             if index + 1 >= log.first() && cx.now - *since <= STALLED_AFTER {
                 unneeded = unneeded.min(index);
@@ -185,7 +187,9 @@ impl Leadership {
 
     /// A read round asks the followers that were heard last, because they are alive and awake.
     fn is_needed(&self, heartbeat: &Message, raw: &RawNode<Log>, cx: &StepContext<'_>) -> bool {
-        let (conf, me, to) = (&raw.store().conf, raw.raft.id, heartbeat.to);
+        let conf = &raw.store().conf;
+        let me = raw.raft.id;
+        let to = heartbeat.to;
         let recent = self.heartbeats.get(&to).is_some_and(|sent| cx.now - *sent < cx.config.tick);
         if heartbeat.context.is_empty() || !conf.voters_outgoing.is_empty() || !recent {
             return true;

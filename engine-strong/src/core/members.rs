@@ -46,7 +46,8 @@ pub(super) fn change_towards(
     if voters == wanted.voters && learners == wanted.learners {
         return Ok(MembersChange::Done);
     }
-    let (me, mut target) = (NodeId(raw.raft.id as u32), wanted.voters.clone());
+    let me = NodeId(raw.raft.id as u32);
+    let mut target = wanted.voters.clone();
     if !target.contains(&me) {
         // A leader that leaves first hands over to a member that stays.
         if let Some(successor) = successor(raw, |node| target.contains(&node)) {
@@ -88,7 +89,8 @@ fn propose(raw: &mut RawNode<Log>, changes: Vec<ConfChangeSingle>) -> Result<Mem
     let mut change = ConfChangeV2 { changes, ..ConfChangeV2::default() };
     change.set_transition(ConfChangeTransition::Auto);
     let mut message = raft_message(MessageType::MsgPropose);
-    (message.from, message.entries) = (raw.raft.id, vec![entry_of(&change)]);
+    message.from = raw.raft.id;
+    message.entries = vec![entry_of(&change)];
     match raw.step(message) {
         Ok(()) => Ok(MembersChange::Underway),
         Err(error) => Err(GroupError::Busy { why: error.to_string() }),

@@ -85,10 +85,12 @@ pub(super) fn check(
 /// ones.
 fn fits(raw: &RawNode<Log>, m: &Message) -> bool {
     let log = &raw.raft.raft_log;
-    let (mut index, mut term) = (m.index, m.log_term);
+    let mut index = m.index;
+    let mut term = m.log_term;
     m.entries.iter().all(|entry| {
         let follows = entry.index == index + 1 && entry.term >= term && entry.term <= m.term;
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
         follows
             && (entry.index > log.committed
                 || log.term(entry.index).is_ok_and(|t| t == entry.term || t == 0)

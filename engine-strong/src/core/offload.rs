@@ -69,7 +69,8 @@ impl OffloadedApply {
         feed: Arc<Feed>,
         cx: &mut StepContext<'_>,
     ) -> OffloadedApply {
-        let (has_leases, may_inherit_leases) = (machine.has_leases(), machine.may_inherit_leases());
+        let has_leases = machine.has_leases();
+        let may_inherit_leases = machine.may_inherit_leases();
         let work = Work { machine, entries, store: cx.store.clone(), feed, newest: cx.config.newest };
         let stage = Arc::new(Mutex::new(Stage::Waiting(work)));
         cx.jobs.push(Job { id, stage: stage.clone() });

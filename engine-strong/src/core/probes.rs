@@ -14,17 +14,22 @@ use crate::log::Log;
 
 /// Gives a peer's message to Raft.
 pub(super) fn step(raw: &mut RawNode<Log>, message: Message) -> raft::Result<()> {
-    let (raft, follower) = (&raw.raft, message.from);
+    let raft = &raw.raft;
+    let follower = message.from;
     let is_answer = raft.state == StateRole::Leader && message.term == raft.term;
     let Some(progress) = raft.prs().get(follower).filter(|progress| is_answer && progress.is_paused()) else {
         return raw.step(message);
     };
-    let (state, paused, index) = (progress.state, progress.paused, progress.next_idx - 1);
+    let state = progress.state;
+    let paused = progress.paused;
+    let index = progress.next_idx - 1;
     let log_term = raft.raft_log.term(index).unwrap_or_default();
     match message.msg_type() {
         // Without the term, the log was cut, and Raft must send a snapshot.
         MessageType::MsgHeartbeatResponse if state != ProgressState::Snapshot && log_term > 0 => {
-            let (from, term, commit) = (raft.id, raft.term, raft.raft_log.committed);
+            let from = raft.id;
+            let term = raft.term;
+            let commit = raft.raft_log.committed;
             // In this state, Raft notes the answer and sends no entries.
             change(raw, follower, |progress| progress.state = ProgressState::Snapshot);
             let result = raw.step(message);

@@ -59,13 +59,15 @@ impl WaitingWrite {
             _ => false,
         };
         let command = Command::Write(write);
-        let (data, version) = (command.encode(), command.version());
+        let data = command.encode();
+        let version = command.version();
         WaitingWrite { data, version, repeatable, alone, proposals: 0, arrived, deadline, reply }
     }
 
     /// Creates a write of the engine itself. Applying it twice does no harm.
     pub(crate) fn of_engine(command: &Command, arrived: Instant, deadline: Instant, reply: Reply) -> WaitingWrite {
-        let (data, version) = (command.encode(), command.version());
+        let data = command.encode();
+        let version = command.version();
         WaitingWrite { data, version, repeatable: true, alone: true, proposals: 0, arrived, deadline, reply }
     }
 
@@ -133,7 +135,8 @@ impl Writes {
     /// Returns the next entries to propose, up to [`PROPOSAL_BYTES`]. Their writes stay held until
     /// [`Writes::proposed`] is called.
     pub(crate) fn next_proposal(&self, level: Level) -> (Vec<u64>, Vec<Entry>) {
-        let (mut counters, mut size) = (Vec::new(), 0);
+        let mut counters = Vec::new();
+        let mut size = 0;
         // The size and the writes of each entry.
         let mut entries = Vec::<(usize, Vec<&WaitingWrite>)>::new();
         // Whether the last entry can take no further write.
@@ -172,7 +175,8 @@ impl Writes {
             self.held.remove(counter);
             if let Some(write) = self.all.get_mut(counter) {
                 repeated += u64::from(write.proposals > 0);
-                (write.proposals, write.arrived) = (write.proposals + 1, now);
+                write.proposals += 1;
+                write.arrived = now;
                 if !write.repeatable {
                     self.bytes -= std::mem::take(&mut write.data).len();
                 }
@@ -366,7 +370,8 @@ mod tests {
 
     /// Returns the entries of a proposal of these writes, each as a list of request counters.
     fn shared(ops: impl IntoIterator<Item = Op>) -> Vec<Vec<u64>> {
-        let (mut writes, now) = (Writes::default(), Instant::now());
+        let mut writes = Writes::default();
+        let now = Instant::now();
         for (op, counter) in ops.into_iter().zip(1..) {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
             let write = machine::Write { request, proposed: Hlc(1), attempt: None, op };
@@ -401,7 +406,8 @@ mod tests {
 
     #[test]
     fn later_writes_wait_for_an_answer_that_is_expected_soon() {
-        let (mut writes, now) = (Writes::default(), Instant::now());
+        let mut writes = Writes::default();
+        let now = Instant::now();
         let write = |counter| {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
             WaitingWrite::of_engine(&Command::DropTombstones { request }, now, now, oneshot::channel().0)
@@ -419,7 +425,8 @@ mod tests {
 
     #[test]
     fn overdue_writes_are_repeated_with_growing_pauses() {
-        let (mut writes, mut now) = (Writes::default(), Instant::now());
+        let mut writes = Writes::default();
+        let mut now = Instant::now();
         let settle = Command::DropTombstones { request: RequestId { node: NodeId(1), boot: Boot(1), counter: 1 } };
         writes.hold(1, WaitingWrite::of_engine(&settle, now, now, oneshot::channel().0));
         let expired = || Err::<(), _>(Error::SessionExpired { floor: 2, seen: 0 });
@@ -439,7 +446,8 @@ mod tests {
 
     #[test]
     fn reads_are_ready_when_the_index_of_their_round_is_applied() {
-        let (mut reads, now) = (Reads::default(), Instant::now());
+        let mut reads = Reads::default();
+        let now = Instant::now();
         let get = |number: u64| Op::Get { key: number.to_string().into() };
         for (number, index) in [(1, 7), (2, 7), (3, 8), (4, 9)] {
             reads.push(Read { op: get(number), arrived: now, deadline: now, reply: oneshot::channel().0 });
@@ -456,8 +464,11 @@ mod tests {
     /// Each answer takes three times as long as the first timeout.
     #[test]
     fn a_read_gets_through_a_slow_network() {
-        let (patience, latency) = (Duration::from_millis(200), Duration::from_millis(600));
-        let (mut reads, mut now, mut number) = (Reads::default(), Instant::now(), 0);
+        let patience = Duration::from_millis(200);
+        let latency = Duration::from_millis(600);
+        let mut reads = Reads::default();
+        let mut now = Instant::now();
+        let mut number = 0;
         for turn in 0..3 {
             let (reply, _) = oneshot::channel();
             let deadline = now + latency * 10;

@@ -51,7 +51,8 @@ pub(super) struct Download {
 
 impl Download {
     pub(super) fn new(id: SnapshotId, from: NodeId, cx: &StepContext<'_>) -> Download {
-        let (now, margin) = (cx.now, cx.peers.margin(from));
+        let now = cx.now;
+        let margin = cx.peers.margin(from);
         let window = if margin.is_zero() { WINDOW.get() } else { WINDOW.get().div_ceil(2) } as u32;
         let retry_after = RETRY_AFTER + 2 * margin;
         Download { id, from, installer: None, outstanding: 0, window, requested: now, heard: now, retry_after }
@@ -65,14 +66,16 @@ impl Download {
 
     /// Continues with another sender. Snapshots with equal ids have equal content.
     pub(super) fn continue_from(&mut self, from: NodeId, now: Instant) {
-        (self.from, self.heard) = (from, now);
+        self.from = from;
+        self.heard = now;
     }
 
     /// Requests the next chunks. A complete download requests none, which only tells the sender
     /// that the receiver is alive.
     pub(super) fn request(&mut self, now: Instant) -> Bulk {
         let chunks = if self.is_complete() { 0 } else { self.window };
-        (self.outstanding, self.requested) = (chunks, now);
+        self.outstanding = chunks;
+        self.requested = now;
         let point = match self.installer.as_ref().map(Installer::phase) {
             Some(Phase::Receiving(point)) => point.clone(),
             _ => Point::START,
@@ -183,7 +186,9 @@ impl Installation {
             let conf = decode_conf(&installer.header().host)?;
             let mut snapshot = Snapshot::default();
             let metadata = snapshot.mut_metadata();
-            (metadata.index, metadata.term, metadata.conf_state) = (self.id.index, self.id.term, Some(conf.clone()));
+            metadata.index = self.id.index;
+            metadata.term = self.id.term;
+            metadata.conf_state = Some(conf.clone());
             self.stage = Stage::Moved { last_rows: batch, conf, ticket: None };
             return Ok(Some(snapshot));
         }

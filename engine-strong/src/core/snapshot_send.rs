@@ -109,14 +109,17 @@ impl Sends {
             Some(sending) => {
                 if let Some(progress) = self.progress.get_mut(&(group, from)) {
                     if point.part.is_after(&progress.furthest) {
-                        (progress.furthest, progress.advanced) = (point.part.clone(), now);
+                        progress.furthest = point.part.clone();
+                        progress.advanced = now;
                     } else if chunks == 0 {
                         // The receiver has all chunks, and installs them.
                         progress.advanced = now;
                     }
                 }
                 let _ = sending.capture.seek(id, point);
-                (sending.due, sending.heard, sending.offered) = (chunks.min(64), now, None);
+                sending.due = chunks.min(64);
+                sending.heard = now;
+                sending.offered = None;
                 None
             }
             None => Some(Bulk::Stop { id }),
@@ -181,7 +184,8 @@ impl Sends {
     /// Returns one chunk for each receiver that waits, at most `room`, and the transfers that have
     /// failed.
     pub(crate) fn chunks(&mut self, mut room: usize) -> (Vec<(NodeId, Bulk)>, Vec<Ended>) {
-        let (mut chunks, mut broken) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
+        let mut broken = Vec::new();
         for ((group, to), sending) in self.active.iter_mut().filter(|(_, s)| s.due > 0) {
             if room == 0 {
                 break;

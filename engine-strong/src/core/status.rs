@@ -27,7 +27,8 @@ pub(super) fn info(group: &Group) -> GroupInfo {
 }
 
 pub(super) fn failed_info(id: EpochId, name: NamespaceName, why: String) -> GroupInfo {
-    let (voters, learners) = (BTreeSet::new(), BTreeSet::new());
+    let voters = BTreeSet::new();
+    let learners = BTreeSet::new();
     GroupInfo { id, name, leader: None, term: 0, voters, learners, failed: Some(why) }
 }
 

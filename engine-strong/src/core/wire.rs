@@ -169,7 +169,8 @@ pub(crate) fn split(append: &mut Message) -> Option<Message> {
     let entries = append.entries.split_off(over?.max(1));
     let last = append.entries.last().filter(|_| !entries.is_empty())?;
     let Message { msg_type, to, from, term, commit, .. } = *append;
-    let (index, log_term) = (last.index, last.term);
+    let index = last.index;
+    let log_term = last.term;
     Some(Message { msg_type, to, from, term, commit, index, log_term, entries, ..Message::default() })
 }
 
@@ -185,7 +186,8 @@ pub(crate) struct Frame {
 pub(crate) fn namespaces(frame: &[u8], mut take: impl FnMut(NamespaceId)) -> Option<()> {
     let (_, mut items) = frame.split_first().filter(|(version, _)| **version == VERSION)?;
     while !items.is_empty() {
-        let (mut namespace, mut length) = (items, items.get(HEADER - 4..HEADER)?);
+        let mut namespace = items;
+        let mut length = items.get(HEADER - 4..HEADER)?;
         take(NamespaceId(namespace.get_u64_le()));
         items = items.get(HEADER + length.get_u32_le() as usize..)?;
     }
@@ -331,7 +333,8 @@ mod tests {
     #[test]
     fn appended_frames_keep_their_place_among_the_items_for_a_node() {
         let item = |index| Item::Replicated { term: 1, index };
-        let (mut outbox, mut held) = (Outbox::default(), Outbox::default());
+        let mut outbox = Outbox::default();
+        let mut held = Outbox::default();
         outbox.push(NodeId(3), ID, &item(1));
         outbox.push(NodeId(2), ID, &item(2));
         held.push(NodeId(3), ID, &item(3));

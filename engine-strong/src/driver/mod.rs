@@ -74,13 +74,17 @@ impl StrongEngine {
         link: PeerLink,
     ) -> Result<(Handle, impl Future<Output = ()> + Send + 'static), StoreError> {
         let board = Arc::new(Mutex::new(Board::default()));
-        let (now, listed) = (Instant::now(), Row::list(&*store)?);
+        let now = Instant::now();
+        let listed = Row::list(&*store)?;
         let PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter } = link;
         let outlet = Arc::new(Outlet::new(committer.clone(), raft_out));
-        let (mut inboxes, mut appliers, mut drivers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut inboxes = Vec::new();
+        let mut appliers = Vec::new();
+        let mut drivers = Vec::new();
         for (index, (raft_in, bulk_in)) in raft_in.into_iter().zip(bulk_in).enumerate() {
             let (to, inbox) = mpsc::unbounded_channel();
-            let (busy, applier) = (Busy::default(), Busy::default());
+            let busy = Busy::default();
+            let applier = Busy::default();
             appliers.push(applier.time());
             inboxes.push((to, busy.time()));
             let (told, done) = mpsc::unbounded_channel();
@@ -106,7 +110,8 @@ impl StrongEngine {
                 shutdown: None,
             });
         }
-        let (feeds, level) = (config.feeds.clone(), config.level.clone());
+        let feeds = config.feeds.clone();
+        let level = config.level.clone();
         let handle = Handle {
             node: config.node,
             drivers: inboxes.into_iter().collect(),
@@ -307,7 +312,8 @@ impl Driver {
                 }
             }
             Command::Propose { id, command, deadline, reply } if self.shutdown.is_none() => {
-                let (first, request) = (self.host.requests().next(), self.host.requests().next());
+                let first = self.host.requests().next();
+                let request = self.host.requests().next();
                 let command = (command.0)(request);
                 if matches!(command, machine::Command::Seal { .. }) && self.host.has_leases(id) {
                     // From the end of the epoch on, the values of leases have a deadline. It counts from

@@ -392,7 +392,8 @@ impl Log {
         };
         if low < self.tail_first {
             let key = |index| layout::log_key(self.id.namespace, self.id.epoch, index);
-            let (from, to) = (key(low), key(high.min(self.tail_first)));
+            let from = key(low);
+            let to = key(high.min(self.tail_first));
             for row in self.store.scan(Family::RaftLog, &from, Some(&to))? {
                 let (key, value) = row?;
                 let entry = rows::decode_entry(&key, &value)?;

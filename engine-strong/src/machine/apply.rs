@@ -67,7 +67,8 @@ impl Machine {
     /// orders it after the entries and the entries are kept until it is written. Returns whether it
     /// contains a record or the end of the epoch.
     pub fn write(&mut self, batch: &mut Batch) -> bool {
-        let (namespace, changes) = (self.group.namespace, std::mem::take(&mut self.changes));
+        let namespace = self.group.namespace;
+        let changes = std::mem::take(&mut self.changes);
         let visible = changes.ends || self.table.has_changes();
         if changes.ends_history {
             drop_history(batch, namespace);
@@ -237,7 +238,9 @@ impl ApplyRun<'_> {
         self.sealed()?;
         if let Some(timeline) = self.timeline.as_mut().filter(|timeline| timeline.revision < revision) {
             // Clients may know the skipped revisions from another store, so no watch may continue from them.
-            (timeline.revision, timeline.begin, timeline.compacted) = (revision, revision, revision);
+            timeline.revision = revision;
+            timeline.begin = revision;
+            timeline.compacted = revision;
         }
         Ok(Outcome::Written(self.state.last))
     }
@@ -293,7 +296,8 @@ impl ApplyRun<'_> {
         }
         for (key, record) in records {
             if self.level >= Level::FINAL_DELETES {
-                let (rows, (seen, now_ms)) = (Stored::of(self.view, self.table), judged.unwrap_or_default());
+                let rows = Stored::of(self.view, self.table);
+                let (seen, now_ms) = judged.unwrap_or_default();
                 let verdict = duet_typed::judge_late(&rows, &key, &record, seen, now_ms)?;
                 self.changes.conflicts.extend(verdict.conflict.filter(|_| judged.is_some()));
                 if !verdict.wins {

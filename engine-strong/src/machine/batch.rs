@@ -409,7 +409,9 @@ impl<'a> BatchRun<'a> {
     }
 
     fn check_size(&self) -> Result<(), Error> {
-        let (what, size, limit) = (Resource::TransactionBytes, self.size as u64, limits::TXN_BYTES as u64);
+        let what = Resource::TransactionBytes;
+        let size = self.size as u64;
+        let limit = limits::TXN_BYTES as u64;
         if size > limit { Err(Error::TooLarge { what, size, limit }) } else { Ok(()) }
     }
 
@@ -446,7 +448,8 @@ fn up_to(bytes: usize) -> impl FnMut(&Bytes, &Bytes) -> bool {
 
 /// Returns the error for an action that must have all entries of a range with more than this.
 fn too_many(found: usize) -> Error {
-    let (what, limit) = (Resource::TransactionOps, found as u64);
+    let what = Resource::TransactionOps;
+    let limit = found as u64;
     Error::TooLarge { what, size: limit + 1, limit }
 }
 

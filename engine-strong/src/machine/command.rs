@@ -326,8 +326,8 @@ mod tests {
     #[test]
     fn an_entry_with_a_new_command_is_refused_by_an_old_build() {
         let request = RequestId { node: NodeId(3), boot: Boot(4), counter: 5 };
-        let (old, new) =
-            (Command::DropTombstones { request }, Command::Timestamps { request, proposed: Hlc(6), count: 7 });
+        let old = Command::DropTombstones { request };
+        let new = Command::Timestamps { request, proposed: Hlc(6), count: 7 };
         let mut entry = Vec::new();
         join(&mut entry, &old.encode(), old.version());
         assert_eq!(Command::decode(&entry, Level::FIRST), Ok(vec![old.clone()]));

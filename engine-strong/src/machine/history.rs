@@ -104,7 +104,8 @@ impl ApplyRun<'_> {
             return Ok(());
         }
         let from = revision_key(namespace, timeline.stored_from, &[]);
-        (timeline.compacted, timeline.stored_from) = (timeline.compacted.max(upto), upto);
+        timeline.compacted = timeline.compacted.max(upto);
+        timeline.stored_from = upto;
         self.changes.history = self.changes.history.split_off(&(upto, Bytes::new()));
         for row in self.view.scan(Family::Namespace, &from, Some(&revision_key(namespace, upto, &[])))? {
             let (row, _) = row?;
@@ -127,7 +128,8 @@ pub(crate) fn compaction(
     let Some(History { keep, compact_to }) = timeline.history else { return Ok(None) };
     let (from, to) = history_range(namespace);
     let from = from.max(revision_key(namespace, timeline.stored_from, &[]));
-    let (mut last, mut upto) = (timeline.stored_from, timeline.stored_from);
+    let mut last = timeline.stored_from;
+    let mut upto = timeline.stored_from;
     let compact_to = compact_to.max(timeline.compacted);
     let gaps = gaps(view, namespace)?;
     let skipped_after = |revision| {
@@ -175,15 +177,16 @@ pub fn changes_from<'a>(
         view.scan(Family::Namespace, &revision_key(namespace, revision, key), Some(&history_range(namespace).1))?;
     Ok(rows.map(move |row| {
         let (row, value) = row?;
-        let ((revision, key), Replaced { old, stamp, expired }) =
-            (split_revision_key(&row)?, replaced(view, namespace, &row, &value)?);
+        let (revision, key) = split_revision_key(&row)?;
+        let Replaced { old, stamp, expired } = replaced(view, namespace, &row, &value)?;
         Ok(Row::Change { revision, key, stamp, expired, old })
     }))
 }
 
 /// Reads a row of the list of changes, and the record that the change has replaced.
 fn replaced(view: &dyn View, namespace: NamespaceId, row: &Bytes, value: &Bytes) -> Result<Replaced, StoreError> {
-    let ((revision, key), (stamp, expired)) = (split_revision_key(row)?, change(row, value)?);
+    let (revision, key) = split_revision_key(row)?;
+    let (stamp, expired) = change(row, value)?;
     let row = history_key(namespace, &key, revision);
     let value =
         view.get(Family::Namespace, &row)?.ok_or_else(|| StoreError::corrupt("a row of the history is missing"))?;
@@ -221,7 +224,8 @@ fn replaced_after<'a>(
     };
     let from =
         move |key: &[u8], revision| view.scan(Family::Namespace, &history_key(namespace, key, revision), Some(&to));
-    let (mut rows, mut last) = (from(&range.start, revision + 1)?, None);
+    let mut rows = from(&range.start, revision + 1)?;
+    let mut last = None;
     let mut next = move || {
         let mut passed = 0;
         while let Some((row, value)) = rows.next().transpose()? {
@@ -249,7 +253,8 @@ fn replaced_lately(
     range: &KeyRange,
     revision: u64,
 ) -> Result<Option<Overlay>, StoreError> {
-    let (from, to) = (revision_key(namespace, revision + 1, &[]), history_range(namespace).1);
+    let from = revision_key(namespace, revision + 1, &[]);
+    let to = history_range(namespace).1;
     let mut before = Overlay::new();
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         if looked == ROWS.get() {
@@ -353,7 +358,9 @@ pub(crate) fn page_at(
     let most = limit.entries.min(limits::SCAN_ENTRIES) as usize;
     let bytes = PAGE_BYTES.get().min(limit.bytes as usize);
     let mut page = PastPage { records: Vec::new(), more: false, total: None };
-    let (mut size, mut loaded, mut total) = (0, 0, 0);
+    let mut size = 0;
+    let mut loaded = 0;
+    let mut total = 0;
     let wide = range.only_key().is_none();
     let parts = row::plain_parts(range).map(|part| records_at(view, namespace, &part, revision, wide));
     for found in parts.flat_map(|part| part.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))) {
@@ -384,8 +391,11 @@ pub(crate) fn changes_after(
     revision: u64,
     bytes: usize,
 ) -> Result<(Vec<Changeset>, u64), StoreError> {
-    let (from, to) = (revision_key(namespace, revision + 1, &[]), history_range(namespace).1);
-    let (mut commits, mut size, mut last) = (Vec::<Changeset>::new(), 0, revision);
+    let from = revision_key(namespace, revision + 1, &[]);
+    let to = history_range(namespace).1;
+    let mut commits = Vec::<Changeset>::new();
+    let mut size = 0;
+    let mut last = revision;
     let mut upto = timeline.revision;
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         let (row, value) = row?;

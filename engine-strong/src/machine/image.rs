@@ -101,7 +101,9 @@ pub fn load(
     rows: Vec<Row>,
     time_ms: u64,
 ) -> Result<Batch, StoreError> {
-    let (mut table, mut history, mut batch) = (Table::open(view, namespace, summary)?, BTreeMap::new(), Batch::new());
+    let mut table = Table::open(view, namespace, summary)?;
+    let mut history = BTreeMap::new();
+    let mut batch = Batch::new();
     for row in rows {
         match row {
             Row::Record(_, record) if record.live().is_none() => {}
@@ -134,7 +136,8 @@ pub fn prepare(
     history: Option<History>,
     revision: u64,
 ) -> Batch {
-    let (mut batch, first) = (Batch::new(), saved.history_from.unwrap_or(revision));
+    let mut batch = Batch::new();
+    let first = saved.history_from.unwrap_or(revision);
     let applied = Position { epoch: id.epoch, index: FOUNDED.index };
     put(
         &mut batch,

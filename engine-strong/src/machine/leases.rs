@@ -66,7 +66,8 @@ impl Leases {
 
     /// Returns a lease, or all of them, without their keys.
     pub(super) fn list(&self, id: Option<LeaseId>) -> Vec<LeaseInfo> {
-        let (first, last) = (id.unwrap_or_default(), id.unwrap_or(LeaseId(u64::MAX)));
+        let first = id.unwrap_or_default();
+        let last = id.unwrap_or(LeaseId(u64::MAX));
         let info = |(id, lease): (&LeaseId, &Lease)| {
             let Lease { ttl_ms, renewed_ms, .. } = *lease;
             LeaseInfo { id: *id, ttl_ms, renewed_ms, keys: Vec::new() }
@@ -110,7 +111,8 @@ impl ApplyRun<'_> {
         change: LeaseChange,
         stamp: Stamp,
     ) -> Result<Result<u64, Error>, MachineError> {
-        let (renewed, renewed_ms) = (self.state.applied.index, stamp.hlc.millis());
+        let renewed = self.state.applied.index;
+        let renewed_ms = stamp.hlc.millis();
         if matches!(change, LeaseChange::Renew | LeaseChange::Revoke) && !self.leases.contains(id) {
             self.inherit_leases(renewed_ms)?;
         }

@@ -42,7 +42,8 @@ pub(crate) struct Bounds {
 
 impl Default for Bounds {
     fn default() -> Self {
-        let (sessions, answers) = (limits::SESSIONS, limits::SESSION_ANSWERS);
+        let sessions = limits::SESSIONS;
+        let answers = limits::SESSION_ANSWERS;
         Bounds { sessions, answers, positions: limits::SESSION_POSITIONS }
     }
 }

@@ -250,7 +250,9 @@ impl Model {
 /// Returns the entries of some steps, the expected results of their writes, and the model after
 /// them.
 fn build(steps: &[Step]) -> (Vec<Committed>, Vec<Result<Outcome, Error>>, Model) {
-    let (mut model, mut entries, mut answers) = (Model::default(), Vec::<Committed>::new(), Vec::new());
+    let mut model = Model::default();
+    let mut entries = Vec::<Committed>::new();
+    let mut answers = Vec::new();
     let mut sequences: BTreeMap<u8, u64> = BTreeMap::new();
     let mut writes: Vec<Write> = Vec::new();
     for (step, counter) in steps.iter().zip(1..) {
@@ -347,8 +349,10 @@ proptest! {
         cuts in prop::collection::vec((1usize..9, any::<bool>(), any::<bool>()), 80),
     ) {
         let entries = entries(&steps);
-        let (whole, cut) = (MemoryStore::new(), MemoryStore::new());
-        let (mut one, mut other) = (create(&whole), create(&cut));
+        let whole = MemoryStore::new();
+        let cut = MemoryStore::new();
+        let mut one = create(&whole);
+        let mut other = create(&cut);
         let expected = apply(&mut one, &whole, &entries);
         for (size, written, reopen) in cuts.into_iter().chain([(usize::MAX, true, false)]) {
             let first = other.applied() as usize;
@@ -386,7 +390,8 @@ proptest! {
         apply(&mut machine, &store, &keys.iter().zip(1..).map(put).collect::<Vec<_>>());
         let range = KeyRange { start: range.0.into(), end: range.1.map(Bytes::from) };
         let limit = ScanLimit { entries: limit.0, bytes: limit.1, keys_only: limit.2 };
-        let (mut cursor, mut found) = (None, Vec::new());
+        let mut cursor = None;
+        let mut found = Vec::new();
         loop {
             let op = Op::Scan { range: range.clone(), limit, cursor };
             let Ok(Outcome::Page { entries, next }) = machine.read(&*store, &op) else { panic!("a page") };
@@ -445,7 +450,8 @@ fn a_transaction_that_would_read_too_much_changes_nothing() {
     let half = vec![0; limits::TXN_BYTES / 2 + 1];
     apply(&mut machine, &store, &[written(1, Op::Write { mutation: Mutation::put("a", half) })]);
     let before = machine.state().summary.digest;
-    let (then, reads) = (vec![Mutation::put("b", "1")], vec!["a".into(), "a".into()]);
+    let then = vec![Mutation::put("b", "1")];
+    let reads = vec!["a".into(), "a".into()];
     let op = Op::Transaction { compares: vec![], then, otherwise: vec![], reads };
     let applied = apply(&mut machine, &store, &[written(2, op)]);
     assert!(matches!(applied[0].result, Err(Error::TooLarge { what: Resource::TransactionBytes, .. })));

@@ -143,7 +143,8 @@ impl Installer {
                 });
             }
         };
-        (self.phase, self.tally) = (phase, tally);
+        self.phase = phase;
+        self.tally = tally;
         if let Some((section, rows)) = rows {
             for (key, value) in rows {
                 put_row(batch, staging(id.namespace), section, &key, value);
@@ -204,7 +205,8 @@ impl Installer {
         last: Option<Bytes>,
         batch: &mut Batch,
     ) -> Result<Part, SnapshotError> {
-        let (live, staged) = (self.header.id.namespace, staging(self.header.id.namespace));
+        let live = self.header.id.namespace;
+        let staged = staging(self.header.id.namespace);
         let first = last.as_deref().map(next_key).unwrap_or_default();
         let (family, from, to) = section.range(staged, &first);
         let mut size = 0;

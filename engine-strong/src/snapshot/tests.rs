@@ -93,8 +93,8 @@ impl Receiver {
     /// Checks that readers see all previous rows and no others.
     fn serves_the_old_state(&self) {
         open(&self.store);
-        let (staged, marker) =
-            (crate::machine::staging(group().namespace), crate::machine::install_key(group().namespace));
+        let staged = crate::machine::staging(group().namespace);
+        let marker = crate::machine::install_key(group().namespace);
         let mut rows = dump(&*self.store);
         rows.retain(|(_, key, _)| !key.starts_with(&staged.0.to_be_bytes()) && *key != marker);
         assert_eq!(rows, self.old);
@@ -235,7 +235,8 @@ fn the_cut_depends_on_the_content_alone() {
 /// A released sender answers a request for the end with the first extra rows.
 #[test]
 fn a_receiver_needs_no_end_after_the_extra_rows() {
-    let (store, target) = (holding(&some_steps()), holding(&[]));
+    let store = holding(&some_steps());
+    let target = holding(&[]);
     add_history(&store, 20);
     let mut receiver = Receiver { old: dump(&*target), store: target, installer: None };
     let chunks = chunks(capture(&store));
@@ -251,7 +252,8 @@ fn a_sender_gives_a_released_receiver_the_end_after_the_extra_rows() {
     let all = chunks(capture(&store));
     let is_extra =
         |chunk: &Bytes| matches!(Chunk::decode(chunk).unwrap().body, Body::Rows { section: Section::Extra, .. });
-    let (first, end) = (all.iter().position(is_extra).unwrap(), all.len() - 1);
+    let first = all.iter().position(is_extra).unwrap();
+    let end = all.len() - 1;
     assert!(end - first > 20 && Chunk::decode(&all[end]).unwrap().body == Body::End);
     let mut sender = capture(&store);
     while sender.next_chunk().unwrap().is_some() {}

@@ -65,13 +65,15 @@ impl Set<'_> {
 
     /// Returns the other founders.
     fn others(&self) -> Option<impl Iterator<Item = (NodeId, &str)>> {
-        let (me, founders) = (self.me()?, self.founders()?);
+        let me = self.me()?;
+        let founders = self.founders()?;
         Some(founders.iter().filter(move |(id, _)| **id != me).map(|(id, address)| (*id, address.as_str())))
     }
 
     /// Reports two keys that contradict each other, at the line of the one that is set.
     fn conflict(&self, key: &'static str, other: &'static str, why: String) -> Option<Fault> {
-        let (first, second) = (&self.value(key)?.1, &self.value(other)?.1);
+        let first = &self.value(key)?.1;
+        let second = &self.value(other)?.1;
         Some(match first {
             Origin::Default => Fault::Value { key: other, origin: second.clone(), why },
             _ => {
@@ -86,7 +88,8 @@ impl Set<'_> {
 }
 
 fn heartbeat(set: &Set<'_>) -> Option<Fault> {
-    let (election, heartbeat) = (set.number("timing.election_ticks")?, set.number("timing.heartbeat_ticks")?);
+    let election = set.number("timing.election_ticks")?;
+    let heartbeat = set.number("timing.heartbeat_ticks")?;
     if election >= 4 * heartbeat {
         return None;
     }
@@ -100,8 +103,10 @@ fn heartbeat(set: &Set<'_>) -> Option<Fault> {
 /// Refuses a `no_quorum_ms` that ends before an election can. No request would then survive the
 /// change of a leader.
 fn no_quorum_time(set: &Set<'_>) -> Option<Fault> {
-    let (tick, ticks) = (set.number("timing.tick_ms")?, set.number("timing.election_ticks")?);
-    let (election, no_quorum_time) = (Duration::from_millis(tick * ticks), set.number("timing.no_quorum_ms")?);
+    let tick = set.number("timing.tick_ms")?;
+    let ticks = set.number("timing.election_ticks")?;
+    let election = Duration::from_millis(tick * ticks);
+    let no_quorum_time = set.number("timing.no_quorum_ms")?;
     if Duration::from_millis(no_quorum_time) > election {
         return None;
     }
@@ -116,7 +121,8 @@ fn no_quorum_time(set: &Set<'_>) -> Option<Fault> {
 }
 
 fn token_wait(set: &Set<'_>) -> Option<Fault> {
-    let (wait, request) = (set.number("timing.token_wait_ms")?, set.number("timing.request_ms")?);
+    let wait = set.number("timing.token_wait_ms")?;
+    let request = set.number("timing.request_ms")?;
     if wait <= request {
         return None;
     }

@@ -277,7 +277,8 @@ fn modes(list: Vec<Result<Pair, Wrong>>) -> Read {
 
 /// Reads names with a namespace for each.
 fn namespaces(kind: Kind, list: Vec<Result<Pair, Wrong>>) -> Read {
-    let (mut found, mut listeners) = (BTreeMap::new(), BTreeMap::new());
+    let mut found = BTreeMap::new();
+    let mut listeners = BTreeMap::new();
     collect(list, |pair| {
         let twice = || Err(format!("{} is listed twice", pair.name));
         let namespace = || pair.value.parse::<NamespaceName>().map_err(|error| format!("{}: {error}", pair.name));

@@ -40,7 +40,8 @@ impl RateLimit {
         let mut places = self.0.lock();
         let place = places.entry(at.callsite()).or_insert(Place { at, since: now, lines: 0, left_out: 0 });
         if now.saturating_duration_since(place.since) >= WINDOW {
-            (place.since, place.lines) = (now, 0);
+            place.since = now;
+            place.lines = 0;
         }
         let admitted = place.lines < MAX_LINES;
         if admitted {
@@ -55,7 +56,8 @@ impl RateLimit {
     pub(super) fn report(&self) {
         // The lock must be free here, because the lines below pass this limit, too.
         for (at, left_out) in self.take() {
-            let (file, line) = (at.file(), at.line());
+            let file = at.file();
+            let line = at.line();
             tracing::warn!(left_out, level = %at.level(), file, line, "left out log lines that repeated too often");
         }
     }
@@ -101,7 +103,8 @@ mod tests {
     }
 
     fn written(during: impl FnOnce(&RateLimit)) -> Output {
-        let (page, limit) = (Output::default(), RateLimit::default());
+        let page = Output::default();
+        let limit = RateLimit::default();
         let writer = page.clone();
         let lines = fmt::layer().with_ansi(false).with_writer(move || writer.clone());
         let log = tracing_subscriber::registry().with(limit.clone()).with(lines);

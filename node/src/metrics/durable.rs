@@ -55,7 +55,8 @@ impl Collector for Durable {
         let under_way = ConstGauge::new(self.committer.under_way().as_secs_f64());
         put(&mut out, "commit_under_way", help, Some(&Unit::Seconds), &under_way)?;
         let help = "Time to write and sync one group";
-        let (seconds, buckets) = (commit.busy_us as f64 / 1e6, super::powers(&commit.took_ms, 1e-3));
+        let seconds = commit.busy_us as f64 / 1e6;
+        let buckets = super::powers(&commit.took_ms, 1e-3);
         let mut metric =
             out.encode_descriptor("commit_duration", help, Some(&Unit::Seconds), MetricType::Histogram)?;
         metric.encode_histogram::<NoLabelSet>(seconds, commit.groups, &buckets, None)?;

@@ -181,7 +181,8 @@ fn converged(
     let mut metric = out.encode_descriptor("eventual_convergence", help, unit, MetricType::Histogram)?;
     for (of, _, eventual) in replicas {
         let buckets = super::powers(&eventual.converged_ms, 1e-3);
-        let (sum, count) = (seconds(eventual.converged_sum_ms), eventual.converged_ms.iter().sum());
+        let sum = seconds(eventual.converged_sum_ms);
+        let count = eventual.converged_ms.iter().sum();
         let labels: Labels = vec![("namespace", of.clone())];
         metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }

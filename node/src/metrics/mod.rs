@@ -190,7 +190,9 @@ impl Metrics {
         let requests = Requests::default();
         registry.register_collector(Box::new(requests.clone()));
         let r = &mut registry;
-        let (switches, gossip, transport) = (Switches::new(r), Gossip::new(r), Transport::new(r));
+        let switches = Switches::new(r);
+        let gossip = Gossip::new(r);
+        let transport = Transport::new(r);
         Metrics {
             in_flight: add(r, "requests_in_flight", "Requests in progress", Gauge::default()),
             watches: add(r, "watches", "Requests that wait for changes", Gauge::default()),

@@ -102,7 +102,9 @@ fn the_metrics_contain_counters_and_state() {
 fn each_mode_has_its_own_metrics() {
     let metrics = Metrics::new("1.2.3", "abc", 7, "c");
     let mut converged_ms = [0; 16];
-    (converged_ms[0], converged_ms[3], converged_ms[15]) = (5, 2, 1);
+    converged_ms[0] = 5;
+    converged_ms[3] = 2;
+    converged_ms[15] = 1;
     let eventual = EventualStatus {
         whole: true,
         lag_ms: 1500,

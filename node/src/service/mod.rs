@@ -68,7 +68,8 @@ impl<'a> Service<'a> {
     /// # Errors
     /// The refusals of the gate, and the errors of the request.
     pub async fn call(self, origin: Origin<'_>, call: &Call) -> Result<Response, Error> {
-        let (request, route) = (&call.request, self.route(call));
+        let request = &call.request;
+        let route = self.route(call);
         let deadline = self.deadline(call.timeout, route);
         // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
         let counted = if route == Route::Local { Some(self.admit(request, deadline)?) } else { None };
@@ -202,7 +203,8 @@ impl<'a> Service<'a> {
         }
         let read = DataRequest::new(name.clone(), Op::Get { key: Bytes::from_static(&[0]) });
         let timeout = QUORUM_WAIT.min(deadline.timeout / 2);
-        let (read, route) = (Request::Data(read), Route::Member(None));
+        let read = Request::Data(read);
+        let route = Route::Member(None);
         match self.run(&read, route, self.deadline(timeout, route)).await {
             Ok(_) => Ok(()),
             Err(error @ (Error::NoQuorum { .. } | Error::NamespaceNotFound { .. })) => Err(error),
@@ -261,7 +263,8 @@ impl<'a> Service<'a> {
         if data.op.is_write() || data.consistency != Consistency::Linearizable {
             return None;
         }
-        let (router, forwarder) = (self.node.router(), self.node.forwarder().ok()?);
+        let router = self.node.router();
+        let forwarder = self.node.forwarder().ok()?;
         let is_member = router.view().namespace(&data.namespace).is_some_and(|entry| {
             entry.record.mode == Mode::Strong && entry.record.members.contains(&self.node.config().node)
         });

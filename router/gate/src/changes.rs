@@ -38,7 +38,8 @@ mod tests {
     #[test]
     fn a_team_neither_empties_the_log_in_days_nor_stops_other_teams() {
         const NODES: u32 = 3;
-        let (mut shared, start) = (Rate::default(), Instant::now());
+        let mut shared = Rate::default();
+        let start = Instant::now();
         let (mut loud, mut quiet): ([Changes; 5], Changes) = Default::default();
         let mut entries = 0;
         for second in 0..6 * 86_400 {

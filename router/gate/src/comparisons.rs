@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn the_latest_clients_are_listed_for_ten_minutes() {
-        let (mut comparisons, begin) = (Comparisons::default(), Instant::now());
+        let mut comparisons = Comparisons::default();
+        let begin = Instant::now();
         for second in 0..40 {
             comparisons.note(Some(format!("{second:02}")), None, begin + Duration::from_secs(second));
         }

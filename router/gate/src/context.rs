@@ -108,7 +108,8 @@ impl ClientContext {
         if is_free {
             return Ok(Permit::default());
         }
-        let (mut access, mut has_leases) = (self.access(name), false);
+        let mut access = self.access(name);
+        let mut has_leases = false;
         if access.tenant.is_none() || access.decide(op, |_, _| has_leases = true).is_err() || has_leases {
             // This is rare. The box keeps the future of all other requests small.
             access = Box::pin(self.authorize_slow(name, op, read_leases, deadline)).await?;
@@ -151,8 +152,8 @@ impl ClientContext {
         read_leases: ReadLeases<'_>,
         deadline: Instant,
     ) -> Result<Arc<NamespaceAccess>, Error> {
-        let (access, mut leases) =
-            (self.latest(name, deadline, |access| access.decide(op, |_, _| ()).is_ok()).await?, Vec::new());
+        let access = self.latest(name, deadline, |access| access.decide(op, |_, _| ()).is_ok()).await?;
+        let mut leases = Vec::new();
         let mut decided = access.decide(op, |right, lease| leases.push((right, lease)));
         if decided.is_ok() && access.tenant.is_none() {
             return Err(Error::NamespaceNotFound { name: name.clone() });
@@ -178,7 +179,8 @@ impl ClientContext {
         deadline: Instant,
         suffices: impl Fn(&NamespaceAccess) -> bool,
     ) -> Result<Arc<NamespaceAccess>, Error> {
-        let (access, gate) = (self.access(name), &self.client.gate);
+        let access = self.access(name);
+        let gate = &self.client.gate;
         match suffices(&access) {
             true if access.tenant.is_some() => return Ok(access),
             // The namespace may exist, and be closed.
@@ -229,7 +231,8 @@ impl ClientContext {
     /// Returns whether the client may know of a namespace.
     #[must_use]
     pub fn sees(&self, name: &NamespaceName) -> bool {
-        let (policy, requester) = (self.client.gate.policy(), self.requester());
+        let policy = self.client.gate.policy();
+        let requester = self.requester();
         requester.rules_cluster()
             || !policy.is_closed(name)
             || !Privileges::granted(&*policy, &requester.who, name).is_empty()
@@ -257,7 +260,8 @@ impl ClientContext {
         if self.requester().rules_cluster() || gate.has_planted(Planted::WatchesOutliveRights) {
             return Ok(changes.await);
         }
-        let (mut policies, mut changes) = (gate.policy.subscribe(), std::pin::pin!(changes));
+        let mut policies = gate.policy.subscribe();
+        let mut changes = std::pin::pin!(changes);
         loop {
             let access = self.access(name);
             if !access.is_open && !access.granted.covers(Right::Read, range) {
@@ -388,7 +392,8 @@ impl NamespaceAccess {
 
     /// Notes that the client uses comparisons. Only one request in a second takes the lock of the namespace.
     fn note_comparison(&self) {
-        let (now, mut compared) = (Instant::now(), self.compared.lock());
+        let now = Instant::now();
+        let mut compared = self.compared.lock();
         if let Some(tenant) =
             self.tenant.as_ref().filter(|_| compared.is_none_or(|at| now >= at + Duration::from_secs(1)))
         {
@@ -403,7 +408,8 @@ impl NamespaceAccess {
     }
 
     fn count_change(&self) -> Result<(), Error> {
-        let (gate, now) = (&self.client.gate, Instant::now());
+        let gate = &self.client.gate;
+        let now = Instant::now();
         let nodes = gate.policy().nodes();
         match self
             .tenant

@@ -55,7 +55,9 @@ pub(crate) fn with_keys(mut event: AuditEvent, op: &Op) -> AuditEvent {
         Op::Compact { revision } => event.detail = Some(format!("up to revision {revision}")),
         _ if !keys.is_empty() => {
             let (key, range_end) = keys.remove(0);
-            (event.key, event.range_end, event.more_keys) = (Some(key), range_end, keys);
+            event.key = Some(key);
+            event.range_end = range_end;
+            event.more_keys = keys;
         }
         _ => {}
     }

@@ -114,7 +114,9 @@ impl FairQueue {
     /// Lets the limit follow the scheduling delay, as long as seats are in use.
     async fn control(self: Arc<Self>) {
         let mut now = Instant::now();
-        let (mut changes, mut shared_until, mut period_end) = (self.activity.changes(), now, now + PERIOD);
+        let mut changes = self.activity.changes();
+        let mut shared_until = now;
+        let mut period_end = now + PERIOD;
         loop {
             let due = now + TICK;
             sleep_until(due).await;
@@ -132,7 +134,8 @@ impl FairQueue {
             };
             if now >= period_end {
                 if seats.taken() == 0 {
-                    (seats.is_controlled, seats.limit) = (false, None);
+                    seats.is_controlled = false;
+                    seats.limit = None;
                     return;
                 }
                 (seats.period, seats.taken, period_end) = (seats.period + 1, [0, seats.taken[0]], now + PERIOD);
@@ -207,7 +210,8 @@ mod tests {
 
     #[test]
     fn namespaces_get_equal_cost_whatever_the_number_and_size_of_their_requests() {
-        let (mut turns, mut passed) = (Turns::default(), [0; 2]);
+        let mut turns = Turns::default();
+        let mut passed = [0; 2];
         for (namespace, cost, requests) in [(0, 1, 100_000), (1, 256, 100)] {
             (0..requests).for_each(|_| turns.push(NamespaceId(namespace as u64), cost, namespace));
         }

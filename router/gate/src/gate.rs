@@ -312,7 +312,8 @@ impl Gate {
                 && let Missing::Keys(_, range) = &denial.missing
             {
                 let (key, range_end) = bounds(range);
-                (event.key, event.range_end) = (Some(key), range_end);
+                event.key = Some(key);
+                event.range_end = range_end;
             }
             event
         });

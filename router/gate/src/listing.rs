@@ -19,7 +19,9 @@ use crate::{
 /// passwords.
 #[must_use]
 pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&NamespaceName>) -> Vec<NamedRightsTable> {
-    let (who, nothing, rules) = (&requester.who, RightsTable::default(), requester.rules_cluster());
+    let who = &requester.who;
+    let nothing = RightsTable::default();
+    let rules = requester.rules_cluster();
     let cluster = policy.cluster().unwrap_or(&nothing);
     let administered = |name: &NamespaceName| {
         let privileges = Privileges::granted(policy, who, name);
@@ -30,7 +32,8 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
         None if rules => cluster.clone(),
         None => part(cluster, users(who, Some(cluster), None)[0], |_, own| own),
         Some(name) => {
-            let (administers, me) = (administered(name), users(who, Some(cluster), policy.rights_table_of(name))[0]);
+            let administers = administered(name);
+            let me = users(who, Some(cluster), policy.rights_table_of(name))[0];
             part(cluster, me, |grant, own| grant.namespaces.matches(name) && (own || administers(&grant.range)))
         }
     };
@@ -39,7 +42,8 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
         |name| vec![(name, policy.rights_table_of(name).unwrap_or(&nothing))],
     );
     let own = realms.into_iter().filter_map(|(name, realm)| {
-        let (administers, me) = (administered(name), users(who, Some(cluster), Some(realm))[1]);
+        let administers = administered(name);
+        let me = users(who, Some(cluster), Some(realm))[1];
         let realm = match administers(&needs::ALL) {
             true if rules => realm.clone(),
             true => RightsTable {
@@ -97,7 +101,8 @@ fn hidden(user: &User) -> User {
 /// Returns a client's user, and all its grants.
 #[must_use]
 pub fn whoami(policy: &dyn Policy, requester: &Requester) -> Whoami {
-    let (who, cluster) = (&requester.who, policy.cluster());
+    let who = &requester.who;
+    let cluster = policy.cluster();
     let of = |realm: &RightsTable, user: &User| -> Vec<Grant> {
         user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten().cloned().collect()
     };

@@ -53,7 +53,8 @@ impl Permit {
         if charge == Charge::Request {
             tenant.recent.note(op, matches!(access.client.requester.who, Who::Guest(_)));
         }
-        (permit.is_watch, permit.action) = (op.watch().is_some(), action(op));
+        permit.is_watch = op.watch().is_some();
+        permit.action = action(op);
         permit.access = Some(access);
         if permit.is_watch {
             permit.record("ok");
@@ -68,7 +69,8 @@ impl Permit {
         let Some((access, tenant)) = access.and_then(|access| Some((access, access.tenant.as_ref()?))) else {
             return Ok(());
         };
-        let (gate, bytes) = (&access.client.gate, op.written_bytes());
+        let gate = &access.client.gate;
+        let bytes = op.written_bytes();
         if bytes > 0 && !gate.has_planted(Planted::NoWriteWindow) {
             if tenant.writes.is_too_late(deadline) {
                 return Err(too_many_writes(access));
@@ -156,7 +158,8 @@ fn within_memory(access: &NamespaceAccess, tenant: &Tenant, op: &Op) -> Result<(
 
 /// Returns the entry of an operation that must be recorded.
 fn event(access: &NamespaceAccess, op: &Op) -> Result<Option<Box<AuditEvent>>, Error> {
-    let (recording, gate) = (access.terms.recording, &access.client.gate);
+    let recording = access.terms.recording;
+    let gate = &access.client.gate;
     let is_recorded = match recording.requests {
         Recorded::Off => false,
         Recorded::Writes => op.is_write(),
@@ -176,7 +179,8 @@ fn event(access: &NamespaceAccess, op: &Op) -> Result<Option<Box<AuditEvent>>, E
 
 /// Counts an operation, or returns the quota that it would exceed.
 fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Charge) -> Result<(), QuotaLimit> {
-    let (quota, watch) = (access.terms.quota, op.watch());
+    let quota = access.terms.quota;
+    let watch = op.watch();
     let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
     // A team that is at its quota must not keep the cluster's administrator from a backup.
     let is_exempt = access.client.requester.rules_cluster()

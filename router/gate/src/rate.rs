@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn a_burst_is_followed_by_an_even_pace() {
-        let (mut rate, start) = (Rate::default(), Instant::now());
+        let mut rate = Rate::default();
+        let start = Instant::now();
         let mut taken = |per_second, ms| {
             (0..1000).filter(|_| rate.take(Pace::per_second(per_second), start + Duration::from_millis(ms))).count()
         };

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_request_counts_for_two_periods() {
-        let (recent, renewal) = (Recent::default(), Op::Lease { id: LeaseId(1), change: LeaseChange::Renew });
+        let recent = Recent::default();
+        let renewal = Op::Lease { id: LeaseId(1), change: LeaseChange::Renew };
         recent.note(&renewal, false);
         recent.begin_period();
         recent.note(&renewal, true);

@@ -102,7 +102,8 @@ impl Recorder {
         let state = &mut *self.shared.0.lock();
         let queue = state.queues.entry(name.clone()).or_default();
         if queue.is_empty() {
-            let (action, outcome) = ("lost entries".into(), "disk_full".into());
+            let action = "lost entries".into();
+            let outcome = "disk_full".into();
             let AuditEvent { time_ms, node, .. } = *event;
             queue.blank =
                 AuditEvent { time_ms, node, namespace: Some(name.clone()), action, outcome, ..AuditEvent::default() };
@@ -117,7 +118,8 @@ impl Recorder {
             queue.events.push(line);
         }
         if state.thread.is_none() && !state.closed {
-            let (files, shared) = (files.clone(), self.shared.clone());
+            let files = files.clone();
+            let shared = self.shared.clone();
             let started = thread::Builder::new().name("audit".into()).spawn(move || run(&files, &shared));
             state.thread = started.inspect_err(|error| queue.fault = Some(error.to_string())).ok();
         }
@@ -142,7 +144,8 @@ impl Drop for Recorder {
 }
 
 fn run(files: &Files, (state, news): &(Mutex<State>, Condvar)) {
-    let (mut chains, mut state) = (BTreeMap::new(), state.lock());
+    let mut chains = BTreeMap::new();
+    let mut state = state.lock();
     loop {
         news.wait_while(&mut state, |state| !state.closed && state.queues.values().all(Queue::is_empty));
         news.wait_while_for(&mut state, |state| !state.closed, GATHER);
@@ -160,8 +163,10 @@ fn run(files: &Files, (state, news): &(Mutex<State>, Condvar)) {
 
 fn write_queue(files: &Files, name: &NamespaceName, chain: &mut Option<Chain>, state: &mut MutexGuard<'_, State>) {
     let queue = state.queues.entry(name.clone()).or_default();
-    let (mut events, lost) = (std::mem::take(&mut queue.events), queue.lost.take());
-    let (note, bytes) = (lost.as_ref().map(json), events.iter().map(Vec::len).sum::<usize>());
+    let mut events = std::mem::take(&mut queue.events);
+    let lost = queue.lost.take();
+    let note = lost.as_ref().map(json);
+    let bytes = events.iter().map(Vec::len).sum::<usize>();
     let written = MutexGuard::unlocked(state, || append(files, name, chain, note.iter().chain(&events)));
     let State { queues, lost: all_lost, .. } = &mut **state;
     let queue = queues.entry(name.clone()).or_default();
@@ -208,7 +213,8 @@ fn append<'a>(
         }
     }
     let mut file = OpenOptions::new().append(true).create(true).mode(0o640).open(path(0))?;
-    let (length, mut text) = (file.metadata()?.len(), Vec::new());
+    let length = file.metadata()?.len();
+    let mut text = Vec::new();
     for event in events {
         text.extend(end.append(event));
         text.push(b'\n');
@@ -224,13 +230,15 @@ fn last_entry(path: &Path) -> io::Result<Option<Chain>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
-    let (length, mut wanted) = (file.metadata()?.len(), 64 << 10);
+    let length = file.metadata()?.len();
+    let mut wanted = 64 << 10;
     loop {
         let from = length.saturating_sub(wanted);
         let mut tail = vec![0; (length - from) as usize];
         file.read_exact_at(&mut tail, from)?;
         let mut lines = tail.rsplitn(3, |byte| *byte == b'\n');
-        let (torn, last) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+        let torn = lines.next().unwrap_or_default();
+        let last = lines.next().unwrap_or_default();
         if lines.next().is_some() || from == 0 || wanted > 2 * LINE_BYTES {
             if !torn.is_empty() {
                 file.set_len(length - torn.len() as u64)?;

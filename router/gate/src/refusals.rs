@@ -50,7 +50,8 @@ impl Refusals {
             key.2 = None;
         }
         if self.sources.len() >= SOURCES && !self.sources.contains_key(&key) {
-            (key.0, key.2) = (String::new(), None);
+            key.0 = String::new();
+            key.2 = None;
         }
         let namespace = key.2.clone();
         let source =
@@ -89,7 +90,9 @@ mod tests {
 
     #[test]
     fn a_flood_is_counted_and_hides_no_other_client() {
-        let (mut refusals, start, mut written) = (Refusals::default(), Instant::now(), Vec::new());
+        let mut refusals = Refusals::default();
+        let start = Instant::now();
+        let mut written = Vec::new();
         let of = |user: &str| AuditEvent { user: Some(user.into()), ..AuditEvent::default() };
         for second in 0..86_400 {
             let now = start + Duration::from_secs(second);
@@ -106,7 +109,8 @@ mod tests {
 
     #[test]
     fn many_sources_take_limited_room() {
-        let (mut refusals, now) = (Refusals::default(), Instant::now());
+        let mut refusals = Refusals::default();
+        let now = Instant::now();
         (0..100_000)
             .for_each(|host: u32| _ = refusals.add(host.to_string(), "denied", None, AuditEvent::default, now));
         let (written, next) = refusals.take(now + SHORTEST);

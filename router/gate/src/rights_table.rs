@@ -92,7 +92,8 @@ fn add_grant(realm: &mut RightsTable, to: Grantee, mut grant: Grant, replaces: b
 }
 
 fn revoke(realm: &mut RightsTable, from: &Grantee, revoked: &Grant, within: bool) -> Result<(), RightsFault> {
-    let (role, range) = (from.role(), normal(&revoked.range));
+    let role = from.role();
+    let range = normal(&revoked.range);
     let grants = realm.roles.get_mut(&role).ok_or_else(|| match from {
         Grantee::User(_) => RightsFault::NotGranted(role.clone()),
         Grantee::Role(_) => RightsFault::RoleNotFound(role.clone()),

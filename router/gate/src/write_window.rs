@@ -67,7 +67,8 @@ impl WriteWindow {
     /// it take `margin` or longer.
     pub(crate) async fn begin(&self, bytes: usize, deadline: Instant, margin: Duration) -> Option<InFlight> {
         let now = Instant::now();
-        let (left, write_time) = (deadline - now, self.state.lock().write_time);
+        let left = deadline - now;
+        let write_time = self.state.lock().write_time;
         let turn = async {
             let _first = self.first.lock().await;
             loop {
@@ -81,7 +82,8 @@ impl WriteWindow {
     }
 
     fn take(&self, bytes: usize) -> Option<InFlight> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         if state.in_flight > 0 && state.in_flight + bytes > LEAST_BYTES {
             state.age(now);
             if state.in_flight + bytes > self.most.min(LEAST_BYTES + state.delivered as usize) {
@@ -102,7 +104,8 @@ impl WriteWindow {
 
     /// Frees the room of a write.
     pub(crate) fn end(&self, InFlight { bytes, began }: InFlight, is_delivered: bool) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         state.in_flight -= bytes;
         if is_delivered {
             state.age(now);

@@ -50,7 +50,8 @@ impl Survey {
 
     /// Returns the generation of these survivors. An interrupted recovery keeps its own.
     pub fn next_generation(&self) -> Generation {
-        let (mut known, survivors) = (Generation::default(), BTreeSet::from_iter(self.0.keys().copied()));
+        let mut known = Generation::default();
+        let survivors = BTreeSet::from_iter(self.0.keys().copied());
         self.0.values().for_each(|inventory| _ = known.advance(&inventory.generation));
         let newest = self.newest();
         if known.number > 0 && newest.nodes.keys().all(|node| known.is_lost(*node) != survivors.contains(node)) {
@@ -62,8 +63,9 @@ impl Survey {
 
     /// Returns the requests that are due, and the namespaces that do not serve yet.
     pub fn steps(&self, generation: &Generation) -> (Vec<(NodeId, RecoveryRequest)>, Vec<String>) {
-        let (newest, mut round, catalog) =
-            (self.newest(), Round::default(), || vec![NamespaceName::SYSTEM.to_owned()]);
+        let newest = self.newest();
+        let mut round = Round::default();
+        let catalog = || vec![NamespaceName::SYSTEM.to_owned()];
         let unfenced = self.0.iter().filter(|(_, inventory)| inventory.generation != *generation);
         let fences = Vec::from_iter(unfenced.map(|(node, _)| (*node, RecoveryRequest::Fence(generation.clone()))));
         if !fences.is_empty() {
@@ -80,7 +82,8 @@ impl Survey {
         let serves = round.revive(NamespaceId::SYSTEM, Epoch::FIRST, &logs);
         let Some(leader) = logs.leader().filter(|_| serves) else { return (round.requests(), catalog()) };
 
-        let (mut repairs, mut waiting) = (Vec::new(), Vec::new());
+        let mut repairs = Vec::new();
+        let mut waiting = Vec::new();
         for entry in newest
             .namespaces
             .values()
@@ -90,7 +93,8 @@ impl Survey {
             if !has_lost && (entry.repaired != generation.number || entry.info.mode == Mode::Eventual) {
                 continue;
             }
-            let (copies, logs) = (self.copies(entry), self.logs(entry));
+            let copies = self.copies(entry);
+            let logs = self.logs(entry);
             if !has_lost && !copies.sealed && entry.info.phase == Phase::Stable {
                 continue;
             }

@@ -87,7 +87,8 @@ impl Plan {
 
     /// Returns the transaction, or `None` if there is nothing to change.
     pub(crate) fn transaction(&self) -> Option<Op> {
-        let (compares, then) = (self.compares.clone(), self.then.clone());
+        let compares = self.compares.clone();
+        let then = self.then.clone();
         (!then.is_empty()).then_some(Op::Transaction { compares, then, otherwise: Vec::new(), reads: Vec::new() })
     }
 
@@ -392,7 +393,8 @@ fn is_deleted_on(entry: &Entry<NamespaceRecord>, node: NodeId) -> bool {
 /// Adds to a plan that `node` has deleted its replica of a namespace. If the remaining replicas are
 /// too few to acknowledge a write, the entry is deleted.
 fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>, node: NodeId) -> Plan {
-    let (record, key) = (&entry.record, Key::Namespace(name.clone()));
+    let record = &entry.record;
+    let key = Key::Namespace(name.clone());
     let NamespaceState::Deleting { gone } = &record.state else { return plan };
     let gone = [&gone[..], &[node]].concat();
     if record.members.len().saturating_sub(gone.len()) < record.copies as usize {

@@ -108,6 +108,7 @@ pub(crate) fn outage(nodes: &Nodes) -> Option<String> {
     if let Some(zone) = zones.find(|zone| live.iter().all(|node| node.site.zone.as_ref() != Some(zone))) {
         return Some(format!("all nodes of zone {zone} are silent"));
     }
-    let (silent, all) = (missed.len(), missed.len() + live.len());
+    let silent = missed.len();
+    let all = missed.len() + live.len();
     (silent > 1 && 3 * silent >= all).then(|| format!("{silent} of {all} nodes are silent"))
 }

@@ -22,7 +22,8 @@ const SLOT_BYTES: u64 = 8 << 20;
 /// Returns the moves, and the replicas that should move but cannot.
 pub(super) fn plan(facts: &Facts, horizon: Horizon) -> (Vec<Step>, Vec<BlockedMove>) {
     let mut planner = Planner::new(facts, horizon);
-    let (mut necessary, mut optional) = (Vec::new(), Vec::new());
+    let mut necessary = Vec::new();
+    let mut optional = Vec::new();
     for (at, namespace) in facts.namespaces.iter().enumerate() {
         planner.note_awaited_writes(namespace);
         match planner.must_leave(namespace) {
@@ -157,8 +158,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the node that takes the place of a member, or the obstacle.
     fn substitute(&self, namespace: &Namespace, from: NodeId, reason: Reason) -> Result<NodeId, String> {
-        let (record, leaver) =
-            (&namespace.record, self.shares.get(&from).map(|share| share.node).cloned().unwrap_or_default());
+        let record = &namespace.record;
+        let leaver = self.shares.get(&from).map(|share| share.node).cloned().unwrap_or_default();
         if reason == Reason::Dead && !namespace.rules.automatic {
             return Err(format!("it is dead, but the members are fixed; to move them: duet node drain {from}"));
         }

@@ -55,7 +55,8 @@ impl Model {
     /// Elects leaders where that is needed and possible, and plans.
     fn plan(&mut self) -> Moves {
         for namespace in &mut self.facts.namespaces {
-            let (record, nodes) = (&namespace.record, &self.facts.nodes);
+            let record = &namespace.record;
+            let nodes = &self.facts.nodes;
             namespace.current = record.members.iter().copied().filter(|member| !nodes[member].is_silent()).collect();
             let can_elect = record.mode == Mode::Strong && 2 * namespace.current.len() > record.members.len();
             let leader = namespace.leader.filter(|leader| namespace.current.contains(leader));
@@ -66,7 +67,8 @@ impl Model {
 
     /// Carries out plans until one is empty, and checks each move. Returns the number of moved replicas.
     fn settle(&mut self) -> usize {
-        let (mut moved, mut states) = (0, BTreeSet::new());
+        let mut moved = 0;
+        let mut states = BTreeSet::new();
         loop {
             let moves = self.plan();
             moves.replicas.iter().for_each(|step| self.begin(step));
@@ -84,13 +86,15 @@ impl Model {
                 return moved;
             }
             for record in moving.into_iter().filter(|_| self.rng.random_bool(0.8)) {
-                (record.members, record.state) = (record.target().to_vec(), NamespaceState::Stable);
+                record.members = record.target().to_vec();
+                record.state = NamespaceState::Stable;
             }
         }
     }
 
     fn begin(&mut self, step: &Step) {
-        let (nodes, namespace) = (&self.facts.nodes, &mut self.facts.namespaces[step.namespace]);
+        let nodes = &self.facts.nodes;
+        let namespace = &mut self.facts.namespaces[step.namespace];
         assert!(namespace.rules.automatic || nodes[&step.from].phase != NodePhase::Serving, "fixed: {step:?}");
         assert_eq!((nodes[&step.to].health, nodes[&step.to].phase), (Health::Live, NodePhase::Serving));
         let before = namespace.record.target();
@@ -155,7 +159,8 @@ fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
         let bytes = 1 << model.rng.random_range(10..25);
         model.add([Mode::Strong, Mode::Strong, Mode::Eventual][at % 3], &members, bytes, 0);
     }
-    (model.node(7).health, model.node(12).phase) = (Health::Dead, NodePhase::Draining);
+    model.node(7).health = Health::Dead;
+    model.node(12).phase = NodePhase::Draining;
     let moved = model.settle();
     let bytes = model.spread(|namespace, node| namespace.bytes * u64::from(namespace.record.members.contains(node)));
     let leaders = model.spread(|namespace, node| (namespace.leader == Some(*node)).into());
@@ -181,13 +186,13 @@ fn the_moves_of_any_cluster_end_and_keep_its_copies() {
         let mut model =
             Model::new(&String::from_iter((0..nodes).filter_map(|_| "aaabbc-t".chars().choose(&mut rng))), seed);
         for _ in 0..rng.random_range(0..60) {
-            let (mode, replicas) =
-                (if rng.random() { Mode::Strong } else { Mode::Eventual }, rng.random_range(1..=5));
+            let mode = if rng.random() { Mode::Strong } else { Mode::Eventual };
+            let replicas = rng.random_range(1..=5);
             let members = (1..=nodes).choose_multiple(&mut rng, replicas);
             model.add(mode, &members, 1 << rng.random_range(0..34), 1 << rng.random_range(0..16));
             let rules = &mut model.facts.namespaces.last_mut().unwrap().rules;
-            (rules.automatic, rules.leader_zone) =
-                (rng.random_bool(0.8), "b".parse().ok().filter(|_| rng.random_bool(0.3)));
+            rules.automatic = rng.random_bool(0.8);
+            rules.leader_zone = "b".parse().ok().filter(|_| rng.random_bool(0.3));
         }
         for _ in 0..4 {
             let node = model.node(rng.random_range(1..=nodes));
@@ -219,7 +224,8 @@ fn an_outage_stops_all_moves_until_an_operator_gives_its_nodes_up() {
 #[test]
 fn a_node_that_was_dead_before_is_no_part_of_an_outage() {
     let mut model = Model::new("-----", 0);
-    (model.node(4).health, model.node(5).health) = (Health::Silent, Health::Dead);
+    model.node(4).health = Health::Silent;
+    model.node(5).health = Health::Dead;
     assert_eq!(outage(&model.facts.nodes), None);
 }
 

@@ -103,7 +103,8 @@ impl Roll {
             return false;
         }
         if self.reports.get(&from) != Some(&blank) && blank.keys().any(|node| !self.founders.contains(node)) {
-            let (theirs, ours) = (blank.keys(), &self.founders);
+            let theirs = blank.keys();
+            let ours = &self.founders;
             tracing::warn!(
                 %from, ?theirs, ?ours,
                 "another founder has a different list of founders; set the same `founders` on all nodes"
@@ -124,7 +125,8 @@ impl Roll {
 /// Waits until this node may have a replica of the catalog, and returns at once if it has one. If
 /// this node has founded the cluster, returns the founders.
 pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
-    let (me, start) = (inner.config.me, inner.config.started());
+    let me = inner.config.me;
+    let start = inner.config.started();
     let before = inner.config.start.founders.clone();
     if before.is_some() || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
         return Ok(before);
@@ -137,7 +139,8 @@ pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Opt
         "the data directory contains no catalog yet; waiting"
     );
     let alone = roll.founders == [me];
-    let (began, mut due) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut due = Instant::now();
     loop {
         if due <= Instant::now() {
             let message = Message::May { start: start.clone(), blank: roll.blank.clone() };
@@ -178,7 +181,8 @@ async fn store_founders(inner: &RouterState, founders: Founders) -> Result<Optio
 /// Answers the questions of other nodes, and asks whether this node still belongs to the cluster.
 /// Runs until the router ends.
 pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
-    let (start, mut due) = (inner.config.started(), Instant::now());
+    let start = inner.config.started();
+    let mut due = Instant::now();
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
     let mut open_calls = FuturesUnordered::new();
@@ -257,7 +261,8 @@ fn admit(inner: &RouterState, founders: &Founders, from: NodeId, start: Started)
 
 /// Returns whether this node knows no leader of the catalog's group, or is not a member of it.
 fn has_no_leader(inner: &RouterState) -> bool {
-    let (group, me) = (inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST), inner.config.me);
+    let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
+    let me = inner.config.me;
     group.is_none_or(|group| group.leader.is_none() || !(group.voters.contains(&me) || group.learners.contains(&me)))
 }
 

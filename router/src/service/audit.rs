@@ -33,7 +33,8 @@ pub(super) async fn execute(inner: &RouterState, plan: &Plan, deadline: Instant)
 /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
 /// client. Without one, this node takes a step of its own.
 pub(super) fn transaction(inner: &RouterState, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
-    let (op, view) = (plan.transaction()?, inner.view());
+    let op = plan.transaction()?;
+    let view = inner.view();
     planted_bug!(
         inner,
         ChangesWithoutEntry,

@@ -92,7 +92,8 @@ pub(super) async fn ask(inner: &RouterState, to: NodeId, question: Question, dea
         if to == inner.config.me {
             return Box::pin(answer(inner, question)).await;
         }
-        let (calls, (reply, answer)) = (&inner.calls, oneshot::channel());
+        let calls = &inner.calls;
+        let (reply, answer) = oneshot::channel();
         let id = (inner.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
         let _open = OpenCall(calls, (id, to));
         calls.waiting.lock().insert((id, to), reply);

@@ -47,7 +47,8 @@ impl Captures {
     }
 
     fn add(&self, export: Export) -> u64 {
-        let (number, mut open) = (self.next.fetch_add(1, Ordering::Relaxed), self.open.lock());
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let mut open = self.open.lock();
         if open.len() >= CAPTURES
             && let Some((&oldest, _)) = open.iter().min_by_key(|(_, (_, used))| *used)
         {
@@ -99,7 +100,8 @@ pub(super) async fn open(
         .await?
         .meta
         .epoch;
-    let (view, me) = (inner.view(), inner.config.me);
+    let view = inner.view();
+    let me = inner.config.me;
     let changing =
         || Error::Changing { namespace: name.clone(), why: "its replica on this node is being replaced".into() };
     let record = &*view.namespace(name).ok_or_else(changing)?.record;
@@ -122,7 +124,8 @@ pub(super) async fn open(
         )
         .await;
     }
-    let (store, id) = (inner.strong.store().snapshot(), EpochId { namespace: record.id, epoch });
+    let store = inner.strong.store().snapshot();
+    let id = EpochId { namespace: record.id, epoch };
     let export = match record.mode {
         Mode::Strong => Image::applied(&*store, id, history).map(|image| Some(Export::strong(&store, id, image?))),
         Mode::Eventual => Export::eventual(&store, id),

@@ -126,7 +126,9 @@ pub(super) async fn answer(inner: &RouterState, record: &NamespaceRecord, op: &O
 }
 
 fn page(inner: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
-    let (known, mut conflicts, mut bytes) = (BTreeSet::from_iter(&scan.known), Vec::new(), 0);
+    let known = BTreeSet::from_iter(&scan.known);
+    let mut conflicts = Vec::new();
+    let mut bytes = 0;
     for (conflict, head) in list.heads() {
         if !head.version.is_open || !scan.range.contains(&head.key) || known.contains(&conflict) {
             continue;
@@ -164,8 +166,10 @@ async fn update_for_peer(inner: &RouterState, id: NamespaceId, entries: Vec<List
 
 /// Merges entries and the conflicts that the engines have found into the list, durably. Returns the list.
 async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
-    let (shared, view, store, mut batch) =
-        (inner.requests.conflicts.of(id), inner.view(), &**inner.strong.store(), Batch::new());
+    let shared = inner.requests.conflicts.of(id);
+    let view = inner.view();
+    let store = &**inner.strong.store();
+    let mut batch = Batch::new();
     let mut guard = shared.list.lock().await;
     if guard.is_none() {
         let mut list = List::default();
@@ -198,7 +202,9 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             inner.requests.conflicts.expect(id);
         }
     }
-    let (mut running, mut busy, mut due) = (FuturesUnordered::new(), BTreeSet::new(), Instant::now());
+    let mut running = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
+    let mut due = Instant::now();
     loop {
         tokio::select! {
             biased;
@@ -220,7 +226,9 @@ pub(super) async fn run(inner: &RouterState) -> Error {
 
 /// Sends a list to the members that may lack it. A former member then deletes its own.
 async fn maintain(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let (shared, view, me) = (inner.requests.conflicts.of(id), inner.view(), inner.config.me);
+    let shared = inner.requests.conflicts.of(id);
+    let view = inner.view();
+    let me = inner.config.me;
     let Some((_, record)) = view.by_id(id) else {
         return if view.is_deleted(id) { remove(inner, id).await } else { Ok(()) };
     };
@@ -238,7 +246,8 @@ async fn maintain(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError
     behind.retain(|node| !away.contains(node));
     planted_bug!(inner, ConflictsNotSpread, behind.clear());
     if !behind.is_empty() {
-        let (list, shared) = (&update(inner, id, Vec::new()).await?, &shared);
+        let list = &update(inner, id, Vec::new()).await?;
+        let shared = &shared;
         let spread = |node| async move {
             if node == me || send(inner, id, list, node).await.is_some() {
                 shared.progress.lock().spread.insert(node, (change, Instant::now()));
@@ -264,7 +273,8 @@ async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> 
     }
     let Reply::Wanted(mut wanted) = ask(Question::OfferConflicts(id, offered), 0).await? else { return None };
     while !wanted.is_empty() {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while bytes < CALL_BYTES
             && let Some(conflict) = wanted.pop()
         {
@@ -277,7 +287,8 @@ async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> 
 }
 
 async fn remove(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let (shared, mut batch) = (inner.requests.conflicts.of(id), Batch::new());
+    let shared = inner.requests.conflicts.of(id);
+    let mut batch = Batch::new();
     let mut list = shared.list.lock().await;
     rows::clear(&mut batch, id);
     inner.committer.submit(batch).await?;

@@ -42,7 +42,8 @@ impl DirectReports {
 
     /// Notes the report of a member.
     pub(super) fn note(&self, from: NodeId, report: DirectReport) {
-        let (mut latest, now) = (self.latest.lock(), Instant::now());
+        let mut latest = self.latest.lock();
+        let now = Instant::now();
         if latest.insert((report.namespace, from), (report, now)).is_none() {
             latest.retain(|_, (_, at)| now - *at < KEPT);
         }

@@ -55,7 +55,8 @@ async fn hold(inner: &RouterState, request: &DataRequest, deadline: Instant) -> 
     let begun = Instant::now();
     loop {
         // Subscribe before the attempt, so that no change after it is missed.
-        let (view_changed, replicas_changed) = (inner.catalog.view.changed(), inner.replicas.wakeups.changed());
+        let view_changed = inner.catalog.view.changed();
+        let replicas_changed = inner.replicas.wakeups.changed();
         tokio::pin!(view_changed, replicas_changed);
         view_changed.as_mut().enable();
         replicas_changed.as_mut().enable();

@@ -33,7 +33,9 @@ pub(super) fn check_epoch(
         return Ok(EpochCheck::Serve(token));
     }
     let changed = || {
-        let (namespace, epoch, mode) = (request.namespace.clone(), record.epoch, record.mode);
+        let namespace = request.namespace.clone();
+        let epoch = record.epoch;
+        let mode = record.mode;
         Err(Error::EpochChanged { namespace, epoch, mode })
     };
     match &request.attempt {

@@ -43,7 +43,8 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             tracing::info!(level = %wanted, "only builds that support this feature level can open the disk from now on");
             ready = wanted;
         }
-        let (me, process) = (inner.config.me, inner.config.process);
+        let me = inner.config.me;
+        let process = inner.config.process;
         if let Some(why) = plan::level::refuse_copy(&view, me, process) {
             return refuse(inner, why).await;
         }

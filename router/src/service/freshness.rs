@@ -91,7 +91,8 @@ impl Trackers {
 
     /// Lets the node confirm a namespace regularly. The shortest period of the recent readers counts.
     fn demand(&self, id: NamespaceId, tracker: &Arc<Tracker>, period: Duration) {
-        let (mut state, period) = (tracker.state.lock(), period.clamp(SHORTEST, LONGEST));
+        let mut state = tracker.state.lock();
+        let period = period.clamp(SHORTEST, LONGEST);
         if state.demand.is_none() {
             self.demanded.lock().push((id, tracker.clone()));
             self.wake.notify_one();
@@ -167,7 +168,8 @@ impl Replica<'_> {
 
     /// Returns the time since a write that the strong replica has applied. All reads of one millisecond share a read of the store.
     fn age_of_last_write(&self) -> Age {
-        let (Replica { inner, record, tracker }, now_ms) = (self, self.inner.clock.now_ms());
+        let Replica { inner, record, tracker } = self;
+        let now_ms = self.inner.clock.now_ms();
         let known =
             tracker.state.lock().last_write.filter(|last| (last.epoch, last.read_ms) == (record.epoch, now_ms));
         let last = known.unwrap_or_else(|| {
@@ -180,7 +182,8 @@ impl Replica<'_> {
             .map_or(Age::Unknown, |ms| Age::AtMost(Duration::from_millis(ms)))
     }
     async fn read_locally(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let (Replica { inner, record, .. }, mut age) = (self, self.confirmed_age());
+        let Replica { inner, record, .. } = self;
+        let mut age = self.confirmed_age();
         let is_bounded = matches!(request.options.freshness, Freshness::Within(_));
         if record.mode == Mode::Strong && !is_bounded && age > Age::AtMost(LONGEST) {
             // The replica has all writes that were acknowledged before its last one was proposed.
@@ -194,7 +197,8 @@ impl Replica<'_> {
 
     /// Reads with a quorum, which confirms the replica.
     async fn read_current(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let (Replica { inner, record, tracker }, began) = (self, Instant::now());
+        let Replica { inner, record, tracker } = self;
+        let began = Instant::now();
         let read = async {
             if record.mode == Mode::Eventual {
                 let mut needed = self.quorum_frontier(&request.namespace, deadline).await?;
@@ -216,7 +220,8 @@ impl Replica<'_> {
 
     /// Returns the result of a round that has begun after this call.
     async fn quorum_frontier(&self, name: &NamespaceName, deadline: Instant) -> Result<Frontier, Error> {
-        let (Replica { inner, record, tracker }, arrived) = (self, Instant::now());
+        let Replica { inner, record, tracker } = self;
+        let arrived = Instant::now();
         let earlier = tracker.rounds.load(SeqCst);
         let mut last = timeout_at(deadline, tracker.round.lock()).await.map_err(|_| Error::TimedOut {
             after_ms: arrived.elapsed().as_millis() as u64,
@@ -227,8 +232,8 @@ impl Replica<'_> {
             Some(_) => return Err(changing(name, "its mode has just changed")),
             None => {}
         }
-        let (number, limit) =
-            (tracker.rounds.fetch_add(1, SeqCst) + 1, Instant::now() + PATIENCE + inner.catalog.margin());
+        let number = tracker.rounds.fetch_add(1, SeqCst) + 1;
+        let limit = Instant::now() + PATIENCE + inner.catalog.margin();
         let result = read_quorum::frontier(inner, name, record, limit.min(deadline)).await;
         // The short deadline of one reader must not fail the others.
         if result.is_ok() || limit <= deadline {
@@ -260,7 +265,8 @@ async fn confirm_ahead(inner: &RouterState, id: NamespaceId, tracker: Arc<Tracke
         demand.map(|(period, _)| period)
     };
     while let Some(period) = period() {
-        let (view, began) = (inner.view(), Instant::now());
+        let view = inner.view();
+        let began = Instant::now();
         if let Some((name, record)) = view.by_id(id).filter(|(_, record)| dispatch::serves(inner, record)) {
             let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
             let deadline = began + 2 * (PATIENCE + inner.catalog.margin());

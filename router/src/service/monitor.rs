@@ -81,7 +81,8 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         if let Some(sensors) = inner.monitor.sensors.get() {
             if next_sample <= Instant::now() {
                 next_sample = Instant::now() + LOAD_SAMPLE;
-                (machine.free, machine.load) = (sensors.free(), inner.monitor.sample(sensors.requests()));
+                machine.free = sensors.free();
+                machine.load = inner.monitor.sample(sensors.requests());
                 *inner.monitor.machine.lock() = Some(machine.clone());
             }
             let view = inner.view();
@@ -101,13 +102,16 @@ pub(super) fn away(inner: &RouterState, view: &View) -> Vec<NodeId> {
 
 /// Notes which nodes are silent now, and returns all nodes for the planner.
 pub(super) fn nodes(inner: &RouterState, view: &View) -> Nodes {
-    let (away, replicas, now) = (away(inner, view), view.replicas(), Instant::now());
+    let away = away(inner, view);
+    let replicas = view.replicas();
+    let now = Instant::now();
     let mut sightings = inner.monitor.sightings.lock();
     sightings.retain(|node, _| view.is_active(*node));
     let mut nodes = Nodes::new();
     for id in view.started() {
         let (alive, machine) = inner.eventual.heard_of(id);
-        let (boot, silent) = (view.nodes[&id].record.boot, away.contains(&id) && !alive);
+        let boot = view.nodes[&id].record.boot;
+        let silent = away.contains(&id) && !alive;
         let unchanged = sightings.remove(&id).filter(|last| (last.boot, last.silent) == (boot, silent));
         let sighting = unchanged.unwrap_or(Sighting { boot, silent, since: now, outside_outage: now });
         let health = match silent {

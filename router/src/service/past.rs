@@ -26,7 +26,9 @@ pub(super) async fn entries(
     count: bool,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let (id, epoch, range) = (record.id, record.epoch, range.clone());
+    let id = record.id;
+    let epoch = record.epoch;
+    let range = range.clone();
     let is_long = count && range.only_key().is_none();
     let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
     as_of(inner, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
@@ -47,7 +49,8 @@ pub(super) async fn items(
     revision: u64,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let (id, scan) = (EpochId { namespace: record.id, epoch: record.epoch }, scan.clone());
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    let scan = scan.clone();
     let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
     as_of(inner, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
 }
@@ -65,7 +68,8 @@ async fn as_of<T: Send + 'static>(
     if record.mode == Mode::Eventual {
         return Err(no_history(record.mode));
     }
-    let (id, epoch) = (record.id, record.epoch);
+    let id = record.id;
+    let epoch = record.epoch;
     loop {
         let past = match is_long {
             true => storage::long_read(inner, id, read.clone()).await?,

@@ -45,7 +45,10 @@ async fn ask_members(
     // The frontier of a member does not have its late writes yet.
     let asked = record.involved().into_iter().filter(|node| record.owed.iter().all(|(owed, _)| owed != node));
     let mut replies = FuturesUnordered::from_iter(Vec::from_iter(asked.map(ask)));
-    let (mut joined, mut answered, mut slack, mut is_opening) = (Frontier::default(), BTreeSet::new(), 0, false);
+    let mut joined = Frontier::default();
+    let mut answered = BTreeSet::new();
+    let mut slack = 0;
+    let mut is_opening = false;
     planted_bug!(inner, ReadQuorumTooSmall, slack = 1);
     while let Some((node, reply)) = replies.next().await {
         let Some(Reply::Frontier(frontier)) = reply else {

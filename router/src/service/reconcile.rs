@@ -187,7 +187,8 @@ async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> R
 }
 
 async fn reconcile_replicas(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    let (view, me) = (inner.view(), inner.config.me);
+    let view = inner.view();
+    let me = inner.config.me;
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
             staging::settle(inner, id, None).await?;

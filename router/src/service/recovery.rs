@@ -41,7 +41,8 @@ pub(super) async fn answer(
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<Response, Error> {
-    let (view, generation) = (inner.view(), inner.generations.latest());
+    let view = inner.view();
+    let generation = inner.generations.latest();
     plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
     match &approve(inner, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
@@ -158,7 +159,8 @@ pub(super) async fn remains(inner: &RouterState) -> Result<Remains, StoreError> 
 
 /// Records a generation on the disk, and then refuses its lost nodes.
 async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
-    let (_turn, me) = (inner.generations.turn().await, inner.config.me);
+    let _turn = inner.generations.turn().await;
+    let me = inner.config.me;
     let known = inner.generations.latest();
     let refuse = |why: String| Err(Error::InvalidRequest { why });
     if known == *next {
@@ -197,7 +199,9 @@ fn connected(inner: &RouterState) -> Vec<NodeId> {
 }
 
 async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
-    let (mut logs, view, mut namespaces) = (inner.strong.logs().await, inner.view(), BTreeMap::new());
+    let mut logs = inner.strong.logs().await;
+    let view = inner.view();
+    let mut namespaces = BTreeMap::new();
     let replaced = replaced_names(inner, &view);
     for (name, entry) in &view.namespaces {
         let record = &entry.record;

@@ -80,9 +80,11 @@ impl QuotaReservations {
         growth: Growth,
         stored: impl Fn() -> Amount,
     ) -> Result<Reserved<'_>, QuotaLimit> {
-        let (mut all, growth) = (self.lock(), growth.max(Growth::default()));
+        let mut all = self.lock();
+        let growth = growth.max(Growth::default());
         // Read under the lock: a write ends its reservation after the counts have it.
-        let (stored, then) = (stored(), all.get(&id).copied().unwrap_or_default() + growth);
+        let stored = stored();
+        let then = all.get(&id).copied().unwrap_or_default() + growth;
         let exceeds = |own: i64, stored: u64, then: i64| {
             move |limit: &u64| own > 0 && stored.saturating_add_signed(then) > *limit
         };

@@ -267,7 +267,8 @@ impl Router {
     /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
     #[must_use]
     pub fn usage(&self, only: Option<&NamespaceName>) -> Vec<Usage> {
-        let (view, gate) = (self.view(), self.gate());
+        let view = self.view();
+        let gate = self.gate();
         let ids = match only {
             Some(name) => Vec::from_iter(view.id(name)),
             None => view.by_id.keys().copied().filter(|id| view.settings_of(*id).is_metered()).collect(),
@@ -300,7 +301,8 @@ impl Router {
     /// the founders.
     #[must_use]
     pub fn topology(&self) -> Topology {
-        let (config, view) = (&self.inner.config, self.view());
+        let config = &self.inner.config;
+        let view = self.view();
         let mut nodes = view.node_infos();
         if nodes.is_empty() {
             let info = |f: &Founder| NodeInfo { id: f.id, address: f.address.clone(), boot: Boot::default() };

@@ -35,7 +35,8 @@ pub(super) async fn answer(
             // A snapshot matters most when the catalog has no quorum.
             inner.gate().catch_up().await;
             inner.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
-            let (view, node) = (inner.view(), inner.config.me);
+            let view = inner.view();
+            let node = inner.config.me;
             let state = inner
                 .strong
                 .state(CATALOG.namespace, CATALOG.epoch)
@@ -134,7 +135,8 @@ pub(super) async fn clean_up(inner: &RouterState) -> Error {
     loop {
         sleep(CLEAN_UP).await;
         inner.replicas.captures.drop_idle();
-        let (view, before) = (inner.view(), std::mem::take(&mut seen));
+        let view = inner.view();
+        let before = std::mem::take(&mut seen);
         if voters::led_group(inner).is_none() {
             continue;
         }

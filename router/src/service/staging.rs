@@ -39,7 +39,9 @@ pub(super) async fn load(
     if inner.view().restore_of(id).is_none() {
         inner.catalog.refresh(deadline).await?;
     }
-    let (_turn, view, node) = (inner.replicas.block_turn.lock().await, inner.view(), inner.config.me);
+    let _turn = inner.replicas.block_turn.lock().await;
+    let view = inner.view();
+    let node = inner.config.me;
     // All members must store the same time with a lease.
     let time_ms = plan::restore::running(&view, id)?.1.record.began_ms;
     let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
@@ -131,7 +133,10 @@ async fn found(
         let export = Export::of_records(&inner.strong.store().snapshot(), id, last);
         return fallbacks::keep_records(inner, name, record, export).await;
     }
-    let (namespace, epoch, name, last) = (record.id, record.epoch, name.clone(), base.data.last);
+    let namespace = record.id;
+    let epoch = record.epoch;
+    let name = name.clone();
+    let last = base.data.last;
     tracing::info!(namespace = %name, keys = summary.keys, "creating a replica from a snapshot");
     match record.mode {
         Mode::Strong => {

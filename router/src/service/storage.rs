@@ -94,7 +94,8 @@ impl<T: Copy> Cached<T> {
         if let Some((value, _)) = last().filter(|last| is_valid(last) || self.measuring.try_lock().is_err()) {
             return Ok(value);
         }
-        let (_measuring, began) = (self.measuring.lock().await, Instant::now());
+        let _measuring = self.measuring.lock().await;
+        let began = Instant::now();
         if let Some((value, _)) = last().filter(is_valid) {
             return Ok(value);
         }
@@ -120,7 +121,8 @@ pub(super) async fn off_thread<T: Send + 'static>(
     inner: &RouterState,
     read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Error> {
-    let (strong, node) = (inner.strong.clone(), inner.config.me);
+    let strong = inner.strong.clone();
+    let node = inner.config.me;
     if !strong.store().reads_block() {
         return read(&strong).map_err(|error| error.at(node));
     }
@@ -135,7 +137,8 @@ pub(super) async fn check_disk_quota(
     limit: u64,
     request: &DataRequest,
 ) -> Result<(), Error> {
-    let (op, live) = (&request.op, reservations::amount(inner, record.id));
+    let op = &request.op;
+    let live = reservations::amount(inner, record.id);
     let mut used = disk_space(inner, record.id, limit).await?;
     planted_bug!(inner, HistoryNotCounted, used = live.bytes.unwrap_or_default());
     let most = match record.mode {
@@ -163,8 +166,8 @@ async fn disk_space(inner: &RouterState, id: NamespaceId, limit: u64) -> Result<
         let space = off_thread(inner, move |strong| disk_space::measure(&**strong.store(), id)).await?;
         meter.admitted.fetch_sub(admitted, Relaxed);
         // Replaced rows must not keep a namespace at its quota.
-        let (mut reclaimed, pause) =
-            (meter.reclaimed.lock(), RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE));
+        let mut reclaimed = meter.reclaimed.lock();
+        let pause = RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE);
         if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
             *reclaimed = Some(Instant::now());
             inner.strong.store().reclaim_ranges(&disk_space::ranges(id));
@@ -178,7 +181,8 @@ async fn disk_space(inner: &RouterState, id: NamespaceId, limit: u64) -> Result<
 pub(super) fn last_known(inner: &Arc<RouterState>) -> Vec<Storage> {
     let view = inner.view();
     let last = view.namespaces.iter().filter_map(|(name, entry)| {
-        let (id, state) = (entry.record.id, inner.clone());
+        let id = entry.record.id;
+        let state = inner.clone();
         let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(inner, &entry.record))?;
         tokio::spawn(async move { disk_space(&state, id, limit).await });
         let disk = inner.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
@@ -204,7 +208,8 @@ pub(super) async fn list(
 ) -> Result<Vec<Storage>, Error> {
     let mut all = Vec::new();
     for (name, entry) in &view.namespaces {
-        let (record, quota) = (&entry.record, view.settings_of(entry.record.id).max_disk);
+        let record = &entry.record;
+        let quota = view.settings_of(entry.record.id).max_disk;
         if only.map_or(!view.settings_of(record.id).is_metered(), |only| only != name) {
             continue;
         }

@@ -48,7 +48,9 @@ struct Replica {
 pub(super) struct SurveyedSizes(Mutex<BTreeMap<NamespaceId, u64>>);
 
 pub(super) async fn inventory(inner: &RouterState) -> Option<Inventory> {
-    let (groups, view, sensors) = (inner.strong.statuses().await, inner.view(), inner.monitor.sensors.get()?);
+    let groups = inner.strong.statuses().await;
+    let view = inner.view();
+    let sensors = inner.monitor.sensors.get()?;
     let strong = groups.iter().filter(|group| group.role != GroupRole::Failed).map(|group| {
         let leads = group.role == GroupRole::Leader && group.quorum != QuorumHealth::Lost;
         (group.id, group.epoch, leads.then(|| (group.term, caught_up(group).collect())))
@@ -80,7 +82,8 @@ pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
 async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
-    let (away, deadline) = (monitor::away(inner, view), Instant::now() + PATIENCE + inner.catalog.margin());
+    let away = monitor::away(inner, view);
+    let deadline = Instant::now() + PATIENCE + inner.catalog.margin();
     let ask = |node| async move {
         match calls::ask(inner, node, Question::Survey, deadline).await? {
             Reply::Inventory(inventory) => Some((node, inventory)),
@@ -112,7 +115,8 @@ pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
     let mut sizes = inner.replicas.surveyed_sizes.0.lock();
     let namespaces =
         Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
-            let (record, replicas) = (entry.record.clone(), reported.remove(&entry.record.id).unwrap_or_default());
+            let record = entry.record.clone();
+            let replicas = reported.remove(&entry.record.id).unwrap_or_default();
             let leader = replicas.iter().filter_map(|(node, replica)| Some((replica.leads.as_ref()?, *node))).max();
             let is_current = |node: &NodeId| match leader {
                 Some(((_, followers), leader)) => *node == leader || followers.contains(node),

@@ -43,7 +43,8 @@ pub(super) async fn follow(inner: &RouterState) -> Error {
 /// Registers this start of the node in the catalog. Each attempt uses a fresh view: if the disk is
 /// an old copy, the catalog on it may contain this start.
 pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error {
-    let (me, start) = (inner.config.me, inner.config.started());
+    let me = inner.config.me;
+    let start = inner.config.started();
     let founders: Vec<_> = founders.keys().copied().collect();
     loop {
         let done = match inner.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await {

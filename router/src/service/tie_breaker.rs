@@ -16,7 +16,9 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         if inner.strong.metrics().leading == 0 {
             continue;
         }
-        let (view, me, mut events) = (inner.view(), inner.config.me, Vec::new());
+        let view = inner.view();
+        let me = inner.config.me;
+        let mut events = Vec::new();
         for group in inner.strong.statuses().await.into_iter().filter(|group| group.role == GroupRole::Leader) {
             let others = Vec::from_iter(
                 survey::caught_up(&group).filter(|node| *node != me && !view.placement_of(*node).site.tie_breaker),
@@ -56,7 +58,8 @@ pub(super) fn redirect(inner: &RouterState, request: &DataRequest) -> Result<(),
     else {
         return Ok(());
     };
-    let (mut members, away) = (view.members(&entry.record), monitor::away(inner, &view));
+    let mut members = view.members(&entry.record);
+    let away = monitor::away(inner, &view);
     members.retain(|(node, _)| *node != inner.config.me && !view.placement_of(*node).site.tie_breaker);
     if members.iter().all(|(node, _)| away.contains(node)) { Ok(()) } else { Err(Error::NotHere { members }) }
 }

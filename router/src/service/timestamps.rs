@@ -45,7 +45,8 @@ pub(super) async fn take(inner: &RouterState, count: u32, deadline: Instant) -> 
         return Err(Error::InvalidRequest { why: "no timestamps are asked for: the count is at least 1".into() });
     }
     if count > limits::TIMESTAMPS {
-        let (what, limit) = (Resource::Timestamps, limits::TIMESTAMPS);
+        let what = Resource::Timestamps;
+        let limit = limits::TIMESTAMPS;
         return Err(Error::TooLarge { what, size: count.into(), limit: limit.into() });
     }
     inner.catalog.needs(Level::TIMESTAMPS, "timestamps", deadline).await?;

@@ -197,7 +197,8 @@ impl Run<'_> {
 
     /// Finds the position of a cursor in the feed.
     async fn resume(&self, cursor: &WatchCursor, deadline: Instant) -> Result<Resumed, Error> {
-        let (config, record) = (&self.inner.config, self.record);
+        let config = &self.inner.config;
+        let record = self.record;
         let here = |local: &&LocalPlace| (local.node, local.boot) == (config.me, config.start.boot);
         if let Some(local) = cursor.local.as_ref().filter(here)
             && self.feed.read(local.sequence, &self.watch.range, 0).is_ok()

@@ -110,7 +110,9 @@ impl Cluster {
     /// Starts a node with its disk, or with a new one.
     pub(crate) fn run(&mut self, id: u32) {
         let start = self.open(id).unwrap();
-        let (me, boot, store) = (NodeId(id), start.boot, self.disks.remove(&id).unwrap());
+        let me = NodeId(id);
+        let boot = start.boot;
+        let store = self.disks.remove(&id).unwrap();
         let committer = Committer::start_task(store.clone(), || Duration::from_micros(200));
         let clock = NodeClock::new(Arc::new(VirtualClock(self.started)), 500);
         let (raft_out, raft_sent) = mpsc::channel(4096);
@@ -210,7 +212,8 @@ impl Cluster {
 
     /// Returns the content of a stopped node's disk.
     pub(crate) fn copy(&self, id: u32) -> Arc<MemoryStore> {
-        let (copy, mut rows) = (MemoryStore::new(), Batch::new());
+        let copy = MemoryStore::new();
+        let mut rows = Batch::new();
         for family in Family::ALL {
             for row in self.disks[&id].scan(family, &[], None).unwrap() {
                 let (key, value) = row.unwrap();
@@ -254,7 +257,8 @@ impl Cluster {
 
     fn picture(&self) -> String {
         let node = |(id, node): (&u32, &Node)| {
-            let (groups, spaces) = (node.engine.groups(), node.eventual.replicas());
+            let groups = node.engine.groups();
+            let spaces = node.eventual.replicas();
             format!("\n{id}: {:?}\n  {groups:?}\n  {spaces:?}", node.router.view())
         };
         self.nodes.iter().map(node).collect()
@@ -279,7 +283,8 @@ impl Cluster {
         copies: u32,
     ) -> NamespaceInfo {
         let members = members.iter().copied().map(NodeId).collect();
-        let (name, mode) = (name(namespace), Mode::Eventual);
+        let name = name(namespace);
+        let mode = Mode::Eventual;
         let create = Admin::CreateNamespace { name, mode, replicas: None, members, copies };
         self.info(at, create).await.unwrap()
     }

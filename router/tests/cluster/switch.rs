@@ -106,7 +106,8 @@ async fn no_member_pauses_while_writes_wait() {
         cluster.put(1, "n", "a", "1").await;
         agree(&cluster, &[1, 2, 3]).await;
         ask(&cluster, 1, to, &[]).await;
-        let (mut longest, mut over) = (Duration::ZERO, false);
+        let mut longest = Duration::ZERO;
+        let mut over = false;
         while !over {
             // One more sync at the end, because the new epoch must exist.
             over = cluster.nodes[&1].router.view().namespace(&name("n")).unwrap().record.mode == to;

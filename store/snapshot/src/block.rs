@@ -58,7 +58,8 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     let bytes = size
         .and_then(|size| zstd::bulk::decompress(block, size as usize).ok())
         .ok_or(Fault("a block cannot be decompressed"))?;
-    let (mut rows, mut rest) = (Vec::new(), &bytes[..]);
+    let mut rows = Vec::new();
+    let mut rest = &bytes[..];
     while !rest.is_empty() {
         let (row, after) = postcard::take_from_bytes(rest).map_err(|_| Fault("a row cannot be read"))?;
         ensure(rows.len() < ROWS && is_within_limits(&row), "a block exceeds a limit")?;

@@ -75,7 +75,8 @@ impl Checker {
 
 impl OpenNamespace {
     fn add(&mut self, row: Row) -> Result<(), Fault> {
-        let (saved, contents) = (&self.saved, &mut self.contents);
+        let saved = &self.saved;
+        let contents = &mut self.contents;
         let (position, fits) = match row {
             Row::Record(key, record) => {
                 contents.summary.replace(&key, None, Some(&record));

@@ -124,7 +124,8 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// [`Error`].
     pub fn read(&mut self) -> Result<Frame, Error> {
-        let (offset, frame) = (self.input.offset, self.input.frame()?);
+        let offset = self.input.offset;
+        let frame = self.input.frame()?;
         let continues = frame == Frame::Finish && !self.input.at_most(1)?.is_empty();
         self.checker
             .check(&frame)
@@ -143,7 +144,9 @@ impl<R: Read> Input<R> {
     fn frame<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
         let offset = self.offset;
         let damaged = |fault| Error::Damaged(offset, fault);
-        let (length, complement, checksum) = (self.number()?, self.number()?, self.number()?);
+        let length = self.number()?;
+        let complement = self.number()?;
+        let checksum = self.number()?;
         ensure(length == !complement && length as usize <= limits::CLIENT_FRAME, "a length is wrong")
             .map_err(damaged)?;
         let body = self.at_most(length as usize)?;

@@ -7,7 +7,8 @@ use super::*;
 const SAMPLE: &[u8] = include_bytes!("../samples/format-1.duet");
 
 fn read(bytes: &[u8]) -> Result<(Header, Vec<Frame>), Error> {
-    let ((mut reader, header), mut frames) = (Reader::new(bytes)?, Vec::new());
+    let (mut reader, header) = Reader::new(bytes)?;
+    let mut frames = Vec::new();
     while frames.last() != Some(&Frame::Finish) {
         frames.push(reader.read()?);
     }

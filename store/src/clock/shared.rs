@@ -213,7 +213,8 @@ impl SharedTime {
     /// Returns the shared time.
     pub fn now_ms(&mut self, wall_ms: u64, steady_ms: u64) -> u64 {
         if cfg!(debug_assertions) && self.follows_jumps {
-            (self.known, self.dispute) = (true, None);
+            self.known = true;
+            self.dispute = None;
             return wall_ms;
         }
         // After a long pause, only its last second counts: the clocks may have jumped just now.
@@ -292,7 +293,8 @@ impl SharedTime {
     pub fn compare(&mut self, wall_ms: u64, steady_ms: u64) {
         self.now_ms(wall_ms, steady_ms);
         self.waited = steady_ms - self.started_ms >= ANSWERS_MS;
-        let (wall, half) = (offset(wall_ms, steady_ms), self.drift_ms / 2);
+        let wall = offset(wall_ms, steady_ms);
+        let half = self.drift_ms / 2;
         let heard = self.samples(steady_ms, VALID_MS);
         let nodes = self.peers.len() + 1;
         let majority = nodes / 2 + 1;
@@ -311,7 +313,8 @@ impl SharedTime {
         let excused = if self.known || self.waited { mute } else { 0 };
         self.agreed = (agree + excused >= majority && agree * 2 > walls.len()).then_some(common);
         if self.guessed && !heard.is_empty() && self.agreed.is_some() {
-            (self.known, self.guessed) = (false, false);
+            self.known = false;
+            self.guessed = false;
         }
 
         let times = heard.iter().filter_map(|sample| Some(around(sample.time?, sample.error_ms)));
@@ -359,7 +362,8 @@ impl SharedTime {
     /// Takes over the time of the peers. A wall clock that agrees with it is more exact.
     fn take_over(&mut self, time: i64, wall: i64) {
         self.ahead = if time.abs_diff(wall) <= self.drift_ms / 2 { wall } else { time };
-        (self.known, self.dispute) = (true, None);
+        self.known = true;
+        self.dispute = None;
     }
 
     /// Begins the shared time of a cluster in which no node knows it.
@@ -370,7 +374,8 @@ impl SharedTime {
         // All clocks may have been ahead before. New stamps must follow those of that time.
         let reached = reached.get(majority - 1).map_or(i64::MIN, |reached_ms| offset(*reached_ms, steady_ms));
         self.ahead = self.goal_of(wall).unwrap_or(wall).max(reached);
-        (self.known, self.dispute) = (true, None);
+        self.known = true;
+        self.dispute = None;
     }
 
     fn fault(&self, differs_ms: u64) -> ClockFault {
@@ -457,7 +462,8 @@ mod tests {
             if self.now_ms > 0 {
                 time.note_reached(reached_ms);
             }
-            (self.nodes[id].time, self.nodes[id].up) = (time, true);
+            self.nodes[id].time = time;
+            self.nodes[id].up = true;
         }
 
         fn clocks(&self, id: usize) -> (u64, u64) {
@@ -559,7 +565,8 @@ mod tests {
         cluster.nodes[0].wrong_ms = HOUR_MS;
         cluster.pass(1);
         assert_eq!(cluster.standing(0), Standing::Silent);
-        (cluster.nodes[0].wrong_ms, cluster.nodes[2].up) = (0, true);
+        cluster.nodes[0].wrong_ms = 0;
+        cluster.nodes[2].up = true;
         cluster.pass(2);
         assert_eq!([0, 2].map(|id| (cluster.standing(id), cluster.ahead(id))), [(Standing::Confirmed, 0); 2]);
     }
@@ -567,7 +574,8 @@ mod tests {
     #[test]
     fn a_lone_node_compares_in_vain_and_earlier_builds_do_not_vote() {
         let mut cluster = Cluster::start(&[0, 0, 0]);
-        (cluster.nodes[1].up, cluster.nodes[2].up) = (false, false);
+        cluster.nodes[1].up = false;
+        cluster.nodes[2].up = false;
         cluster.pass(1);
         assert_eq!(cluster.standing(0), Standing::Comparing);
         cluster.pass(60);
@@ -581,7 +589,8 @@ mod tests {
     fn the_messages_of_earlier_builds_tell_a_node_that_starts_with_a_wrong_clock() {
         let start = |told: &[(u32, u64)], pass: u64| {
             let mut cluster = Cluster::start(&[HOUR_MS, 0, 0]);
-            (cluster.nodes[1].up, cluster.nodes[2].up) = (false, false);
+            cluster.nodes[1].up = false;
+            cluster.nodes[2].up = false;
             (1..3).for_each(|peer| cluster.nodes[0].time.note_earlier(NodeId(peer)));
             cluster.pass(pass);
             let (_, steady_ms) = cluster.clocks(0);

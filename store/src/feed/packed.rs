@@ -63,7 +63,8 @@ impl Packed {
         let mut bytes = &self.0[..];
         std::iter::from_fn(move || {
             let mut length = || Some(u32::from_ne_bytes(bytes.split_off(..LENGTHS / 2)?.try_into().ok()?) as usize);
-            let (key, rest) = (length()?, length()?);
+            let key = length()?;
+            let rest = length()?;
             Some(PackedUpdate { key: bytes.split_off(..key)?, rest: bytes.split_off(..rest)? })
         })
     }
@@ -71,7 +72,8 @@ impl Packed {
     /// Returns a function that unpacks one change. It copies the values, so it should run without the
     /// feed's lock.
     pub(super) fn unpacker(&self, update: &PackedUpdate<'_>) -> impl FnOnce() -> Update + use<> {
-        let (key, rest) = (Bytes::copy_from_slice(update.key), self.0.slice_ref(update.rest));
+        let key = Bytes::copy_from_slice(update.key);
+        let rest = self.0.slice_ref(update.rest);
         move || {
             let (stamp, old, new, expired) = postcard::from_bytes(&rest).expect("this process has packed it");
             Update { key, stamp, old, new, expired }
@@ -86,7 +88,8 @@ mod tests {
     use super::*;
 
     fn update(number: usize, bytes: usize) -> Update {
-        let (key, new) = (number.to_string().into(), Some(Body::Value(vec![number as u8; bytes].into())));
+        let key = number.to_string().into();
+        let new = Some(Body::Value(vec![number as u8; bytes].into()));
         Update { key, stamp: Stamp::default(), old: None, new, expired: false }
     }
 

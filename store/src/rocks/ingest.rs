@@ -69,7 +69,8 @@ mod tests {
     fn a_table_takes_no_position_in_the_log_and_only_fills_an_empty_range() {
         let folder = tempfile::tempdir().unwrap();
         let open = || RocksStore::open(folder.path(), &RocksOptions::default()).unwrap();
-        let (store, mut batch) = (open(), Batch::new());
+        let store = open();
+        let mut batch = Batch::new();
         batch.put(Family::Data, "large", vec![7; LEAST_BYTES]);
         batch.put(Family::Node, "other", "v");
         let reader = store.snapshot();

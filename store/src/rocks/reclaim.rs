@@ -54,7 +54,8 @@ impl Reclaimer {
         if ranges.is_empty() {
             return;
         }
-        let (db, again) = (db.clone(), self.ranges.clone());
+        let db = db.clone();
+        let again = self.ranges.clone();
         let compact = move || {
             for family in Family::ALL {
                 let mut ranges = ranges.iter().filter(|(of, ..)| *of == family).peekable();

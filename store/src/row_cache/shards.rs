@@ -134,11 +134,13 @@ mod tests {
 
     #[test]
     fn warming_changes_nothing_and_waits_for_no_writer() {
-        let (shards, slots) = (Shards::new(1 << 20), Vec::from_iter((0..100).map(|number| number << 32)));
+        let shards = Shards::new(1 << 20);
+        let slots = Vec::from_iter((0..100).map(|number| number << 32));
         for (size, slot) in slots.iter().enumerate().step_by(3) {
             shards.set(*slot, Some(Row::new(b"", &vec![7; size * 10], 0)));
         }
-        let (before, writer) = (shards.bytes(), shards.of(0).write());
+        let before = shards.bytes();
+        let writer = shards.of(0).write();
         shards.warm(&slots);
         drop(writer);
         assert_eq!(shards.bytes(), before);

@@ -1,10 +1,10 @@
 //! Ranges that are known to have no record. Each addition to a large set asks for the same ones, and a seek costs as much as
 //! the write itself.
 
-use duet_proto::portion::Portion;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use duet_proto::portion::Portion;
 
 /// The number of ranges that are kept, and their longest key in bytes.
 const RANGES: Portion = Portion::new("known gaps", 512, 1);
@@ -55,7 +55,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_gap_never_has_a_record(steps in prop::collection::vec((0..40u8, 0..8u8), 1..60)) {
-            let (mut gaps, mut records, key) = (Gaps::default(), BTreeSet::new(), |byte| Bytes::from(vec![byte]));
+            let mut gaps = Gaps::default();
+            let mut records = BTreeSet::new();
+            let key = |byte| Bytes::from(vec![byte]);
             for (start, length) in steps {
                 if length == 0 {
                     records.insert(start);

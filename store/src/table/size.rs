@@ -25,7 +25,8 @@ pub fn stored_size(view: &dyn View, namespace: NamespaceId) -> Result<Option<u64
 /// # Errors
 /// If the store cannot be read.
 pub fn recount(view: &dyn View, namespace: NamespaceId) -> Result<[Amount; 2], StoreError> {
-    let (mut summary, mut bytes) = (Summary::EMPTY, 0);
+    let mut summary = Summary::EMPTY;
+    let mut bytes = 0;
     for found in crate::records(view, namespace, &KeyRange::all(), Overlay::new())? {
         let (key, record) = found?;
         summary.replace(&key, None, record.as_ref().ok());
@@ -64,7 +65,8 @@ impl Size {
 
     pub(super) fn replace(&mut self, key: &Bytes, old: Option<&Record>, new: Option<&Record>) {
         if self.unmeasured.as_ref().is_none_or(|unmeasured| key < unmeasured) {
-            let (old, new) = (size_of(key, old), size_of(key, new));
+            let old = size_of(key, old);
+            let new = size_of(key, new);
             self.bytes = (self.bytes + new).saturating_sub(old);
             self.changed |= old + new > 0;
         }
@@ -72,7 +74,8 @@ impl Size {
 
     /// Adds the first page of the unmeasured records. Damaged ones do not count.
     pub(super) fn measure(&mut self, records: Records<'_>) -> Result<(), StoreError> {
-        let (mut page, mut rest) = (0, None);
+        let mut page = 0;
+        let mut rest = None;
         for (number, found) in records.enumerate() {
             let (key, record) = found?;
             if number == PAGE_RECORDS.get() || page >= PAGE_BYTES {
@@ -81,7 +84,8 @@ impl Size {
             }
             page += size_of(&key, record.as_ref().ok());
         }
-        (self.bytes, self.unmeasured) = (self.bytes + page, rest);
+        self.bytes += page;
+        self.unmeasured = rest;
         Ok(())
     }
 

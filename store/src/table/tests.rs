@@ -123,7 +123,8 @@ fn an_uncached_counter_needs_one_seek_and_a_ttl_none() {
         let sum = row::part_key(&counter, row::Part { writer: row::Writer::default(), slot: row::Slot::Sum });
         pair.replace(sum, exists.then(|| Record::tombstone(Stamp::default())));
         pair.run(Step::Write, Stamp::default());
-        let (table, seeks) = (pair.table, Seeks(pair.store, Cell::new(0)));
+        let table = pair.table;
+        let seeks = Seeks(pair.store, Cell::new(0));
         table.keys_of(&seeks, &row::life_key(&counter.key)).unwrap();
         assert_eq!(seeks.1.get(), 0);
         table.keys_of(&seeks, &row::element_prefix(&counter)).unwrap();
@@ -138,7 +139,8 @@ proptest! {
         seed in any::<u64>(),
         steps in prop::collection::vec((0u8..4, 0u32..4, 0u8..7), 0..120),
     ) {
-        let (_shrunk, mut pair) = (Shrunk::by(seed), Pair::new());
+        let _shrunk = Shrunk::by(seed);
+        let mut pair = Pair::new();
         for (name, node, deed) in steps {
             let kind = Kind::ALL[usize::from(name % 2)];
             let element = Element { key: vec![name / 2].into(), kind, name: Bytes::new() };

@@ -150,7 +150,8 @@ impl<'a> Editor<'a> {
     pub fn delete(&mut self, range: &KeyRange, most: usize, from: Bytes) -> Result<Deleted, Fault> {
         let KeyRange { start, end } = row::rows_of(range);
         let mut groups = Groups::new(self.rows, &KeyRange { start: start.max(from), end: end.clone() })?;
-        let (mut keys, mut next) = (0, groups.next_live()?);
+        let mut keys = 0;
+        let mut next = groups.next_live()?;
         while let Some(first) = &next {
             if keys == most || self.changes.len() >= limits::DELETED_KEYS {
                 break;
@@ -158,7 +159,8 @@ impl<'a> Editor<'a> {
             let key = first.key().clone();
             let life = life_record(self.rows, &key)?;
             let cut = life_of(life.as_ref()).at(self.cx.stamp.hlc).cut;
-            let (earlier, mut existed) = (self.changes.len(), false);
+            let earlier = self.changes.len();
+            let mut existed = false;
             let is_large = |editor: &Editor<'_>| match editor.cx.is_exact() {
                 true => editor.changes.len() - earlier > FEW_ROWS.get(),
                 false => editor.changes.len() >= limits::DELETED_KEYS,
@@ -202,8 +204,10 @@ impl<'a> Editor<'a> {
     /// Removes an element, and returns whether it existed. The lifetime ends with the last element.
     fn remove_element(&mut self, element: &Element) -> Result<bool, Fault> {
         let record = life_record(self.rows, &element.key)?;
-        let (life, parts) = (self.life_from(&element.key, record.as_ref()), Parts::read(self.rows, element)?);
-        let (existed, own) = (parts.fold(life.cut).is_some(), self.own_value());
+        let life = self.life_from(&element.key, record.as_ref());
+        let parts = Parts::read(self.rows, element)?;
+        let existed = parts.fold(life.cut).is_some();
+        let own = self.own_value();
         self.remove(&parts, |_| true);
         if self.cx.marks_removals() && parts.find(own.writer, own.slot).is_none() {
             self.write(row::part_key(element, own), Body::Tombstone);
@@ -223,7 +227,8 @@ impl<'a> Editor<'a> {
 
     /// Keeps the lifetime of a deleted value from the next one. `has_removed` says that the delete has found rows.
     fn detach_life(&mut self, key: &Bytes, record: Option<&Record>, has_removed: bool) -> Result<(), Fault> {
-        let (row, life) = (row::life_key(key), life_of(record));
+        let row = row::life_key(key);
+        let life = life_of(record);
         let has_unseen = !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES;
         match record {
             Some(record) if !has_unseen => self.remove_row(row, record),
@@ -263,7 +268,8 @@ impl<'a> Editor<'a> {
     }
 
     pub(crate) fn add(&mut self, element: &Element, amount: i64) -> Result<Item, Fault> {
-        let (life, parts) = (self.life_for_addition(&element.key)?, Parts::read_cached(self.rows, element)?);
+        let life = self.life_for_addition(&element.key)?;
+        let parts = Parts::read_cached(self.rows, element)?;
         let before = match parts.fold(life.cut) {
             Some((_, value)) => number(&value).ok_or_else(|| refused(element, "is not a whole number"))?,
             None => self.check_kind(element, life.cut).map(|()| 0)?,
@@ -434,7 +440,8 @@ impl<'a> Editor<'a> {
 }
 
 fn refused(Element { key, kind, name }: &Element, fault: &str) -> Fault {
-    let (key, name) = (quoted(key), quoted(name));
+    let key = quoted(key);
+    let name = quoted(name);
     let what =
         if *kind == Kind::Counter { format!("the counter {key}") } else { format!("the field {name} of {key}") };
     Error::InvalidRequest { why: format!("{what} {fault}") }.into()

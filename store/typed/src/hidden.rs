@@ -22,7 +22,8 @@ pub fn hidden(view: &dyn View, namespace: NamespaceId) -> Result<Hidden, Fault> 
     for listed in view.scan(Family::Namespace, &from, Some(&to))? {
         keys.insert(Bytes::copy_from_slice(&row::owner(&layout::split_litter_key(&listed?.0)?.1)));
     }
-    let (rows, mut hidden) = (Stored::new(view, namespace), Hidden::default());
+    let rows = Stored::new(view, namespace);
+    let mut hidden = Hidden::default();
     keys.into_iter().try_for_each(|key| count_value(&rows, key, &mut hidden))?;
     Ok(hidden)
 }
@@ -33,7 +34,8 @@ fn count_value(rows: &dyn Rows, key: Bytes, hidden: &mut Hidden) -> Result<(), F
         hidden.bytes += (row.len() + record.live().map_or(0, Bytes::len)) as u64;
     };
     let life = life_record(rows, &key)?;
-    let (cut, mut is_empty) = (life_of(life.as_ref()).cut, true);
+    let cut = life_of(life.as_ref()).cut;
+    let mut is_empty = true;
     let mut groups = Groups::new(rows, &row::rows_of(&KeyRange::key(key.clone())))?;
     while let Some(group) = groups.next_live()? {
         let Group::Element(parts) = group else { continue };

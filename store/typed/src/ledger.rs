@@ -141,7 +141,8 @@ impl Ledger {
         {
             Some(index) => index,
             None => {
-                let (key, kind) = (format!("typed/{}", self.values.len()).into(), Kind::ALL[rng.random_range(0..3)]);
+                let key = format!("typed/{}", self.values.len()).into();
+                let kind = Kind::ALL[rng.random_range(0..3)];
                 let lifetime_ms = rng.random_ratio(1, 3).then(|| rng.random_range(50..SHORT_MS));
                 self.values.push(Value { key, kind, lifetime_ms, additions: 0, prolonged: false });
                 *place.insert(self.values.len() - 1)

@@ -62,7 +62,8 @@ impl Editor<'_> {
         id: &[u8],
         keep_ms: u64,
     ) -> Result<Item, Fault> {
-        let (writer, stamp) = (self.cx.writer(), self.cx.stamp);
+        let writer = self.cx.writer();
+        let stamp = self.cx.stamp;
         let key = receipt::key(element, id, writer);
         let known = last_run(self.rows, element, id)?;
         let Some((version, first)) = known.filter(|_| !self.cx.has_planted(Planted::IgnoresReceipts)) else {

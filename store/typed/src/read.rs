@@ -66,7 +66,8 @@ fn find(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
                 KeyRange { start: row::element_prefix(from), ..row::rows_of_kinds(&from.key, from.kind, from.kind) };
             let page = items(rows, range, ScanLimit { entries, bytes, keys_only: false }, usize::MAX)?;
             if *limit == 0 && page.next.is_some() {
-                let (what, limit) = (Resource::TransactionOps, page.items.len() as u64);
+                let what = Resource::TransactionOps;
+                let limit = page.items.len() as u64;
                 return Err(Error::TooLarge { what, size: limit + 1, limit }.into());
             }
             Ok(result(page.items, page.next.is_some()))
@@ -169,7 +170,8 @@ fn first_kind(rows: &dyn Rows, range: &KeyRange, cut: Hlc, most: usize) -> Resul
 
 /// Returns the result of an action that has found these elements.
 pub(crate) fn result(items: impl IntoIterator<Item = Item>, more: bool) -> ActionResult {
-    let (mut entries, mut attributes) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut attributes = Vec::new();
     for Item { element, value, stamp, deadline_ms, .. } in items {
         let ends = deadline_ms.map(|at_ms| Attributes { expiry: Some(Expiry::At(at_ms)), revisions: None });
         attributes.extend(ends.map(|ends| (entries.len() as u32, ends)));
@@ -190,7 +192,9 @@ fn item(parts: Parts, life: &Life) -> Option<Item> {
 
 /// Returns the first elements in a range of rows. It passes at most `passes` groups of rows without one.
 fn items(rows: &dyn Rows, range: KeyRange, limit: ScanLimit, mut passes: usize) -> Result<ItemPage, Fault> {
-    let (mut groups, mut page, mut size) = (Groups::new(rows, &range)?, ItemPage::default(), 0);
+    let mut groups = Groups::new(rows, &range)?;
+    let mut page = ItemPage::default();
+    let mut size = 0;
     let mut current: Option<(Bytes, Life)> = None;
     while let Some(group) = groups.next()? {
         let position = group.position();

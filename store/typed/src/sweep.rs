@@ -129,7 +129,8 @@ impl Editor<'_> {
             return Ok(None);
         }
         let KeyRange { start, end } = row::rows_of(&KeyRange::key(key.clone()));
-        let (mut groups, mut first) = (Groups::new(self.rows, &KeyRange { start: start.max(from), end })?, true);
+        let mut groups = Groups::new(self.rows, &KeyRange { start: start.max(from), end })?;
+        let mut first = true;
         while let Some(group) = groups.next_live()? {
             let Group::Element(parts) = group else { continue };
             // One element is always swept, so that the sweep progresses.

@@ -48,7 +48,8 @@ fn main() -> Result<()> {
 }
 
 fn drill(folder: &Path, values: usize) -> Result<()> {
-    let (snapshot, etcd_port) = (folder.join("snapshot.db"), Port::claim()?);
+    let snapshot = folder.join("snapshot.db");
+    let etcd_port = Port::claim()?;
     let etcd = start_etcd(folder, "first", &etcd_port)?;
     // An import has fewer changes than the etcd that it comes from.
     for _ in 0..2000 {
@@ -146,7 +147,8 @@ fn save(port: &Port, snapshot: &Path) -> Result<()> {
 }
 
 fn start_etcd(folder: &Path, data: &str, port: &Port) -> Result<(Running, Port)> {
-    let (mut command, peer) = (Command::new(go_program("etcd")?), Port::claim()?);
+    let mut command = Command::new(go_program("etcd")?);
+    let peer = Port::claim()?;
     command.arg("--data-dir").arg(folder.join(data)).args(["--quota-backend-bytes", "8000000000"]);
     command.args([
         "--listen-client-urls",
@@ -202,7 +204,8 @@ struct Kubernetes {
 
 impl Kubernetes {
     fn start(folder: &Path, stores: &[&Port]) -> Result<Kubernetes> {
-        let (port, config) = (Port::claim()?, folder.join("kubeconfig"));
+        let port = Port::claim()?;
+        let config = folder.join("kubeconfig");
         let server =
             json!({ "server": format!("https://127.0.0.1:{}", port.number()), "insecure-skip-tls-verify": true });
         let document = json!({
@@ -212,7 +215,9 @@ impl Kubernetes {
             "contexts": [{ "name": "drill", "context": { "cluster": "drill", "user": "drill" } }],
         });
         fs::write(&config, document.to_string())?;
-        let (server, controller, last_check) = (None, None, Instant::now());
+        let server = None;
+        let controller = None;
+        let last_check = Instant::now();
         let mut kubernetes =
             Kubernetes { folder: folder.into(), port, server, controller, replicas: 0, revision: 0, last_check };
         kubernetes.serve(stores)?;
@@ -225,7 +230,8 @@ impl Kubernetes {
             "--secure-port=0",
         ]);
         kubernetes.controller = Some(Running::start(&mut command, &folder.join("controller.log"))?);
-        let (labels, containers) = (json!({ "app": "drill" }), json!([{ "name": "drill", "image": "drill" }]));
+        let labels = json!({ "app": "drill" });
+        let containers = json!([{ "name": "drill", "image": "drill" }]);
         let template = json!({ "metadata": { "labels": labels }, "spec": { "containers": containers } });
         let spec = json!({ "replicas": 0, "selector": { "matchLabels": labels }, "template": template });
         let set =
@@ -246,7 +252,9 @@ impl Kubernetes {
 
     /// Scales the `ReplicaSet`, and waits until the controller has created the pods.
     fn check(&mut self, step: &str) -> Result<()> {
-        let (path, step_time, began) = (format!("{REPLICA_SETS}/drill"), self.last_check.elapsed(), Instant::now());
+        let path = format!("{REPLICA_SETS}/drill");
+        let step_time = self.last_check.elapsed();
+        let began = Instant::now();
         self.replicas += 5;
         let patch = json!({ "spec": { "replicas": self.replicas } });
         let set = loop {
@@ -269,7 +277,8 @@ impl Kubernetes {
             self.replicas,
             began.elapsed()
         );
-        (self.revision, self.last_check) = (revision, Instant::now());
+        self.revision = revision;
+        self.last_check = Instant::now();
         Ok(())
     }
 

@@ -124,7 +124,8 @@ impl Cluster {
     pub fn prepare_as(name: &ClusterName, layout: Layout) -> Result<Cluster> {
         let folder = TempDir::with_prefix("duet-test-")?;
         let authority = CertificateAuthority::generate(name, Validity::days(30))?;
-        let (founders, nodes) = (BTreeMap::new(), BTreeMap::new());
+        let founders = BTreeMap::new();
+        let nodes = BTreeMap::new();
         let mut cluster = Cluster { folder, name: name.clone(), authority, founders, nodes };
         fs::write(cluster.path("ca.pem"), cluster.authority.cert())?;
         cluster.certify_client("ops", Role::Admin)?;
@@ -538,7 +539,8 @@ impl Cluster {
         match &process.host.namespace {
             // The loopback address of another network namespace can only be reached from there.
             Some(namespace) => {
-                let (host, port) = (process.http.ip(), process.http.port());
+                let host = process.http.ip();
+                let port = process.http.port();
                 let script = format!(
                     "exec 3<>/dev/tcp/{host}/{port}; printf 'GET {path} HTTP/1.1\\r\\nHost: x\\r\\nConnection: \
                      close\\r\\n\\r\\n' >&3; cat <&3"
@@ -637,7 +639,8 @@ impl Cluster {
     /// # Errors
     /// If it does not answer for too long.
     pub async fn direct(&mut self, id: u32) -> Result<Direct> {
-        let (address, tls) = (self.address(id)?, self.client_tls("direct", Role::Admin)?);
+        let address = self.address(id)?;
+        let tls = self.client_tls("direct", Role::Admin)?;
         let deadline = Instant::now() + PATIENCE;
         loop {
             match Direct::connect(&address, tls.clone()).await {

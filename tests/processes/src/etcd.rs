@@ -188,7 +188,9 @@ impl Reference {
         let cluster = cluster.collect::<Vec<_>>().join(",");
         let mut reference = Reference { members: Vec::new(), folder, _peers: peers };
         for (member, port) in clients.iter().enumerate() {
-            let (name, client, peer) = (format!("m{member}"), url(port), url(&reference._peers[member]));
+            let name = format!("m{member}");
+            let client = url(port);
+            let peer = url(&reference._peers[member]);
             let log = File::options().create(true).append(true).open(reference.log(member))?;
             let mut command = Command::new(program);
             command.args(["--name", &name]).arg("--data-dir").arg(reference.folder.path().join(&name));

@@ -67,7 +67,8 @@ impl LocalWriters {
     /// turns.
     #[must_use]
     pub fn start(members: &BTreeMap<u32, (String, Tls)>, namespace: &str, ledger: &Ledger, count: usize) -> Self {
-        let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+        let stop = Arc::new(AtomicBool::new(false));
+        let mut tasks = JoinSet::new();
         let round = ledger.len();
         for (node, (address, tls)) in members {
             for number in 0..count {

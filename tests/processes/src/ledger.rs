@@ -145,7 +145,8 @@ impl Ledger {
             .try_filter_map(|wrong| async move { Ok(wrong) })
             .try_collect()
             .await?;
-        let (number, first) = (wrong.len(), wrong.iter().take(5).cloned().collect::<Vec<_>>().join("\n  "));
+        let number = wrong.len();
+        let first = wrong.iter().take(5).cloned().collect::<Vec<_>>().join("\n  ");
         ensure!(wrong.is_empty(), "{number} of {count} keys do not have the acknowledged value:\n  {first}");
         Ok(count)
     }
@@ -210,7 +211,9 @@ impl Writers {
         // Writers of the same ledger that start later must use other keys.
         let first = ledger.keys().len();
         for writer in 0..count {
-            let (namespace, ledger, stop) = (namespace.clone(), ledger.clone(), stop.clone());
+            let namespace = namespace.clone();
+            let ledger = ledger.clone();
+            let stop = stop.clone();
             tasks.spawn(async move { write(&format!("w{first}-{writer}"), &namespace, &ledger, &stop).await });
         }
         Writers { ledger: ledger.clone(), stop, tasks }

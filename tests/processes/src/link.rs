@@ -37,7 +37,8 @@ impl Link {
         static MADE: AtomicU8 = AtomicU8::new(0);
         // The name of an interface has at most 15 bytes: "d", a process id of up to 7 digits, a
         // letter and a number.
-        let (pid, count) = (process::id(), MADE.fetch_add(1, Relaxed));
+        let pid = process::id();
+        let count = MADE.fetch_add(1, Relaxed);
         let letter = char::from(b'a' + count % 26);
         let subnet = (200 + (pid >> 5) as u8 % 50, (pid as u8).wrapping_shl(3) | (count & 7));
         let link = Link { tag: format!("d{pid}{letter}"), subnet, nodes };
@@ -52,7 +53,8 @@ impl Link {
         run("ip", &format!("addr add {}/24 dev {bridge}", self.address(254)))?;
         run("ip", &format!("link set {bridge} up"))?;
         for node in 1..=self.nodes {
-            let (namespace, outside) = (self.namespace(node), self.outside(node));
+            let namespace = self.namespace(node);
+            let outside = self.outside(node);
             run("ip", &format!("netns add {namespace}"))?;
             run("ip", &format!("link add {outside} type veth peer name eth0 netns {namespace}"))?;
             run("ip", &format!("link set {outside} master {bridge} up"))?;

@@ -9,7 +9,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// # Errors
 /// Those of the work, or that a signal has stopped it.
 pub async fn unless_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = work => result,
         _ = interrupt.recv() => bail!("interrupted"),

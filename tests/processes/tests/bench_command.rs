@@ -51,7 +51,8 @@ impl Bench {
     fn run(&self, arguments: &[&str]) -> Result<(String, String)> {
         let output = self.load(arguments)?.output()?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let (shown, errors) = (text(&output.stdout), text(&output.stderr));
+        let shown = text(&output.stdout);
+        let errors = text(&output.stderr);
         ensure!(output.status.success(), "{arguments:?}: {}\n{shown}\n{errors}", output.status);
         Ok((shown, errors))
     }
@@ -103,7 +104,8 @@ fn an_open_loop_over_several_connections_to_an_eventual_namespace() -> Result<()
     ensure!(kinds == ["get", "put"], "{document:#}");
     ensure!(document["rate"] == 500 && document["connections"] == 3, "{document:#}");
     // The number of sent and unsent requests must be the number of those that were due.
-    let (sent, unsent) = (document["all"]["requests"].as_u64(), document["unsent"].as_u64());
+    let sent = document["all"]["requests"].as_u64();
+    let unsent = document["unsent"].as_u64();
     let due = sent.context("requests")? + unsent.context("unsent")?;
     ensure!((490..=510).contains(&due), "{document:#}");
     let (table, said) = bench.run(&arguments)?;
@@ -146,7 +148,8 @@ fn a_temporary_namespace_is_deleted() -> Result<()> {
 fn a_client_without_the_role_admin_needs_a_namespace() -> Result<()> {
     let mut bench = Bench::start()?;
     let issued = bench.cluster.issue("app", Role::Client, Validity::days(1))?;
-    let (cert, key) = (bench.cluster.path("app.pem"), bench.cluster.path("app.key"));
+    let cert = bench.cluster.path("app.pem");
+    let key = bench.cluster.path("app.key");
     fs::write(&cert, issued.cert)?;
     fs::write(&key, issued.key)?;
     let load = || Ok::<_, anyhow::Error>(bench.load(&[])?.env("DUET_CERT", &cert).env("DUET_KEY", &key).output()?);

@@ -34,7 +34,8 @@ fn measured(name: &str) -> Result<Value> {
 fn measured_with(name: &str, options: &[&str]) -> Result<Value> {
     let folder = TempDir::with_prefix("duet-bench-")?;
     let output = brief(name, &folder)?.args(options).output().context("starting it")?;
-    let (shown, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let shown = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}\n{shown}\n{errors}", output.status);
     ensure!(shown.contains("ratio (min to max)") && !shown.contains("not measured"), "{shown}");
     Ok(serde_json::from_slice(&fs::read(folder.path().join(format!("{name}.json")))?)?)

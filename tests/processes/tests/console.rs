@@ -57,7 +57,8 @@ fn a_team_sees_and_changes_only_its_own_part() -> Result<()> {
 
 /// Runs a script against the console that node 1 serves.
 fn browse_node(script: &str) -> Result<()> {
-    let (port, mut layout) = (Port::claim()?, Layout::local(3));
+    let port = Port::claim()?;
+    let mut layout = Layout::local(3);
     let address = format!("127.0.0.1:{}", port.number());
     layout.hosts[0].settings = format!("web.listen = \"{address}\"\nweb.cert = \"web.pem\"\nweb.key = \"web.key\"");
     let mut cluster = Cluster::prepare(layout)?;
@@ -69,7 +70,8 @@ fn browse_node(script: &str) -> Result<()> {
 }
 
 fn browse(mut cluster: Cluster, script: &str, argument: &str) -> Result<()> {
-    let (mut script, chromium) = (node_script(&root().join("tests/console").join(script))?, installed("chromium")?);
+    let mut script = node_script(&root().join("tests/console").join(script))?;
+    let chromium = installed("chromium")?;
     script.envs(cluster.duet(None, &[])?.get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("DUET", binary("duet")?).env("CHROMIUM", chromium).arg(argument);
     // If this function returns early, the script finds its standard input closed, and ends.

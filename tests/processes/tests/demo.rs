@@ -13,7 +13,8 @@ fn the_demo_keeps_its_promises() -> Result<()> {
         .env("NO_COLOR", "1")
         .output()
         .context("duet demo")?;
-    let (shown, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let shown = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}\n{shown}\n{errors}", output.status);
     // The output ends with the verdict, and the numbers in it are not zero.
     let figure = |name: &str| {

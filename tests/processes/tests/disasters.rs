@@ -37,7 +37,8 @@ fn expect(cluster: &Cluster, lines: &[(&str, &str)]) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sample_of_format_1_is_restored_exactly_and_a_damaged_one_not_at_all() -> Result<()> {
     Cluster::with(Layout::local(3), async |cluster| {
-        let (saved, file) = (listed(cluster, &format!("verify {SAMPLE}"))?, cluster.path("file"));
+        let saved = listed(cluster, &format!("verify {SAMPLE}"))?;
+        let file = cluster.path("file");
         fs::write(&file, fs::read(SAMPLE)?.split_last().context("a byte")?.1)?;
         ensure!(
             duet(cluster, &format!("-o json snapshot restore --ignore-time {}", file.display()), 1)?
@@ -92,7 +93,8 @@ async fn the_sample_of_format_1_is_restored_exactly_and_a_damaged_one_not_at_all
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_deletes_only_the_oldest_snapshots_of_the_cluster() -> Result<()> {
     Cluster::with(Layout::local(1), async |cluster| {
-        let (folder, name) = (cluster.path("kept"), cluster.client().await?.topology().await?.cluster.clone());
+        let folder = cluster.path("kept");
+        let name = cluster.client().await?.topology().await?.cluster.clone();
         fs::create_dir(&folder)?;
         let files = ["-20200101T000000Z", "-20210101T000000Z", "-2-20200101T000000Z", "-by-hand"]
             .map(|end| folder.join(format!("{name}{end}.duet")));

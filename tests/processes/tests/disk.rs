@@ -132,7 +132,8 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
         client.admin().timeout(PATIENCE).create_namespace(NAMESPACE, mode).await?;
         let namespace = client.namespace(NAMESPACE)?;
         let mut noise = ChaCha8Rng::seed_from_u64(1);
-        let (mut keys, mut lowest) = (Vec::new(), u64::MAX);
+        let mut keys = Vec::new();
+        let mut lowest = u64::MAX;
         let full = |error: &ClientError| matches!(error, ClientError::Cluster(Error::DiskFull { .. }));
         // The end of a compaction may free some space.
         let mut refusals = 0;
@@ -163,7 +164,8 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         }
-        let (written, free) = (keys.len(), disk.free()?);
+        let written = keys.len();
+        let free = disk.free()?;
         ensure!(written * value > (mebibytes as usize) << 17, "only {written} values fit");
 
         // Half of the values must make room while writes are refused.
@@ -271,7 +273,8 @@ async fn one_disk_of_three_fills_up() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all: needs root"]
 async fn two_disks_of_three_fill_up() -> Result<()> {
-    let (one, two) = (Disk::mount(DISK)?, Disk::mount(DISK)?);
+    let one = Disk::mount(DISK)?;
+    let two = Disk::mount(DISK)?;
     Cluster::with(layout(3, &[&one, &two]), async |cluster| {
         let (client, namespace) = open(cluster).await?;
         let ledger = Ledger::new();
@@ -376,11 +379,13 @@ async fn nothing_wrong(cluster: &mut Cluster, node: u32, ledger: &Ledger) -> Res
 
 /// Returns the largest file with this extension in a folder.
 fn largest(folder: &Path, extension: &str) -> Result<Option<PathBuf>> {
-    let (mut folders, mut best) = (vec![folder.to_owned()], None);
+    let mut folders = vec![folder.to_owned()];
+    let mut best = None;
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
-            let (path, meta) = (entry.path(), entry.metadata()?);
+            let path = entry.path();
+            let meta = entry.metadata()?;
             if meta.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|found| found == extension) {

@@ -55,7 +55,8 @@ impl Page {
 fn markdown_files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
-        let (path, name) = (entry.path(), entry.file_name().into_string().unwrap());
+        let path = entry.path();
+        let name = entry.file_name().into_string().unwrap();
         if entry.file_type().unwrap().is_dir() {
             if !name.starts_with('.') && name != "target" && name != "node_modules" {
                 found.extend(markdown_files(&path));

@@ -208,11 +208,13 @@ fn an_eventual_namespace_accepts_registrations_without_a_majority() -> Result<()
 fn no_acknowledged_write_is_lost_when_the_mode_changes() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
-    let (stop, acknowledged) = (AtomicBool::new(false), Mutex::new(Vec::new()));
+    let stop = AtomicBool::new(false);
+    let acknowledged = Mutex::new(Vec::new());
     let written = || acknowledged.lock().map_or(0, |written: std::sync::MutexGuard<'_, Vec<i32>>| written.len());
     scope(|threads| {
         for (writer, url) in (0..).zip(&urls) {
-            let (stop, acknowledged) = (&stop, &acknowledged);
+            let stop = &stop;
+            let acknowledged = &acknowledged;
             threads.spawn(move || {
                 for number in (writer..).step_by(3).take_while(|_| !stop.load(Relaxed)) {
                     let key = encoded(&format!("{number:06}"));
@@ -505,7 +507,8 @@ fn grpc<T>(url: &str, ask: impl AsyncFnOnce(KvClient<Channel>) -> Result<T>) -> 
 
 /// Returns all parts of an answer as one, as protobuf merges them.
 async fn merged(client: &mut KvClient<Channel>, request: RangeRequest) -> Result<RangeResponse, Status> {
-    let (mut parts, mut whole) = (client.range_stream(request).await?.into_inner(), RangeResponse::default());
+    let mut parts = client.range_stream(request).await?.into_inner();
+    let mut whole = RangeResponse::default();
     while let Some(part) = parts.message().await? {
         let part = part.range_response.unwrap_or_default();
         whole.kvs.extend(part.kvs);

@@ -65,7 +65,8 @@ async fn with_stores(test: impl FnOnce(&[String]) -> Result<Results>) -> Result<
         admin.create_namespace(name(store), NewNamespace::strong()).await?;
         admin.set_history(name(store), Some(Retention::Millis(600_000))).await?;
         // Watches need the history, which begins a moment later.
-        let (namespace, until) = (client.namespace(name(store))?.timeout(PATIENCE), Instant::now() + PATIENCE);
+        let namespace = client.namespace(name(store))?.timeout(PATIENCE);
+        let until = Instant::now() + PATIENCE;
         while namespace.at(namespace.revision().await?).get("-").await.is_err() {
             ensure!(Instant::now() < until, "the history does not begin");
             sleep(Duration::from_millis(50)).await;

@@ -21,14 +21,17 @@ async fn a_cluster_grows_loses_a_node_and_a_zone_and_ends_even() -> Result<()> {
     Cluster::with(layout, async |cluster| {
         let client = cluster.client().await?;
         duet(cluster, "upgrade --raise", 0)?;
-        let (mut ledgers, mut writers) = (Vec::new(), Vec::new());
+        let mut ledgers = Vec::new();
+        let mut writers = Vec::new();
         for number in 0..NAMESPACES {
-            let (name, mode) = (format!("n{number}"), if number % 5 == 0 { Mode::Eventual } else { Mode::Strong });
+            let name = format!("n{number}");
+            let mode = if number % 5 == 0 { Mode::Eventual } else { Mode::Strong };
             client
                 .admin()
                 .create_namespace(&name, NewNamespace { mode, copies: 2, ..NewNamespace::strong() })
                 .await?;
-            let (namespace, ledger) = (client.namespace(&name)?, Ledger::new());
+            let namespace = client.namespace(&name)?;
+            let ledger = Ledger::new();
             // The largest namespaces move first, and have the writers.
             ledger.put(&namespace, "large", vec![7; 900_000 - 20_000 * number].into()).await?;
             writers.extend((number < 6).then(|| Writers::start(&namespace, &ledger, 1)));
@@ -103,6 +106,7 @@ async fn at_rest(client: &Client, wanted: impl Fn(&Balance) -> bool) -> Result<B
 
 /// Returns the greatest distance of a node's share from the mean, in percent.
 fn spread(balance: &Balance, of: fn(&NodeShare) -> u64) -> u64 {
-    let (sum, nodes) = (balance.nodes.iter().map(of).sum::<u64>(), balance.nodes.len() as u64);
+    let sum = balance.nodes.iter().map(of).sum::<u64>();
+    let nodes = balance.nodes.len() as u64;
     balance.nodes.iter().map(|share| 100 * (of(share) * nodes).abs_diff(sum) / sum.max(1)).max().unwrap_or(0)
 }

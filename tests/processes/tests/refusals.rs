@@ -168,7 +168,8 @@ async fn refused(address: &str, tls: Tls, why: &str) -> Result<()> {
 async fn a_node_of_another_cluster() -> Result<()> {
     Cluster::with(Layout::local(1), async |cluster| {
         create(cluster).await?;
-        let (one, address) = (ClusterName::new("one")?, cluster.address(1)?);
+        let one = ClusterName::new("one")?;
+        let address = cluster.address(1)?;
         let mut other = Cluster::prepare_as(&one, Layout::local(2))?;
         other.move_founder(2, &address)?;
         other.spawn(1)?;
@@ -274,7 +275,8 @@ async fn malformed_frames() -> Result<()> {
 /// Runs `duet` as an administrator of this cluster.
 fn duet(cluster: &mut Cluster, arguments: &[&str]) -> Result<(Output, Duration)> {
     let issued = cluster.issue("ops", Role::Admin, Validity::days(1))?;
-    let (cert, key) = (cluster.path("ops.pem"), cluster.path("ops.key"));
+    let cert = cluster.path("ops.pem");
+    let key = cluster.path("ops.key");
     std::fs::write(&cert, issued.cert)?;
     std::fs::write(&key, issued.key)?;
     let began = Instant::now();

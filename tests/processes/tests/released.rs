@@ -156,8 +156,8 @@ fn members(cluster: &Cluster, namespace: &str) -> Result<Vec<u32>> {
 
 /// Waits until each member has measured the size of a namespace, which the releases did not store.
 fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
-    let (metric, deadline) =
-        (format!("duet_namespace_bytes{{namespace=\"{namespace}\"}} "), Instant::now() + PATIENCE);
+    let metric = format!("duet_namespace_bytes{{namespace=\"{namespace}\"}} ");
+    let deadline = Instant::now() + PATIENCE;
     let size = |id| -> Option<u64> {
         cluster.http(id, "/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&metric))?.parse().ok()
     };
@@ -211,7 +211,8 @@ fn exports(release: &Path) -> Result<BTreeMap<String, Records>> {
 }
 
 fn open(release: &Path) -> Result<()> {
-    let (client, team) = (Port::claim()?, Port::claim()?);
+    let client = Port::claim()?;
+    let team = Port::claim()?;
     let mut layout = Layout::local(3);
     layout.hosts[0].settings = format!(
         r#"etcd.listeners = {{ "127.0.0.1:{}" = "default", "127.0.0.1:{}" = "team-a.orders" }}"#,
@@ -230,7 +231,8 @@ fn open(release: &Path) -> Result<()> {
         cluster.wait_ready(id)?;
     }
     let mut expected = exports(release)?;
-    let (late, key) = (expected.get_mut("late").context("late.jsonl")?, "\"only-on-3\"");
+    let late = expected.get_mut("late").context("late.jsonl")?;
+    let key = "\"only-on-3\"";
     let deadline = Instant::now() + PATIENCE;
     while !late.contains_key(key) {
         ensure!(Instant::now() < deadline, "the late write of node 3 does not arrive");

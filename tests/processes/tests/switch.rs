@@ -47,7 +47,8 @@ async fn killed_at_each_step() -> Result<()> {
         let (client, namespace) = open(cluster, 2).await?;
         let ledger = Ledger::new();
         let writers = Writers::start(&namespace, &ledger, 4);
-        let (mut strong, mut deaths) = (0, 0);
+        let mut strong = 0;
+        let mut deaths = 0;
         for round in 0..TO_STRONG.len() {
             for (to, place) in [(Mode::Strong, TO_STRONG[round]), (Mode::Eventual, TO_EVENTUAL[round % 4])] {
                 ledger.progress(20).await?;
@@ -199,7 +200,8 @@ async fn a_member_that_was_left_out_returns() -> Result<()> {
         }
         let mut lonely = cluster.direct(3).await?;
         for number in 0..300 {
-            let (key, value) = (format!("alone-{number:03}"), format!("{number}"));
+            let key = format!("alone-{number:03}");
+            let value = format!("{number}");
             let written = lonely.put(NAMESPACE, &key, value.clone()).await?;
             let answer = written.with_context(|| format!("{key} of a member alone"))?;
             let duet_proto::Outcome::Written(stamp) = answer.outcome else { anyhow::bail!("{answer:?}") };

@@ -28,14 +28,15 @@ fn two_sites() -> Result<()> {
 }
 
 fn follow(title: &str) -> Result<()> {
-    let (mut page, mut ports) = (fs::read_to_string(root().join("docs/tutorials.md"))?, Vec::new());
+    let mut page = fs::read_to_string(root().join("docs/tutorials.md"))?;
+    let mut ports = Vec::new();
     for number in PORTS {
         let port = Port::claim()?;
         page = page.replace(&format!(":{number}"), &format!(":{}", port.number()));
         ports.push(port);
     }
-    let (mut script, mut expected) =
-        (String::from("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n"), Vec::new());
+    let mut script = String::from("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n");
+    let mut expected = Vec::new();
     for title in ["Preparation", title] {
         let section = page.split("\n## ").find(|section| section.starts_with(title)).context("no such section")?;
         for line in section.split("```").filter_map(|block| block.strip_prefix("console\n")).flat_map(str::lines) {
@@ -45,7 +46,8 @@ fn follow(title: &str) -> Result<()> {
             }
         }
     }
-    let (folder, duet) = (TempDir::new()?, binary("duet")?);
+    let folder = TempDir::new()?;
+    let duet = binary("duet")?;
     let path = format!("{}:{}", duet.parent().context("no folder")?.display(), env::var("PATH")?);
     let output = Command::new("timeout")
         .args(["300", "bash", "-ec", &script])
@@ -54,7 +56,8 @@ fn follow(title: &str) -> Result<()> {
         .env("HOME", folder.path())
         .current_dir(&folder)
         .output()?;
-    let (shown, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let shown = String::from_utf8(output.stdout)?;
+    let errors = String::from_utf8(output.stderr)?;
     let mut lines = shown.lines();
     let missing = expected.iter().find(|expected| !lines.any(|line| line == **expected));
     ensure!(

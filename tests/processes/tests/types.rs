@@ -85,7 +85,8 @@ fn the_commands_work_in_both_modes_and_after_a_switch() -> Result<()> {
 
 #[test]
 fn a_backup_keeps_elements_and_lifetimes_and_can_be_restored_twice() -> Result<()> {
-    let (cluster, folder) = (start()?, tempfile::tempdir()?);
+    let cluster = start()?;
+    let folder = tempfile::tempdir()?;
     let folder = folder.path().display();
     succeed(&cluster, "ns create shop --history 1h")?;
     for command in [
@@ -120,7 +121,8 @@ fn a_backup_keeps_elements_and_lifetimes_and_can_be_restored_twice() -> Result<(
 
 #[test]
 fn a_watch_shows_elements_and_a_transaction_checks_them() -> Result<()> {
-    let (cluster, mut file) = (start()?, tempfile::NamedTempFile::new()?);
+    let cluster = start()?;
+    let mut file = tempfile::NamedTempFile::new()?;
     succeed(&cluster, "ns create shop --history 1h")?;
     succeed(&cluster, "map add shop stock tea 3")?;
     let mut watch =

@@ -45,7 +45,9 @@ fn replace(cluster: &mut Cluster, id: u32, program: Option<&PathBuf>) -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all: needs other programs"]
 async fn from_the_last_release_without_a_failed_request() -> Result<()> {
-    let (builds, etcd, mut layout) = (Builds::find()?, Port::claim()?, Layout::local(3));
+    let builds = Builds::find()?;
+    let etcd = Port::claim()?;
+    let mut layout = Layout::local(3);
     layout.hosts[0].settings = format!(r#"etcd.listeners = {{ "127.0.0.1:{}" = "config" }}"#, etcd.number());
     let mut cluster = Cluster::prepare(layout)?;
     for id in cluster.ids() {
@@ -79,7 +81,8 @@ async fn from_the_last_release_without_a_failed_request() -> Result<()> {
 
     let mut loads = Vec::new();
     for name in ["strong", "eventual", "switched"] {
-        let (namespace, ledger) = (client.namespace(name)?, Ledger::new());
+        let namespace = client.namespace(name)?;
+        let ledger = Ledger::new();
         let writers = Writers::start(&namespace, &ledger, 4);
         ledger.progress(50).await?;
         loads.push((name, namespace, ledger, writers));

@@ -108,7 +108,8 @@ impl PeerTls {
     }
 
     pub(crate) fn renew(&self, tls: &Tls, limits: &Limits, build: &Build) -> Result<(), TlsError> {
-        let (client, mut current) = (PeerTls::config(tls, limits, build)?, self.lock());
+        let client = PeerTls::config(tls, limits, build)?;
+        let mut current = self.lock();
         *current = Certificates { client, tls: tls.clone(), renewals: current.renewals + 1 };
         Ok(())
     }
@@ -332,7 +333,8 @@ impl Inner {
         node: NodeId,
         mut connecting: quinn::Connecting,
     ) -> Result<Result<(), Refusal>, tokio::time::error::Elapsed> {
-        let (began, longest) = (Instant::now(), self.config.limits.handshake);
+        let began = Instant::now();
+        let longest = self.config.limits.handshake;
         // The greeting reports a failure.
         drop(timeout(longest.min(DIAL_TIMEOUT + 2 * self.distances.to(node)), connecting.handshake_data()).await?);
         timeout(longest.min(DIAL_TIMEOUT + 6 * began.elapsed()), self.greet(node, connecting)).await

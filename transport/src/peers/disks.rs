@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn of_two_copies_the_registered_one_stays() {
         let mut disks = Disks::default();
-        let (original, copy) = (process(5, 1), process(6, 2));
+        let original = process(5, 1);
+        let copy = process(6, 2);
         note(&mut disks, original, 300);
         note(&mut disks, copy, 200);
         let registered = Beginning { registered: true, ..start(original, 100) };
@@ -138,7 +139,9 @@ mod tests {
             steps in prop::collection::vec((0u64..20, 0u64..20), 1..12),
             order in any::<prop::sample::Index>(),
         ) {
-            let (mut at, mut told, mut starts) = (0, Vec::new(), Vec::new());
+            let mut at = 0;
+            let mut told = Vec::new();
+            let mut starts = Vec::new();
             for (boot, (synced, unsynced)) in steps.iter().enumerate() {
                 let process = process(boot as u64 + 1, 9);
                 starts.push(start(process, at));

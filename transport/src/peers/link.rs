@@ -191,7 +191,8 @@ impl Inner {
         peer.streams.set_all_accepted(all_flows);
         config::allow_streams(&connection, peer.streams.queues().len());
         self.distances.note(node, connection.rtt());
-        let (since, positions) = (Instant::now(), start.is_some());
+        let since = Instant::now();
+        let positions = start.is_some();
         let link = Link {
             serial,
             connection: connection.clone(),
@@ -264,7 +265,8 @@ impl Inner {
 
     /// Checks the certificates of a connection again. Returns `false` if a new connection must take its place, or has.
     fn check_again(&self, node: NodeId, connection: &Connection) -> bool {
-        let (trusted, renewals) = (self.config.tls.trusts(connection), self.config.tls.renewals());
+        let trusted = self.config.tls.trusts(connection);
+        let renewals = self.config.tls.renewals();
         let mut state = self.state();
         let link = state.peers.get_mut(&node).and_then(|peer| peer.links.last_mut());
         let Some(link) = link.filter(|link| trusted && link.is(connection) && link.renewals == renewals) else {
@@ -329,7 +331,8 @@ async fn pump(
 /// Receives the lanes of a connection.
 async fn receive(inner: Arc<Inner>, node: NodeId, connection: Connection, start: Option<Beginning>) {
     while let Ok(stream) = connection.accept_uni().await {
-        let (inner, connection) = (inner.clone(), connection.clone());
+        let inner = inner.clone();
+        let connection = connection.clone();
         tokio::spawn(async move {
             if let Err(refusal) = receive_lane(&inner, node, start, FrameReader::new(stream, MAX_GREETING)).await {
                 inner.config.counters.refused(refusal);

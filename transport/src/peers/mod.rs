@@ -151,7 +151,8 @@ struct Sorter {
 impl Sorter {
     /// Waits for room in the queues. Returns `false` if one of them is closed.
     async fn deliver(&self, node: NodeId, body: Bytes) -> bool {
-        let (wanted, mut open) = ((self.sort)(node, &body), true);
+        let wanted = (self.sort)(node, &body);
+        let mut open = true;
         for (index, queue) in self.queues.iter().enumerate() {
             if wanted >> index & 1 == 1 {
                 open &= queue.send((node, body.clone())).await.is_ok();

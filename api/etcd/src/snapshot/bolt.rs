@@ -10,13 +10,14 @@
 #[cfg(test)]
 pub(super) mod tests;
 
-use duet_proto::fnv64a;
 use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, BufWriter, Seek, SeekFrom, Write},
     mem,
 };
+
+use duet_proto::fnv64a;
 
 /// The size of a page. An entry that does not fit into one continues in the pages after it.
 pub(super) const PAGE_SIZE: usize = 4096;
@@ -231,7 +232,8 @@ impl PageWriter {
         // The position of an entry counts from the header of its element.
         let mut position = page.elements.len() * HEADER_SIZE;
         for element in &page.elements {
-            let (key, value) = (element.key_length as u32, element.value_length as u32);
+            let key = element.key_length as u32;
+            let value = element.value_length as u32;
             let mut header = Vec::with_capacity(HEADER_SIZE);
             if page.kind == PageKind::Branch {
                 header.extend((position as u32).to_le_bytes());

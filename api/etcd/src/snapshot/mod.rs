@@ -115,7 +115,8 @@ impl SnapshotWriter {
         let mut database = BoltWriter::new(self.database)?;
 
         let mut keys = database.bucket("key");
-        let (mut main, mut sub) = (0, 0);
+        let mut main = 0;
+        let mut sub = 0;
         let mut entry = Vec::new();
         for position in self.positions {
             sub = if position.revision == main { sub + 1 } else { 0 };

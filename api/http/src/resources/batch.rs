@@ -4,7 +4,6 @@ use std::{fmt, marker::PhantomData};
 
 use duet_client::{ActionResult, Check, Element, Expect, KeyRange, Kind, limits};
 use duet_proto::{Action, Comparison, Condition, Test, TypedAction};
-
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, SeqAccess, Visitor},
@@ -100,7 +99,8 @@ pub(crate) async fn run(call: &Call) -> Answer {
         [ActionResult::If { held }, results @ ..] => (*held, results),
         results => (true, results),
     };
-    let (version, results) = (done.stamp.to_string(), Vec::from_iter(results.iter().map(result)));
+    let version = done.stamp.to_string();
+    let results = Vec::from_iter(results.iter().map(result));
     document(BatchResult { held, version, results })
 }
 

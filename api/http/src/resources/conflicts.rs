@@ -64,7 +64,8 @@ struct Side {
 
 impl Side {
     fn new(key: &Bytes, write: ConflictWrite) -> Side {
-        let (key, node) = (key.clone(), write.node().0);
+        let key = key.clone();
+        let node = write.node().0;
         let entry = match write.element {
             Some((kind, name)) => Row::element(Element { key, kind, name }, write.value, write.stamp),
             None => Row::plain(key, write.value, write.stamp),
@@ -116,7 +117,9 @@ fn etag(ids: &[ConflictId]) -> String {
 /// Returns whether the list still has exactly these conflicts, without reading their values: it has as many, and no other.
 /// Members count only whole namespaces, so for a part of the keys the answer is always `false`.
 async fn is_unchanged(call: &Call, known: Vec<ConflictId>) -> Result<bool, Problem> {
-    let (client, namespace, range) = (&call.user.client, call.namespace()?, call.range()?);
+    let client = &call.user.client;
+    let namespace = call.namespace()?;
+    let range = call.range()?;
     if range != KeyRange::all() {
         return Ok(false);
     }
@@ -128,7 +131,8 @@ async fn is_unchanged(call: &Call, known: Vec<ConflictId>) -> Result<bool, Probl
     let asked = join_all(
         info.members.iter().map(|node| timeout(COUNTING, client.routing().ask(*node, Query::ConflictCounts.into()))),
     );
-    let (counts, expected) = (asked.await, (info.name.clone(), known.len() as u64));
+    let counts = asked.await;
+    let expected = (info.name.clone(), known.len() as u64);
     if !counts.iter().all(|answer| matches!(answer, Ok(Ok(Response::ConflictCounts(all))) if all.contains(&expected)))
     {
         return Ok(false);

@@ -40,8 +40,12 @@ pub(crate) struct Kept {
 }
 
 pub(crate) async fn versions(call: &Call) -> Answer {
-    let (namespace, key, limit) = (call.namespace()?, call.key()?, lists::limit(call, VERSIONS)?.min(MOST_VERSIONS));
-    let (mut page, mut bytes, mut revision) = (Versions::default(), 0, call.parsed::<u64>("cursor")?);
+    let namespace = call.namespace()?;
+    let key = call.key()?;
+    let limit = lists::limit(call, VERSIONS)?.min(MOST_VERSIONS);
+    let mut page = Versions::default();
+    let mut bytes = 0;
+    let mut revision = call.parsed::<u64>("cursor")?;
     while page.entries.len() < limit as usize && bytes < limits::SCAN_BYTES as usize {
         let read = revision.map_or(namespace.clone(), |revision| namespace.at(revision)).batch().get(key.clone());
         let found = match read.run().await {

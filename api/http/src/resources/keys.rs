@@ -32,7 +32,9 @@ pub(crate) async fn get(call: &Call) -> Answer {
 }
 
 pub(crate) async fn put(call: &Call) -> Answer {
-    let (key, value, expect) = (call.key()?, call.body.bytes.clone(), expectation(call)?);
+    let key = call.key()?;
+    let value = call.body.bytes.clone();
+    let expect = expectation(call)?;
     let actions = if call.bytes("ttl").is_some_and(|ttl| ttl == "keep") && call.bytes("lease").is_none() {
         Box::pin(keeping_lifetime(call, key.clone(), value)).await?
     } else {

@@ -62,7 +62,9 @@ pub(crate) async fn holder(call: &Call) -> Answer {
 }
 
 pub(crate) async fn lock(call: &Call) -> Answer {
-    let (LeaseName(lease), wait, stays) = (call.required("lease")?, call.time("wait")?, call.flag("stay")?);
+    let LeaseName(lease) = call.required("lease")?;
+    let wait = call.time("wait")?;
+    let stays = call.flag("stay")?;
     let lock = call.namespace()?.lock(call.key()?).value(call.body.bytes.clone());
     if let Some(token) = lock.queue(lease, wait.unwrap_or_default()).await? {
         return document(Holder { token: token.to_string(), value: Text(call.body.bytes.clone()) });

@@ -31,7 +31,8 @@ impl Page {
 }
 
 pub(crate) async fn keys(call: &Call) -> Answer {
-    let (range, (limit, last)) = (call.range()?, asked(call)?);
+    let range = call.range()?;
+    let (limit, last) = asked(call)?;
     let rest = last.filter(|last| *last >= range.start).map_or(Some(range.clone()), |last| range.after(&last));
     let Some(rest) = rest else { return document(Page::default()) };
     let (found, next) = call.namespace()?.scan_page(rest, limit, None).await?;

@@ -31,7 +31,8 @@ pub(crate) struct Quotas {
 }
 
 pub(crate) async fn show(call: &Call) -> Answer {
-    let (client, name) = (&call.user.client, call.name());
+    let client = &call.user.client;
+    let name = call.name();
     let settings = call.admin()?.settings(name).await?;
     let Quota { bytes, keys, requests, watches } = settings.quota;
     let (usage, storage) = tokio::try_join!(client.usage(Some(name)), client.storage(Some(name)))?;

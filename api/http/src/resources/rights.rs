@@ -190,8 +190,8 @@ fn asked(call: &Call) -> Result<(Grantee, duet_client::Grant), Problem> {
 
 fn shown(grants: Vec<duet_client::Grant>) -> Vec<Grant> {
     let one = |duet_client::Grant { namespaces, range, rights }| {
-        let (all, start) =
-            (Grant { namespaces: namespaces.into(), rights, ..Grant::default() }, Some(Text(range.start.clone())));
+        let all = Grant { namespaces: namespaces.into(), rights, ..Grant::default() };
+        let start = Some(Text(range.start.clone()));
         match range.only_key() {
             Some(_) => Grant { key: start, ..all },
             None if range == KeyRange::all() => all,

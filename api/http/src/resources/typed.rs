@@ -34,7 +34,9 @@ pub(crate) struct Removed {
 
 /// Returns an element, the number of elements, or a page of them.
 pub(crate) async fn get(call: &Call) -> Answer {
-    let (namespace, key, (kind, name)) = (call.namespace()?, call.key()?, kind(call));
+    let namespace = call.namespace()?;
+    let key = call.key()?;
+    let (kind, name) = kind(call);
     if call.flag("size")? {
         let size = if kind == Kind::Set { namespace.set(key).size().await } else { namespace.map(key).size().await };
         return document(Elements::Size { size: size? });
@@ -47,7 +49,8 @@ pub(crate) async fn get(call: &Call) -> Answer {
         let read = call.batch(vec![Action::Typed(TypedAction::Get(element))]).await?;
         first(read.results.first()).map(|(entry, known)| (entry.stamp, known.expiry, entry.value))
     } else {
-        let (from, limit) = (row::element_prefix(&element), ScanLimit { entries: 1, ..ScanLimit::default() });
+        let from = row::element_prefix(&element);
+        let limit = ScanLimit { entries: 1, ..ScanLimit::default() };
         let scan = ItemScan { kind: Some(kind), from, limit, ..ItemScan::new(KeyRange::key(key)) };
         let item = lists::items(call, scan).await?.items.pop().filter(|item| item.element == element);
         item.map(|item| (item.stamp, item.deadline_ms.map(Expiry::At), item.value))
@@ -118,7 +121,9 @@ fn element(call: &Call) -> Result<Element, Problem> {
 
 /// Appends the lifetime that the request asks for.
 fn with_lifetime(call: &Call, actions: impl IntoIterator<Item = TypedAction>) -> Result<Vec<Action>, Problem> {
-    let (key, ttl, window) = (call.key()?, call.parsed::<Ttl>("ttl")?, call.parsed("window")?);
+    let key = call.key()?;
+    let ttl = call.parsed::<Ttl>("ttl")?;
+    let window = call.parsed("window")?;
     if ttl.and(window).is_some() {
         return Err(Problem::invalid("give either ttl or window, not both"));
     }

@@ -34,7 +34,8 @@ pub(super) async fn begin(carts: &Namespace) -> Result<(), Failure> {
 
 /// Changes the cart on both sides, and shows what each one sees.
 pub(super) async fn change(here: &Namespace, there: &Namespace) -> Result<(), Failure> {
-    let (here, there) = (here.map(KEY), there.map(KEY));
+    let here = here.map(KEY);
+    let there = there.map(KEY);
     detail(&format!("one cart is a map with {}", shown(&here).await?));
     here.add("apples", 3).await?;
     here.add("tea", 1).await?;

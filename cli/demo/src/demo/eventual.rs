@@ -48,16 +48,18 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
     ));
 
     step(7, "The network breaks, and both sides write");
-    let (here, there) =
-        (beside(links, nodes, globals, NodeId(1)).await?, beside(links, nodes, globals, ALONE).await?);
+    let here = beside(links, nodes, globals, NodeId(1)).await?;
+    let there = beside(links, nodes, globals, ALONE).await?;
     links.cut([ALONE]);
     detail(&format!(
         "from now on, every packet between nodes 1 and 2 and node {ALONE} is dropped; each side has a client"
     ));
-    let (carts_here, carts_there) = (here.namespace(NAMESPACE)?, there.namespace(NAMESPACE)?);
+    let carts_here = here.namespace(NAMESPACE)?;
+    let carts_there = there.namespace(NAMESPACE)?;
     let strong_there = there.namespace(strong::NAMESPACE)?;
     let (one, other, refused) = tokio::join!(side(&carts_here, 0), side(&carts_there, 1), refused(&strong_there));
-    let (one, other) = (one?, other?);
+    let one = one?;
+    let other = other?;
     refused?;
     let say = |who: &str, ledger: &Ledger| {
         let gone = ledger.values().filter(|(_, value)| value.is_none()).count();

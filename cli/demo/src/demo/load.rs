@@ -183,7 +183,8 @@ impl Load {
     /// # Errors
     /// If they take too long, or a task has failed.
     pub(super) async fn progress(&self, more: u64) -> Result<(), Failure> {
-        let (until, deadline) = (self.acknowledged() + more, Instant::now() + PATIENCE);
+        let until = self.acknowledged() + more;
+        let deadline = Instant::now() + PATIENCE;
         while self.acknowledged() < until {
             if let Some(ended) = self.tasks().try_join_next() {
                 ended.map_err(|e| Failure::failed(e.to_string()))??;

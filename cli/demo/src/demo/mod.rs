@@ -124,7 +124,9 @@ fn admin(globals: &Globals, nodes: &Playground) -> Globals {
 /// Creates a namespace. If an earlier run in this directory has left one, gives it the expected
 /// mode and copies.
 async fn create(client: &Client, name: &str, new: NewNamespace) -> Result<(), Failure> {
-    let (admin, mode, copies) = (client.admin(), new.mode, new.copies);
+    let admin = client.admin();
+    let mode = new.mode;
+    let copies = new.copies;
     match admin.create_namespace(name, new).await {
         Err(error) if matches!(error.cluster(), Some(duet_proto::Error::NamespaceExists { .. })) => {}
         other => return Ok(other.map(|_| ())?),

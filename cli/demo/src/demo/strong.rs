@@ -133,7 +133,8 @@ pub(super) async fn verify(namespace: &Namespace, records: &Known) -> Result<(),
         .buffer_unordered(512)
         .try_fold(0, |sum, wrong| async move { Ok(sum + wrong) })
         .await?;
-    let (all, seconds) = (records.len() as u64, began.elapsed().as_secs_f64());
+    let all = records.len() as u64;
+    let seconds = began.elapsed().as_secs_f64();
     if wrong > 0 {
         return Err(Failure::failed(format!("{} of {} records are missing or wrong", count(wrong), count(all))));
     }

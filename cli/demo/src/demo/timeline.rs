@@ -122,7 +122,8 @@ pub(super) struct Course {
 pub(super) fn bars(look: Look, window: Window, label: &str, times: &[Micros]) -> String {
     let counts = window.counts(times);
     let most = counts.into_iter().max().unwrap_or_default();
-    let (levels, edge) = (look.levels(), look.edge());
+    let levels = look.levels();
+    let edge = look.edge();
     let cells: String = counts.iter().map(|count| level(&levels, *count, most)).collect();
     let ms = window.cell / 1000;
     format!("{label:<7}{edge}{cells}{edge} {most} in {ms} ms")

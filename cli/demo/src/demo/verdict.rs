@@ -97,7 +97,8 @@ impl Verdict {
 /// Prints the delays that each switch caused for writes and reads.
 fn summary(switches: &[Watched]) {
     let rows = switches.iter().map(|switch| {
-        let (writes, reads) = (switch.writes(), switch.reads());
+        let writes = switch.writes();
+        let reads = switch.reads();
         vec![
             format!("   {}", switch.name),
             switch.to.to_string(),

@@ -74,7 +74,8 @@ async fn follow(
             }
             None if info.namespace.mode == to && info.namespace.phase == Phase::Stable => return Ok((steps, now)),
             _ if now > asked + PATIENCE => {
-                let (line, seconds) = (command(name, to), PATIENCE.as_secs());
+                let line = command(name, to);
+                let seconds = PATIENCE.as_secs();
                 return Err(Failure::failed(format!("`{line}` is not complete after {seconds} s: {info:?}")));
             }
             _ => {}
@@ -149,7 +150,8 @@ impl Watched {
         let end = self.micros(self.done);
         let whole = Window::whole(end);
         sleep_until(self.asked + Duration::from_micros(whole.end().max(0) as u64)).await;
-        let (writes, reads) = (self.writes(), self.reads());
+        let writes = self.writes();
+        let reads = self.reads();
         detail("");
         detail(&format!(
             "{} is {} after {} ms; no write was answered for {} ms, and the slowest read took {} ms",

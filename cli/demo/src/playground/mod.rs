@@ -544,7 +544,8 @@ fn layout(dir: &Path, options: &args::Playground, relays: bool) -> Result<Layout
             )));
         }
         if options.base_port.is_some_and(|p| p != 0 && layout.ports.first() != p.checked_add(1).as_ref()) {
-            let (dir, port) = (dir.display(), layout.ports[0].saturating_sub(1));
+            let dir = dir.display();
+            let port = layout.ports[0].saturating_sub(1);
             return Err(Failure::usage(format!(
                 "{dir} already contains a cluster with --base-port {port}; omit --base-port, or use another --dir"
             )));

@@ -73,7 +73,8 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
              stops the cluster. The next `duet playground` in this directory starts it again with its data.\n"
         )
     })?;
-    let (mut stopped, mut enter) = (Vec::new(), None);
+    let mut stopped = Vec::new();
+    let mut enter = None;
     loop {
         tokio::select! {
             () = stop.asked() => break,

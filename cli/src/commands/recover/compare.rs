@@ -20,13 +20,16 @@ use serde::Serialize;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Result<(), Failure> {
-    let ((mut input, header), cluster) = (Input::open(file)?, client.topology().await?.cluster.clone());
+    let (mut input, header) = Input::open(file)?;
+    let cluster = client.topology().await?.cluster.clone();
     if header.cluster != cluster {
         return Err(Failure::failed(format!("the file is of cluster {}, but this is {cluster}", header.cluster)));
     }
     let all =
         BTreeMap::from_iter(client.admin().namespaces().await?.into_iter().map(|info| (info.name.clone(), info)));
-    let (mut sources, mut compared, mut found) = (Sources::new(client, false, false), 0, 0);
+    let mut sources = Sources::new(client, false, false);
+    let mut compared = 0;
+    let mut found = 0;
     while let Some(saved) = input.next_namespace()? {
         let source = match all.get(&saved.name) {
             Some(info) => Some(sources.open(info).await?),

@@ -146,7 +146,9 @@ impl Losses {
 
 impl Affected {
     fn new(survey: &Survey, generation: &Generation, entry: &SurveyedNamespace) -> Affected {
-        let (info, copies, logs) = (&entry.info, survey.copies(entry), survey.logs(entry));
+        let info = &entry.info;
+        let copies = survey.copies(entry);
+        let logs = survey.logs(entry);
         let gone = Vec::from_iter(entry.involved.iter().filter(|node| !copies.whole.contains(node)));
         let (is_safe, safe_until) = match info.mode {
             // Each majority includes one of half of the voters.

@@ -198,7 +198,8 @@ impl Recovery<'_> {
         let survey = survey(self.client, &self.survivors).await?;
         let (requests, waiting) = survey.steps(&self.generation);
         if waiting != self.waiting {
-            (self.waiting, self.since) = (waiting, Instant::now());
+            self.waiting = waiting;
+            self.since = Instant::now();
         }
         let mut asking = Vec::new();
         for (node, request) in requests {

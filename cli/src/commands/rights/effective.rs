@@ -101,7 +101,8 @@ pub(super) async fn show(
 /// Names the access that is left after a user was deleted.
 pub(super) async fn after_delete(client: &Client, Named { name, namespace }: &Named) {
     let Ok(tables) = client.admin().rights(namespace.as_ref().map(NamespaceName::as_str)).await else { return };
-    let (others, left) = (accounts(&tables, name), grants(&tables, name, None));
+    let others = accounts(&tables, name);
+    let left = grants(&tables, name, None);
     if !others.is_empty() {
         say(format!(
             "these accounts have passwords of their own and remain; delete them with --in: {}",

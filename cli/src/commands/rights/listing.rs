@@ -106,7 +106,8 @@ pub(super) async fn list(client: &Client, only: Option<&NamespaceName>, printer:
 
 /// Returns a row for each grant of each user, and rows for the roles without a user.
 fn rows(NamedRightsTable { namespace, realm }: &NamedRightsTable) -> Vec<Vec<String>> {
-    let (dash, of) = (|| "–".to_owned(), namespace.as_ref().map_or("cluster", NamespaceName::as_str));
+    let dash = || "–".to_owned();
+    let of = namespace.as_ref().map_or("cluster", NamespaceName::as_str);
     let grants = |role: &str| {
         let root = namespace.as_ref().filter(|_| role == RightsTable::ROOT);
         let root =
@@ -121,7 +122,8 @@ fn rows(NamedRightsTable { namespace, realm }: &NamedRightsTable) -> Vec<Vec<Str
         );
     };
     for (name, user) in &realm.users {
-        let (proof, own) = (proof(user), Grantee::User(name.clone()).role());
+        let proof = proof(user);
+        let own = Grantee::User(name.clone()).role();
         if user.roles.is_empty() {
             add(name, proof, "–", grants(""));
         }

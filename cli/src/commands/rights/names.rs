@@ -13,7 +13,8 @@ use serde_json::json;
 use super::listing::proof;
 
 pub(super) async fn users(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for NamedRightsTable { namespace, realm } in tables(client, only).await? {
         for (name, user) in &realm.users {
             let roles = Vec::from_iter(user.roles.iter().map(String::as_str).filter(|role| !is_own(role, name)));
@@ -25,7 +26,8 @@ pub(super) async fn users(client: &Client, only: Option<&NamespaceName>, printer
 }
 
 pub(super) async fn roles(client: &Client, only: Option<&NamespaceName>, printer: Printer) -> Result<(), Failure> {
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for NamedRightsTable { namespace, realm } in tables(client, only).await? {
         let mut holders = BTreeMap::from_iter(realm.roles.keys().map(|role| (role, Vec::new())));
         for (name, user) in &realm.users {

@@ -57,7 +57,8 @@ pub(crate) struct PhaseRow {
 impl Verdict {
     /// The result for a namespace that has the mode already.
     pub(super) fn already(info: &SwitchInfo) -> Verdict {
-        let (mode, epoch) = (info.namespace.mode, info.namespace.epoch.0);
+        let mode = info.namespace.mode;
+        let epoch = info.namespace.epoch.0;
         Verdict {
             namespace: info.namespace.name.to_string(),
             switched: false,
@@ -83,7 +84,8 @@ impl Verdict {
     /// # Errors
     /// If the switch was aborted.
     pub(crate) fn of(before: &SwitchInfo, after: &SwitchInfo, to: Mode) -> Result<Verdict, Failure> {
-        let (name, from) = (&after.namespace.name, before.namespace.epoch);
+        let name = &after.namespace.name;
+        let from = before.namespace.epoch;
         let past = after.history.iter().rev().find(|past| past.epoch == from && past.to == to);
         let later = after.namespace.epoch > from;
         if !later || past.is_some_and(|past| past.aborted) {

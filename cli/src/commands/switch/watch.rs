@@ -36,7 +36,8 @@ pub(super) async fn watch(
     to: Mode,
     limit: Option<Duration>,
 ) -> Result<SwitchInfo, Failure> {
-    let (name, from) = (&before.namespace.name, before.namespace.epoch);
+    let name = &before.namespace.name;
+    let from = before.namespace.epoch;
     let admin = client.admin();
     let begun = Instant::now();
     let mut screen = Screen::new(name, to);
@@ -144,7 +145,8 @@ impl Screen {
                 if progress.attempts > 1 { format!(" (attempt {})", progress.attempts) } else { String::new() };
             self.print(&format!("  {again}{}{attempt}: {}", word(progress.step), explain(progress.step)));
             self.phase = Some((progress.step, progress.attempts, now));
-            (self.said, self.looked) = (None, None);
+            self.said = None;
+            self.looked = None;
         }
         if self.waits_for != progress.waits_for {
             self.waits_for.clone_from(&progress.waits_for);

@@ -47,7 +47,8 @@ pub(super) fn whole(screen: &Screen, view: &View) -> u16 {
 /// rows.
 pub(super) fn draw(frame: &mut Frame<'_>, shown: &Shown<'_>) -> (usize, usize) {
     let area = frame.area();
-    let (screen, view) = (shown.screen, shown.view);
+    let screen = shown.screen;
+    let view = shown.view;
     let roomy = area.height >= ROOMY;
     let foot = u16::from(roomy && shown.live);
     let mut top = Pen { frame, y: 0, bottom: area.height.saturating_sub(foot), area };
@@ -124,7 +125,8 @@ impl Pen<'_, '_> {
         scrolled: usize,
     ) -> (usize, usize) {
         let at = self.take(height);
-        let (skip, room) = (gap.min(at.height.into()), usize::from(at.height).saturating_sub(gap));
+        let skip = gap.min(at.height.into());
+        let room = usize::from(at.height).saturating_sub(gap);
         // A header without rows would be useless.
         if room < 2 {
             return (0, 0);
@@ -187,8 +189,11 @@ struct Kept {
 /// Leaves out the columns with the highest ranks until the others fit.
 fn fit<T>(columns: &[Column<T>], rows: &[&T], width: u16) -> Vec<Kept> {
     let kept = |column: &Column<T>| {
-        let (header, cells) = (label(column.0.trim_start_matches('>')), rows.iter().map(|row| column.2(row)));
-        let (right, rank, cells) = (column.0.starts_with('>'), column.1, cells.collect::<Vec<Text>>());
+        let header = label(column.0.trim_start_matches('>'));
+        let cells = rows.iter().map(|row| column.2(row));
+        let right = column.0.starts_with('>');
+        let rank = column.1;
+        let cells = cells.collect::<Vec<Text>>();
         let widest = cells.iter().map(|(text, _)| text.chars().count()).max().unwrap_or(0);
         let width = u16::try_from(widest.max(header.chars().count())).unwrap_or(u16::MAX);
         Kept { header, right, rank, width, cells }
@@ -286,7 +291,8 @@ mod tests {
 
     #[test]
     fn everything_is_on_a_screen_that_is_large_enough() {
-        let (mut screen, view) = (screen([Some(9), Some(9), Some(7)]), View::default());
+        let mut screen = screen([Some(9), Some(9), Some(7)]);
+        let view = View::default();
         screen.namespaces[0].requests = Some(Traffic {
             per_second: 2500.0,
             written_per_second: 1234.4,
@@ -315,7 +321,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_seen_at_any_size() {
-        let (screen, view) = (screen([None, Some(9), None]), View::default());
+        let screen = screen([None, Some(9), None]);
+        let view = View::default();
         for (width, height) in [(80, 24), (40, 10), (30, 6)] {
             let drawn = text(width, height, &shown(&screen, &view));
             assert!(drawn.contains("problems") && drawn.contains('✗'), "{width} x {height}:\n{drawn}");
@@ -385,7 +392,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_has_fallen_silent_is_told() {
-        let (screen, view) = (screen([Some(9), Some(9), Some(9)]), View::default());
+        let screen = screen([Some(9), Some(9), Some(9)]);
+        let view = View::default();
         let drawn = text(100, 24, &Shown { stale: Some(("no node answers", 12)), ..shown(&screen, &view) });
         assert!(drawn.starts_with("test  healthy  3/3 nodes up  state of 12 s ago: no node answers"), "{drawn}");
     }

@@ -78,7 +78,8 @@ async fn once(client: &Client, options: &Top, printer: Printer) -> Result<Exit, 
     let begun = Instant::now();
     let before = look(client, begun).await?;
     let now = later(client, options, begun).await?;
-    let (screen, view) = (Screen::new(Some(&before), &now), View::default());
+    let screen = Screen::new(Some(&before), &now);
+    let view = View::default();
     let width = terminal_size().ok().filter(|_| io::stdout().is_terminal()).map_or(WIDTH, |(width, _)| width);
     printer.answer(&screen, || {
         let shown = Shown { screen: &screen, view: &view, stale: None, live: false };

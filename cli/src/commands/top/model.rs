@@ -160,7 +160,6 @@ fn namespace(row: &NamespaceRow) -> NamespaceLine {
 #[cfg(test)]
 pub(super) mod tests {
     use duet_proto::{EventualStatus, GroupRole, NamespaceStatus};
-
     use duet_report::samples::{cluster, replica};
 
     use super::*;
@@ -182,7 +181,8 @@ pub(super) mod tests {
         let replicas = present.map(|present| {
             node += 1;
             let status = EventualStatus { lag_ms: 40, ..EventualStatus::default() };
-            let (mode, role) = (Mode::Eventual, GroupRole::Member);
+            let mode = Mode::Eventual;
+            let role = GroupRole::Member;
             present.then(|| NamespaceStatus { mode, role, eventual: Some(status), ..replica(node, 0, 5) })
         });
         cluster(Mode::Eventual, replicas)

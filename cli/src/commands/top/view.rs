@@ -124,7 +124,8 @@ impl View {
     /// Stores the position that was drawn, so that scrolling back starts there even if the user
     /// scrolled beyond the end.
     pub(super) fn drawn(&mut self, first: usize, rows: usize) {
-        (self.scrolled, self.page) = (first, rows);
+        self.scrolled = first;
+        self.page = rows;
     }
 
     /// The namespaces to show, in order. Equal ones keep the order of their names.

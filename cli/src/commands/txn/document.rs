@@ -44,7 +44,8 @@ impl Transaction {
     /// Returns the operation. Without typed values, it is one that every release knows.
     pub(super) fn op(&self) -> Op {
         self.plain().unwrap_or_else(|| {
-            let (then, otherwise) = (self.then.len() as u32, self.otherwise.len() as u32);
+            let then = self.then.len() as u32;
+            let otherwise = self.otherwise.len() as u32;
             let branch = Action::If { conditions: self.conditions.clone(), at_start: false, then, otherwise };
             let steps = self.then.iter().chain(&self.otherwise).cloned().map(|step| match step {
                 Step::Plain(Mutation { key, change: Change::Put(value) }) => {
@@ -182,7 +183,8 @@ impl ChangeDocument {
              {\"add\":KEY,\"amount\":NUMBER}, maybe with a \"field\""
                 .to_owned()
         };
-        let (adds, deletes) = (self.add.is_some(), self.delete.is_some());
+        let adds = self.add.is_some();
+        let deletes = self.delete.is_some();
         let keys: Vec<Text> = [self.put, self.delete, self.add].into_iter().flatten().collect();
         let [key] = <[Text; 1]>::try_from(keys).map_err(|_| wrong())?;
         let name = name(key, adds && self.field.is_none(), self.member, self.field)?;
@@ -226,7 +228,8 @@ mod tests {
         let text = br#"{"compare":[{"key":"stock","field":"tea","at_least":2},{"key":"open","present":true}],
             "then":[{"add":"stock","field":"tea","amount":-2},{"put":"buyers","member":"ada"}],
             "else":[{"add":"misses","amount":1}],"read":[{"key":"misses","counter":true},"open"]}"#;
-        let (tea, misses) = (Element::field("stock", "tea"), Element::counter("misses"));
+        let tea = Element::field("stock", "tea");
+        let misses = Element::counter("misses");
         let open = Compare { key: "open".into(), expect: Expect::Present };
         let conditions = vec![Condition::on(tea.clone(), Check::AtLeast(2)), open.into()];
         let actions = vec![

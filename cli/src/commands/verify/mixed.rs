@@ -19,9 +19,12 @@ pub(crate) struct Mixed {
 impl Mixed {
     /// Reads the typed values of a namespace, and beside them its plain keys.
     pub(super) async fn find(namespace: &Namespace) -> Result<Mixed, Failure> {
-        let (mut items, mut plain) = (namespace.items(KeyRange::all()), namespace.scan(KeyRange::all()).keys_only());
-        let (mut mixed, mut reached) = (Mixed::default(), None);
-        let (mut last, mut is_counted) = (None::<Element>, false);
+        let mut items = namespace.items(KeyRange::all());
+        let mut plain = namespace.scan(KeyRange::all()).keys_only();
+        let mut mixed = Mixed::default();
+        let mut reached = None;
+        let mut last = None::<Element>;
+        let mut is_counted = false;
         while let Some(Item { element, .. }) = next_item(&mut items).await? {
             while reached.as_ref().is_none_or(|key| *key < element.key)
                 && let Some(entry) = plain.next().await
@@ -33,7 +36,8 @@ impl Mixed {
             let is_mixed =
                 before.is_some_and(|last| last.kind != element.kind) || reached.as_ref() == Some(&element.key);
             if is_mixed && !is_counted {
-                (mixed.keys, is_counted) = (mixed.keys + 1, true);
+                mixed.keys += 1;
+                is_counted = true;
                 mixed.first.extend((mixed.first.len() < SHOWN).then(|| Text(element.key.clone())));
             }
             last = Some(element);

@@ -93,7 +93,8 @@ impl Samples {
                 Point::Position(at) => format!("at position {at}"),
                 Point::Frontier(_) => "with the same frontier".into(),
             };
-            let (mine, theirs) = (count(mine.1), count(theirs.1));
+            let mine = count(mine.1);
+            let theirs = count(theirs.1);
             let why = format!("node {node} and node {other} have different data {at} ({mine} and {theirs} keys)");
             self.differ.get_or_insert((*other, node, why));
         }
@@ -135,7 +136,8 @@ pub(crate) async fn compare(
         let info = info.ok_or_else(|| duet_proto::Error::NamespaceNotFound { name: name.clone() })?;
         if info.epoch > epoch {
             // Answers of an earlier epoch cannot be compared with those of this one.
-            (epoch, samples) = (info.epoch, Samples::default());
+            epoch = info.epoch;
+            samples = Samples::default();
         }
         let replicas: Vec<(NodeId, Option<&NamespaceStatus>, bool)> = info
             .members
@@ -277,9 +279,11 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
     }
     let counts::Counts { bytes, wrong } = counts::compare(client, &info, verb.deep).await?;
     if wrong.is_some() && equal != Some(false) {
-        (equal, why) = (Some(false), wrong);
+        equal = Some(false);
+        why = wrong;
     }
-    let (mode, epoch) = (info.mode, info.epoch.0);
+    let mode = info.mode;
+    let epoch = info.epoch.0;
     let document =
         Document { namespace: name.as_str(), mode, epoch, verified: equal, why: why.clone(), members, bytes, deep };
     printer.answer(&document, || {
@@ -352,7 +356,8 @@ mod tests {
             let eventual = EventualStatus { whole: true, clean, frontier, ..EventualStatus::default() };
             NamespaceStatus { mode: Mode::Eventual, eventual: Some(eventual), ..replica(node, 0, digest) }
         };
-        let (one, two) = (member(1, true, 5), member(2, false, 6));
+        let one = member(1, true, 5);
+        let two = member(2, false, 6);
         let mut samples = Samples::default();
         samples.add(NodeId(1), &one);
         samples.add(NodeId(2), &two);
@@ -363,7 +368,8 @@ mod tests {
 
     #[test]
     fn who_is_away_or_in_another_epoch_is_named() {
-        let (one, two) = (replica(1, 9, 5), replica(2, 9, 5));
+        let one = replica(1, 9, 5);
+        let two = replica(2, 9, 5);
         let old = NamespaceStatus { epoch: Epoch(0), ..replica(3, 9, 5) };
         let mut samples = Samples::default();
         samples.add(NodeId(1), &one);

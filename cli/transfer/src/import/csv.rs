@@ -204,7 +204,8 @@ impl Survey {
         }
         let numbers = self.numbers >= 3 && self.numbers == self.rows - 1 && !is_number(&first.value);
         if numbers || (is_column_name(&first.key) && is_column_name(&first.value)) {
-            let (key, value) = (shorten(&first.key, 40), shorten(&first.value, 40));
+            let key = shorten(&first.key, 40);
+            let value = shorten(&first.value, 40);
             return Err(Fault::at(
                 first.line,
                 format!(

@@ -15,7 +15,8 @@ pub(super) fn read(input: Input, sink: Sink<'_>) -> Result<(), Halt> {
     lines(input, &mut |line, text, input| {
         let text = std::str::from_utf8(text).map_err(|_| Fault::code_page(line))?;
         if let Some((name, value)) = parse(text).map_err(|why| Fault::at(line, why))? {
-            let (key, value) = (Bytes::copy_from_slice(name.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+            let key = Bytes::copy_from_slice(name.as_bytes());
+            let value = Bytes::copy_from_slice(value.as_bytes());
             sink(Found { record: Record::plain(key, value), line, end: input.place()? })?;
         }
         Ok(())

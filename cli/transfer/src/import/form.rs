@@ -156,7 +156,8 @@ pub(super) fn recognize(path: &Path, source: &Source, told: Told) -> Result<Form
         Some(ImportFormat::Env) => return Ok(Form::Env),
         None => {}
     }
-    let (name, mut input) = (Name::of(path), open()?);
+    let name = Name::of(path);
+    let mut input = open()?;
     let json = input.begins_json()?;
     let head = input.head()?;
     let line = head.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();

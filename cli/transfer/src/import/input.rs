@@ -126,7 +126,10 @@ fn decode(mut raw: Text, mut coding: Coding) -> Result<(Text, Coding), Fault> {
         return Err(if let Some(tool) = tool { fault.decode(tool) } else { fault });
     }
     let begins = |mark: &[u8]| head.starts_with(mark);
-    let (gzip, little, big, marked) = (begins(GZIP), begins(UTF_16[0]), begins(UTF_16[1]), begins(MARK));
+    let gzip = begins(GZIP);
+    let little = begins(UTF_16[0]);
+    let big = begins(UTF_16[1]);
+    let marked = begins(MARK);
     let whole = Cursor::new(head).chain(raw);
     coding.windows |= little || big || marked;
     if gzip && !coding.gzip {
@@ -253,7 +256,11 @@ impl Input {
 
     /// Starts again at the beginning. Works until [`Input::release`].
     pub(super) fn rewind(&mut self) -> io::Result<()> {
-        (self.at, self.counted, self.place, self.line, self.record) = (0, 0, Place::default(), 1, 0);
+        self.at = 0;
+        self.counted = 0;
+        self.place = Place::default();
+        self.line = 1;
+        self.record = 0;
         self.skip_mark()
     }
 
@@ -373,7 +380,8 @@ impl BufRead for Input {
             }
             if !self.kept {
                 self.buffer.clear();
-                (self.at, self.counted) = (0, 0);
+                self.at = 0;
+                self.counted = 0;
             }
             self.extend()?;
             if self.ended && self.checkpoint.is_some() {

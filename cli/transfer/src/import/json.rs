@@ -120,7 +120,8 @@ fn syntax(error: serde_json::Error, key: Option<String>) -> Fault {
     if error.is_io() {
         return io::Error::from(error).into();
     }
-    let (line, column) = (error.line() as u64, error.column());
+    let line = error.line() as u64;
+    let column = error.column();
     let text = error.to_string();
     let why = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     // A newline where none may be counts as the first character of the next line.

@@ -145,7 +145,8 @@ pub async fn import_file(client: &Client, verb: &Import, trust: Trust) -> Result
     begun.as_ref().map_or(Ok(()), |begun| begun.check(&import))?;
     let (done, records) = begun.map_or((Place::default(), 0), |begun| (begun.done, begun.records));
     let progress = Progress { import, done, records };
-    let (len, is_etcd) = (plan.len, plan.findings.revision > 0);
+    let len = plan.len;
+    let is_etcd = plan.findings.revision > 0;
     let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
     let elements = match client.upgrade().await.is_ok_and(|info| info.level >= Level::FINAL_DELETES) {
         true if trust == Trust::Own => Elements::Restore,
@@ -405,7 +406,8 @@ impl Plan {
 
     /// Writes all records to standard output, as `duet export` does; returns their number.
     fn print(self, printer: Printer) -> Result<u64, Failure> {
-        let (mut records, mut lines) = (0, String::new());
+        let mut records = 0;
+        let mut lines = String::new();
         let mut failure = None;
         let mut flush = |lines: &mut String| {
             let more = printer.more(lines.as_bytes());
@@ -439,7 +441,8 @@ fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, F
         }
         return records;
     }
-    let (room, runtime) = (Arc::new(Semaphore::new(AHEAD)), Handle::current());
+    let room = Arc::new(Semaphore::new(AHEAD));
+    let runtime = Handle::current();
     let progress = progress.clone();
     spawn_blocking(move || {
         let result = plan.read(Some(&progress), &mut |found| {

@@ -141,7 +141,8 @@ impl Cells {
     fn row(&self, layout: Layout) -> Result<Option<Row>, Fault> {
         let fault = |why: String| Err(Fault::at(self.line, why));
         self.check()?;
-        let (used, present) = (self.used(), self.ends.len());
+        let used = self.used();
+        let present = self.ends.len();
         if used == 0 {
             return Ok(None);
         }

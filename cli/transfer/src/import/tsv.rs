@@ -48,7 +48,8 @@ pub(super) fn read(input: Input, tsv: Tsv, sink: Sink<'_>) -> Result<(), Halt> {
         if !tsv.raw {
             let columns = value.split(|byte| *byte == tsv.delimiter);
             if columns.clone().skip(1).any(|column| !column.is_empty()) {
-                let (key, columns) = (shorten(&key, 40), 1 + columns.count());
+                let key = shorten(&key, 40);
+                let columns = 1 + columns.count();
                 let why =
                     format!("the line of key {key} has {columns} columns; choose two of them, as in --columns 1,2");
                 return Err(fault(why).into());
@@ -195,7 +196,8 @@ impl Signs {
                     .zip(names)
                     .all(|(cell, name)| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
             };
-            (self.named, self.swapped) = (are(["key", "value"]), are(["value", "key"]));
+            self.named = are(["key", "value"]);
+            self.swapped = are(["value", "key"]);
         }
         self.last = Some(key.to_vec());
         let quoted = |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");

@@ -143,7 +143,8 @@ impl<'a> Writer<'a> {
         mut records: mpsc::Receiver<Result<Ahead, Failure>>,
     ) -> Result<Imported, Failure> {
         let started = Instant::now();
-        let (from, skipped) = (self.progress.done.offset, self.progress.records);
+        let from = self.progress.done.offset;
+        let skipped = self.progress.records;
         let mut flying = FuturesUnordered::new();
         let mut next: Option<Ahead> = None;
         let mut end: Option<Result<(), Failure>> = None;
@@ -181,7 +182,8 @@ impl<'a> Writer<'a> {
                             self.acknowledged(number);
                         }
                         Err(error) => {
-                            let (file, key) = (named(&self.verb.file), shorten(name.key(), 40));
+                            let file = named(&self.verb.file);
+                            let key = shorten(name.key(), 40);
                             let what = format!("{file}: line {line}: cannot write key {key}");
                             keep_worst(&mut end, Failure::from(error).context(what));
                         }

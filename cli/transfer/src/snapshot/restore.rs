@@ -30,8 +30,8 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
     check_present(verb, |name| header.namespaces.contains(name))?;
     // A new cluster needs a moment to reach its feature level.
     has_safeguards(client).await?;
-    let (admin, selected) =
-        (patient(client), if verb.namespaces.is_empty() { &header.namespaces } else { &verb.namespaces });
+    let admin = patient(client);
+    let selected = if verb.namespaces.is_empty() { &header.namespaces } else { &verb.namespaces };
     let existing = BTreeMap::from_iter(
         admin.namespaces().await?.into_iter().filter(|info| !info.name.is_system()).map(|info| (info.name, info.id)),
     );
@@ -145,7 +145,8 @@ impl Restorer<'_> {
 
     /// Loads one namespace. Returns `None` if the save has abandoned it.
     async fn load(&mut self, saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
-        let (id, name) = (self.reserve().await?, self.verb.rename.as_ref().unwrap_or(&saved.name).clone());
+        let id = self.reserve().await?;
+        let name = self.verb.rename.as_ref().unwrap_or(&saved.name).clone();
         let place = SnapshotRequest::Place {
             name: name.clone(),
             members: saved.settings.replication.members,
@@ -176,14 +177,17 @@ impl Restorer<'_> {
         members: &[NodeId],
         input: &mut Input,
     ) -> Result<Option<Contents>, Failure> {
-        let (mut frame, mut number) = (input.read()?, 0);
+        let mut frame = input.read()?;
+        let mut number = 0;
         while let Frame::Block(block) = frame {
             let mut sending = JoinSet::new();
             for &node in members.iter().filter(|node| !self.failed.contains_key(node)) {
-                let (admin, load) = (self.admin.clone(), SnapshotRequest::Load { id, number, block: block.clone() });
+                let admin = self.admin.clone();
+                let load = SnapshotRequest::Load { id, number, block: block.clone() };
                 sending.spawn(async move { ask(&admin, Some(node), load).await.err().map(|error| (node, error)) });
             }
-            (frame, number) = (input.read()?, number + 1);
+            frame = input.read()?;
+            number += 1;
             for (node, error) in sending.join_all().await.into_iter().flatten() {
                 say(format!("continuing without node {node}: {error}"));
                 self.failed.insert(node, error);
@@ -231,7 +235,8 @@ impl Restorer<'_> {
             .iter()
             .map(|new| (Some(&new.name), &new.saved.settings.rights))
             .chain(self.verb.namespaces.is_empty().then_some((None, &self.header.rights)));
-        let (mut back, mut kept) = (Vec::new(), Vec::new());
+        let mut back = Vec::new();
+        let mut kept = Vec::new();
         for (name, saved) in saved.filter(|(_, saved)| !saved.users.is_empty()) {
             let is_back =
                 tables.get(&name).is_some_and(|now| now.users == saved.users && grants(now) == grants(saved));

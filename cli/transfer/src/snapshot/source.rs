@@ -50,7 +50,8 @@ impl Source {
     }
 
     fn read_ahead(&mut self, cursor: Bytes) {
-        let (admin, node) = (self.admin.clone(), self.capture.saved.source);
+        let admin = self.admin.clone();
+        let node = self.capture.saved.source;
         self.reading.spawn(async move { ask(&admin, Some(node), SnapshotRequest::Read(cursor)).await });
     }
 }

@@ -87,7 +87,7 @@ fn distance(own: &Position, other: &Position) -> u64 {
 
 /// Returns whether a replica is far behind another one.
 pub(crate) fn is_far(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
-    let (distance, far) =
-        (distance(&position(own), &position(other)), if own.eventual.is_some() { MILLIS } else { ENTRIES });
+    let distance = distance(&position(own), &position(other));
+    let far = if own.eventual.is_some() { MILLIS } else { ENTRIES };
     distance >= far || distance > 0 && own.keys.abs_diff(other.keys) > other.keys / KEYS_PART
 }

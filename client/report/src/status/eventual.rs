@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::readable::{count, counted, span};
-use duet_proto::{ClockFault, EventualCounters, EventualStatus, GroupRole, Mode, NamespaceStatus, NodeId, Phase};
+use duet_proto::{
+    ClockFault, EventualCounters, EventualStatus, GroupRole, Mode, NamespaceStatus, NodeId, Phase,
+    readable::{count, counted, span},
+};
 use serde::Serialize;
 
 use super::{MemberRow, NamespaceRow, Replica, dash, mark, word};
@@ -103,7 +105,8 @@ pub(super) fn converged(mode: Mode, members: usize, replicas: &[(NodeId, &Namesp
     }
     let settled = |r: &NamespaceStatus| r.eventual.as_ref().is_some_and(|e| e.whole && e.clean);
     let same = replicas.windows(2).all(|pair| {
-        let (a, b) = (pair[0].1, pair[1].1);
+        let a = pair[0].1;
+        let b = pair[1].1;
         a.epoch == b.epoch && a.digest == b.digest && frontier(a) == frontier(b)
     });
     Some(replicas.len() == members && same && replicas.iter().all(|(_, r)| settled(r)))
@@ -369,7 +372,8 @@ mod tests {
             (c.writes, c.p50_ms, c.p99_ms)
         };
         assert_eq!(of(&buckets), (0, None, None));
-        (buckets[0], buckets[3]) = (98, 2);
+        buckets[0] = 98;
+        buckets[3] = 2;
         assert_eq!(of(&buckets), (100, Some(1), Some(8)));
         buckets[15] = 900;
         assert_eq!(of(&buckets), (1000, None, None), "longer than the last bound");

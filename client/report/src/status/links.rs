@@ -28,7 +28,8 @@ impl Report {
             );
         }
         for (one, others) in self.cut_links() {
-            let (from, to) = (one.id, nodes(&others.iter().map(|node| node.id).collect::<Vec<_>>()));
+            let from = one.id;
+            let to = nodes(&others.iter().map(|node| node.id).collect::<Vec<_>>());
             let addresses: Vec<_> = others.iter().map(|node| &*node.address).collect();
             self.problems.push(format!(
                 "node {from} has no connection to {to}, although all of them answer here: check that UDP passes both ways \

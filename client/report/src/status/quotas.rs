@@ -39,7 +39,8 @@ pub fn used<'a>(
     let (mut all, mut hidden) = (BTreeMap::<_, (Quotas, Used)>::new(), BTreeMap::new());
     for (node, storage) in each(storage) {
         let (quotas, used) = all.entry(&storage.namespace).or_default();
-        (quotas.disk, used.disk) = (quotas.disk.or(storage.quota), used.disk.max(storage.disk));
+        quotas.disk = quotas.disk.or(storage.quota);
+        used.disk = used.disk.max(storage.disk);
         hidden.insert((node, &storage.namespace), storage.hidden);
     }
     for (node, Usage { namespace, terms, amount, watches, .. }) in each(answers) {

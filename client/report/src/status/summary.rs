@@ -29,7 +29,8 @@ pub(super) fn render(report: &Report) -> String {
     let lines = |mark: &str, all: &[String], most, noun| {
         String::from_iter(all.iter().take(most).map(|line| wrap(mark, line))) + &rest(all.len(), most, noun)
     };
-    let (problems, notes) = (lines("✗", &problems, PROBLEMS, "problem"), lines("·", &report.notes, NOTES, "note"));
+    let problems = lines("✗", &problems, PROBLEMS, "problem");
+    let notes = lines("·", &report.notes, NOTES, "note");
     format!(
         "cluster {} {verdict}\n{problems}{notes}\n{}\n{}\nFor everything: duet status --all",
         report.cluster,
@@ -117,7 +118,9 @@ fn namespaces(report: &Report) -> String {
 
 /// Breaks a text into lines that are indented behind a mark. A command in backticks stays whole, so that it can be copied.
 fn wrap(mark: &str, text: &str) -> String {
-    let (mut lines, mut column, mut in_command) = (mark.to_owned(), 1, false);
+    let mut lines = mark.to_owned();
+    let mut column = 1;
+    let mut in_command = false;
     let words = text.split(|character| {
         in_command ^= character == '`';
         character == ' ' && !in_command
@@ -149,7 +152,8 @@ mod tests {
 
     #[test]
     fn long_lines_break_between_words_but_not_in_a_command() {
-        let (fills, long) = ("ü".repeat(76), "x".repeat(90));
+        let fills = "ü".repeat(76);
+        let long = "x".repeat(90);
         assert_eq!(wrap("✗", &format!("{fills} a b")), format!("✗ {fills} a\n  b\n"));
         assert_eq!(wrap("✗", &format!("{long} a")), format!("✗ {long}\n  a\n"));
         let start = &long[..70];

@@ -21,7 +21,9 @@ fn other_data_at_the_same_position_is_marked() {
 #[test]
 fn a_lost_leader_and_node_are_told() {
     let mut two = replica(2, 9, 5);
-    (two.role, two.leader, two.quorum) = (GroupRole::Candidate, None, QuorumHealth::Lost);
+    two.role = GroupRole::Candidate;
+    two.leader = None;
+    two.quorum = QuorumHealth::Lost;
     let report = cluster(Mode::Strong, [None, Some(two), None]);
     assert_eq!(report.namespaces[0].quorum, QuorumHealth::Lost);
     let text = report.render();
@@ -36,8 +38,9 @@ fn a_lost_leader_and_node_are_told() {
 fn a_leader_out_of_reach_from_here_is_no_lost_quorum() {
     let [mut two, mut three] = [replica(2, 9, 5), replica(3, 9, 5)];
     for follower in [&mut two, &mut three] {
-        (follower.role, follower.leader, follower.quorum) =
-            (GroupRole::Follower, Some(NodeId(1)), QuorumHealth::Healthy);
+        follower.role = GroupRole::Follower;
+        follower.leader = Some(NodeId(1));
+        follower.quorum = QuorumHealth::Healthy;
     }
     let report = cluster(Mode::Strong, [None, Some(two), Some(three)]);
     assert_eq!((report.namespaces[0].quorum, report.namespaces[0].leader), (QuorumHealth::Healthy, Some(NodeId(1))));

@@ -26,7 +26,8 @@ impl Report {
         for node in nodes {
             node.site.zone.iter().for_each(|zone| zones.entry(zone).or_default().push(node.id));
             if let Some(row) = self.nodes.iter_mut().find(|row| row.id == node.id) {
-                (row.zone, row.silent_ms) = (node.site.zone.clone(), node.silent_ms);
+                row.zone = node.site.zone.clone();
+                row.silent_ms = node.silent_ms;
             }
             if node.silent_ms.is_some() || node.phase != NodePhase::Serving {
                 self.notes.push(format!(
@@ -92,7 +93,8 @@ mod tests {
             (Mode::Eventual, 3, "abc", "abc", ""),
         ] {
             let (mut topology, answers) = answers();
-            (topology.namespaces[0].mode, topology.namespaces[0].copies) = (mode, copies);
+            topology.namespaces[0].mode = mode;
+            topology.namespaces[0].copies = copies;
             let site = |zone: char| Site { zone: zone.to_string().parse().ok(), tie_breaker: false };
             let nodes = (1..).zip(zones.chars()).map(|(id, zone)| NodeFacts {
                 id: NodeId(id),

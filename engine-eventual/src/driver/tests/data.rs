@@ -55,7 +55,8 @@ async fn a_write_waits_for_its_copies() {
         let cluster = three(copies).await;
         let at = cluster.put(1, "k", "v").await.unwrap();
         let holders = cluster.nodes.values().filter(|node| {
-            let (disk, key) = (node.store.crash(0), layout::data_key(NS, b"k"));
+            let disk = node.store.crash(0);
+            let key = layout::data_key(NS, b"k");
             let view: &dyn duet_store::View = &*disk;
             view.get(Family::Data, &key).unwrap().is_some()
         });
@@ -125,7 +126,8 @@ async fn a_read_waits_for_the_writes_in_its_token() {
     assert_eq!(began.elapsed(), Duration::from_secs(2), "the bound");
     assert_eq!(cluster.get(2, "k").await.unwrap(), None, "without a token it sees what there is");
     let handle = cluster.handle(2);
-    let (op, waiting) = (get, token.clone());
+    let op = get;
+    let waiting = token.clone();
     let read = tokio::spawn(async move { handle.call(NS, E1, request(op, waiting), in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.heal();
@@ -170,7 +172,8 @@ async fn an_expired_write_is_not_begun() {
     let call = request(put_op("k", "v"), None);
     let first = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let (call, soon) = (request(put_op("late", "v"), None), Instant::now() + Duration::from_millis(200));
+    let call = request(put_op("late", "v"), None);
+    let soon = Instant::now() + Duration::from_millis(200);
     let late = cluster.handle(1).call(NS, E1, call, soon).await;
     assert!(matches!(late, Err(Error::OutcomeUnknown { .. })) && Instant::now() == soon, "{late:?}");
     first.await.unwrap().unwrap();
@@ -201,7 +204,9 @@ async fn scans_come_in_pages_bound_to_an_epoch() {
     let scan = |limit, cursor| Op::Scan { range: KeyRange::all(), limit, cursor };
     for limit in [ScanLimit { entries: 7, ..ScanLimit::default() }, ScanLimit { bytes: 700, ..ScanLimit::default() }]
     {
-        let (mut keys, mut cursor, mut pages) = (Vec::new(), None, 0);
+        let mut keys = Vec::new();
+        let mut cursor = None;
+        let mut pages = 0;
         loop {
             let Outcome::Page { entries, next } = cluster.call(1, scan(limit, cursor), None).await.unwrap().outcome
             else {
@@ -356,7 +361,8 @@ async fn digests_that_differ_for_long_start_anti_entropy() {
     cluster.put(1, "k", "v").await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     let sessions = async || cluster.status(1).await.eventual.unwrap().counters.sessions;
-    let (board, before) = (cluster.handle(1).board, sessions().await);
+    let board = cluster.handle(1).board;
+    let before = sessions().await;
     for (seconds, differs, expected) in [(10, true, 0), (20, false, 0), (20, true, 1)] {
         let mut namespaces = board.own_state().clone();
         namespaces.values_mut().for_each(|replica| replica.digest.0 ^= u128::from(differs));

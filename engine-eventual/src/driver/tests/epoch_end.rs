@@ -101,7 +101,8 @@ async fn a_fence_does_not_wait_behind_writes() {
     cluster.found(1, &[1], 1).await;
     let writes: Vec<_> = (0..100)
         .map(|i| {
-            let (handle, call) = (cluster.handle(1), request(put_op(&format!("k{i}"), vec![0; 900]), None));
+            let handle = cluster.handle(1);
+            let call = request(put_op(&format!("k{i}"), vec![0; 900]), None);
             tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await })
         })
         .collect();
@@ -129,7 +130,8 @@ async fn a_fenced_member_does_not_count_as_a_copy() {
     }
     let refused = cluster.put(1, "k", "v").await;
     assert_eq!(refused, Err(Error::NotEnoughCopies { have: 1, need: 2 }));
-    let (handle, call) = (cluster.handle(1), request(put_op("k", "w"), None));
+    let handle = cluster.handle(1);
+    let call = request(put_op("k", "w"), None);
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.handle(1).fence(ID, 1).await.unwrap();
@@ -155,7 +157,8 @@ async fn only_the_members_of_a_base_contribute_to_it() {
     let began = Instant::now();
     cluster.seal(5, &[1, 2]).await;
     assert!(began.elapsed() < Duration::from_millis(20), "{:?}", began.elapsed());
-    let (one, two) = (cluster.standing(1, ID).await, cluster.standing(2, ID).await);
+    let one = cluster.standing(1, ID).await;
+    let two = cluster.standing(2, ID).await;
     assert_eq!((&one.frontier, one.base), (&two.frontier, two.base));
     assert_eq!((one.base.summary.keys, one.base.summary.tombstones, one.clean), (3, 1, true));
     assert_eq!(cluster.get(1, "b").await.unwrap().unwrap(), "of 2");
@@ -273,7 +276,8 @@ async fn late_writes_are_set_aside_once_and_outlive_their_replica() {
 #[tokio::test(start_paused = true)]
 async fn the_history_of_late_writes_is_limited() {
     let cluster = Cluster::start(&[1], |_| {});
-    let (handle, mut batch) = (cluster.handle(1), duet_store::Batch::new());
+    let handle = cluster.handle(1);
+    let mut batch = duet_store::Batch::new();
     let stamp = |at| Stamp { epoch: E1, hlc: Hlc(at), node: NodeId(1) };
     for at in 0..1100 {
         crate::stash::put(&mut batch, NS, &"k".into(), &Record::tombstone(stamp(at))).unwrap();
@@ -290,7 +294,8 @@ async fn the_history_of_late_writes_is_limited() {
 async fn a_write_that_waits_outside_the_base_has_an_unknown_outcome() {
     let cluster = three(3).await;
     cluster.isolate(3);
-    let (handle, call) = (cluster.handle(3), request(put_op("k", "w"), None));
+    let handle = cluster.handle(3);
+    let call = request(put_op("k", "w"), None);
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.handle(3).fence(ID, 1).await.unwrap();
@@ -304,7 +309,8 @@ async fn a_write_that_waits_outside_the_base_has_an_unknown_outcome() {
 async fn a_write_that_waits_is_acknowledged_when_the_next_epoch_has_it() {
     let cluster = three(3).await;
     cluster.isolate(3);
-    let (handle, call) = (cluster.handle(1), request(put_op("k", "w"), None));
+    let handle = cluster.handle(1);
+    let call = request(put_op("k", "w"), None);
     let waits = tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(5)).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.seal(1, &[1, 2]).await;
@@ -362,7 +368,8 @@ async fn the_next_epoch_may_change_the_records_of_an_existing_replica() {
     cluster.seal(1, &[1, 2]).await;
     cluster.handle(1).freeze(ID);
     for at in 1..=2 {
-        let (store, mut batch) = (&cluster.nodes[&at].store, duet_store::Batch::new());
+        let store = &cluster.nodes[&at].store;
+        let mut batch = duet_store::Batch::new();
         let stamp = Stamp { epoch: E2, hlc: Hlc(5), node: NodeId(2) };
         for key in ["a", "new"] {
             let record = Record::value(stamp, "strong".into()).encode(key.as_bytes());
@@ -385,7 +392,8 @@ async fn the_next_epoch_may_change_the_records_of_an_existing_replica() {
         let status = cluster.status(at).await;
         assert_eq!((status.eventual.unwrap().counters.damaged, cluster.handle(at).metrics().failed), (0, 0), "{at}");
         cluster.handle(at).stash(ID, Frontier::default()).await.unwrap();
-        let (new, old) = (cluster.get(at, "new").await, cluster.get(at, "b").await);
+        let new = cluster.get(at, "new").await;
+        let old = cluster.get(at, "b").await;
         match at {
             1 => assert_eq!((new.unwrap(), old.unwrap().is_some()), (None, true), "as it was when it was frozen"),
             _ => assert!(matches!(new, Err(Error::Unavailable { .. })), "{new:?}"),
@@ -407,7 +415,8 @@ fn without_tombstones(base: Base) -> Base {
 /// Writes the records that a strong epoch leaves on a disk: 40 keys, the last two of them deleted.
 /// Its clock was days ahead.
 fn strong_base(store: &MemoryStore) -> Base {
-    let (mut base, mut batch) = (Base::default(), duet_store::Batch::new());
+    let mut base = Base::default();
+    let mut batch = duet_store::Batch::new();
     for at in 0..40u64 {
         let key = Bytes::from(format!("k{at:02}"));
         base.last = Stamp { epoch: E1, hlc: Hlc(Hlc::from_millis(1_800_000_000_000).0 + at), node: NodeId(9) };

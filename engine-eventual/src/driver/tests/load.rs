@@ -43,7 +43,8 @@ async fn pushes_without_waiting_clients_share_frames_and_syncs() {
         }
         cluster.settle(&[1, 2, 3]).await;
         let frames = count(1).frames_out - before.0.frames_out;
-        let (there, elsewhere) = (count(1).commits - before.0.commits, count(2).commits - before.1.commits);
+        let there = count(1).commits - before.0.commits;
+        let elsewhere = count(2).commits - before.1.commits;
         assert!(there >= 100, "{there}");
         assert_eq!(frames < 150, shared, "with {copies} copies {frames} frames to two for {there} commits");
         assert_eq!(elsewhere < 50, shared, "with {copies} copies {elsewhere} commits for {there}");
@@ -85,7 +86,8 @@ async fn idle_namespaces_cause_almost_no_work() {
     for (id, before) in (1..=3).zip(before) {
         let after = cluster.handle(id).metrics();
         assert_eq!((after.commits - before.commits, after.open), (0, 0), "nothing is written");
-        let (steps, frames) = (after.steps - before.steps, after.frames_out - before.frames_out);
+        let steps = after.steps - before.steps;
+        let frames = after.frames_out - before.frames_out;
         assert!(steps <= 300 * 5 * 4, "{steps} steps, a few per namespace in each 20 s");
         assert!(frames <= 100 * 2 + 400, "{frames} frames, most of them beats");
     }
@@ -115,7 +117,8 @@ async fn a_step_handles_a_limited_amount_of_writes() {
             tokio::spawn(async move { handle.call(NS, E1, call, in_seconds(30)).await })
         })
         .collect();
-    let (mut done, mut overloaded) = (0, 0);
+    let mut done = 0;
+    let mut overloaded = 0;
     for client in clients {
         match client.await.unwrap() {
             Ok(_) => done += 1,
@@ -164,6 +167,7 @@ async fn each_message_concerns_one_driver() {
     }
     let metrics = [1, 2, 3].map(|node| cluster.handle(node).metrics());
     assert_eq!(metrics.map(|node| node.unknown), [0; 3]);
-    let (received, sent) = (metrics.iter().map(|node| node.frames_in), metrics.iter().map(|node| node.frames_out));
+    let received = metrics.iter().map(|node| node.frames_in);
+    let sent = metrics.iter().map(|node| node.frames_out);
     assert!(received.sum::<u64>() <= sent.sum(), "{metrics:?}");
 }

@@ -135,8 +135,13 @@ fn value(answer: &Answer) -> Option<Bytes> {
 
 impl Cluster {
     fn start(ids: &[u32], configure: fn(&mut crate::EngineConfig)) -> Cluster {
-        let (cuts, inlets, latency) = (Cuts::default(), Inlets::default(), Duration::from_micros(300));
-        let (nodes, begin, wrong_ms, clocks) = (BTreeMap::new(), Instant::now(), 0, Clocks::default());
+        let cuts = Cuts::default();
+        let inlets = Inlets::default();
+        let latency = Duration::from_micros(300);
+        let nodes = BTreeMap::new();
+        let begin = Instant::now();
+        let wrong_ms = 0;
+        let clocks = Clocks::default();
         tokio::spawn(compare_clocks(clocks.clone(), cuts.clone(), inlets.clone()));
         let mut cluster = Cluster { nodes, cuts, inlets, clocks, configure, latency, begin, wrong_ms };
         for id in ids {
@@ -247,7 +252,8 @@ impl Cluster {
     /// Waits until all these replicas are whole and clean, and have the same frontier and data.
     async fn settle(&self, ids: &[u32]) {
         for _ in 0..3000 {
-            let (mut seen, mut clean) = (Vec::new(), true);
+            let mut seen = Vec::new();
+            let mut clean = true;
             for id in ids {
                 let status = self.status(*id).await;
                 let eventual = status.eventual.unwrap();

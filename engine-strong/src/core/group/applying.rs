@@ -115,7 +115,8 @@ impl Group {
             if self.raw.raft.pending_read_count() == 0 {
                 leadership.drop_held_heartbeats();
             }
-            let (unannounced, delay) = (leadership.has_unannounced(&self.raw), cx.config.announce_after);
+            let unannounced = leadership.has_unannounced(&self.raw);
+            let delay = cx.config.announce_after;
             let rare = leadership.note_commit(&self.raw, cx.now, delay);
             let delay = if rare && unannounced { Duration::ZERO } else { delay };
             (unannounced || leadership.holds_heartbeats()).then_some(delay)

@@ -14,7 +14,8 @@ use crate::{
 
 impl Group {
     pub(crate) fn log_state(&self) -> LogState {
-        let (log, conf) = (&self.raw.raft.raft_log, self.conf());
+        let log = &self.raw.raft.raft_log;
+        let conf = self.conf();
         let mut terms = Vec::from_iter(
             (log.committed..=log.last_index()).filter_map(|index| Some((index, log.term(index).ok()?))),
         );
@@ -66,13 +67,15 @@ impl Group {
     fn force(&mut self, learners: &BTreeSet<NodeId>, revision: u64, cx: &StepContext<'_>) {
         let mut entries = vec![members::forced_entry(self.node, learners)];
         if self.id.namespace != NamespaceId::SYSTEM {
-            let (command, mut data) = (Command::RaiseRevision { request: cx.requests.next(), revision }, Vec::new());
+            let command = Command::RaiseRevision { request: cx.requests.next(), revision };
+            let mut data = Vec::new();
             join(&mut data, &command.encode(), command.version());
             entries.push(Entry { data, ..Entry::default() });
         }
         let raft = &mut self.raw.raft;
         for (entry, index) in entries.iter_mut().zip(raft.raft_log.last_index() + 1..) {
-            (entry.term, entry.index) = (raft.term, index);
+            entry.term = raft.term;
+            entry.index = index;
         }
         let last = raft.raft_log.append(&entries);
         raft.raft_log.commit_to(last);

@@ -73,7 +73,8 @@ impl Group {
     /// Replaces the data by a snapshot that has arrived completely, a few rows in each step.
     pub(super) fn install_snapshot(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         if let Some(download) = self.download.as_ref().filter(|download| download.is_complete()) {
-            let (id, raft) = (download.id, &self.raw.raft);
+            let id = download.id;
+            let raft = &self.raw.raft;
             let stale = id.index <= raft.raft_log.committed || raft.raft_log.match_term(id.index, id.term);
             if stale || self.is_leader() {
                 cx.bulk.push((download.from, Bulk::Done { id }));
@@ -92,8 +93,10 @@ impl Group {
         // The entries of the snapshot are committed, whichever node sent it. So Raft gets it in the
         // name of the current leader.
         let mut message = raft_message(MessageType::MsgSnapshot);
-        (message.from, message.to) = (self.raw.raft.leader_id, self.raw.raft.id);
-        (message.term, message.snapshot) = (self.raw.raft.term, Some(snapshot));
+        message.from = self.raw.raft.leader_id;
+        message.to = self.raw.raft.id;
+        message.term = self.raw.raft.term;
+        message.snapshot = Some(snapshot);
         self.raw.step(message)?;
         if self.raw.snap().is_none() {
             return Err(Fault("Raft refused a snapshot that was already installed".into()));

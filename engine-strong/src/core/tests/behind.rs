@@ -157,7 +157,8 @@ fn an_offer_that_is_lost_is_made_again() {
 #[test]
 fn a_snapshot_gets_through_a_slow_link() {
     let mut script = joined_by_two(30);
-    let (begun, mut free) = (script.now, script.now);
+    let begun = script.now;
+    let mut free = script.now;
     while script.applied(1) != script.applied(2) {
         assert!(script.now - begun < Duration::from_secs(120), "copies of pieces fill the link");
         script.turn();
@@ -242,10 +243,11 @@ fn a_transfer_without_progress_is_reported_until_it_advances() {
 fn answers_to_heartbeats_do_not_send_more_entries_over_a_slow_link() {
     let mut script = led_by_one();
     script.fill(20, MIB);
-    let (mut sent, has_append) = (0, |frame: &Bytes| {
+    let mut sent = 0;
+    let has_append = |frame: &Bytes| {
         let items = crate::core::wire::read(frame.clone(), |_| true).unwrap().items;
         items.iter().any(|(_, item)| matches!(item, crate::core::wire::Item::Raft(message) if message.msg_type() == raft::eraftpb::MessageType::MsgAppend))
-    });
+    };
     for _ in 0..100 {
         script.turn();
         // Heartbeats reach node 3, and its appends are still on their way.

@@ -219,7 +219,10 @@ impl Script {
         for (id, node) in &mut self.nodes {
             for s in node.host.statuses(self.now) {
                 let quiet = node.host.is_idle(ID);
-                let (term, last, committed, applied) = (s.term, s.last, s.committed, s.applied);
+                let term = s.term;
+                let last = s.last;
+                let committed = s.committed;
+                let applied = s.applied;
                 let asleep = if quiet { " asleep" } else { "" };
                 let _ = writeln!(
                     out,

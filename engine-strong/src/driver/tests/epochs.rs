@@ -89,7 +89,8 @@ async fn a_lease_continues_in_the_next_epoch() {
     let handle = cluster.handle(1);
     let lease = LeaseId(7);
     let put = |value: &str| {
-        let (key, value) = ("service".into(), value.to_owned().into());
+        let key = "service".into();
+        let value = value.to_owned().into();
         request(Op::Batch { actions: vec![Action::Put { key, value, lifetime: Lifetime::Lease(lease) }] })
     };
     let grant = Op::Lease { id: lease, change: LeaseChange::Grant { ttl_ms: 20_000 } };

@@ -241,7 +241,8 @@ async fn three(configure: fn(&mut Config)) -> (Cluster, u32) {
 }
 
 fn small(config: &mut Config) {
-    (config.keep_entries, config.tail_bytes) = (50, 1000);
+    config.keep_entries = 50;
+    config.tail_bytes = 1000;
 }
 
 fn request(op: Op) -> DataRequest {

@@ -197,7 +197,8 @@ impl Model {
                     let attributes = found.iter().take(most).zip(0..);
                     let attributes = attributes.map(|((_, (_, known)), at)| (at, self.attributes(known)));
                     let attributes = attributes.filter(|(_, known)| *known != Attributes::default()).collect();
-                    let (entries, more) = (entries.collect(), found.len() > most);
+                    let entries = entries.collect();
+                    let more = found.len() > most;
                     results.push(ActionResult::Read { entries, attributes, more, total: None });
                 }
                 Action::Put { key, value, lifetime } => {
@@ -262,9 +263,12 @@ fn without_stamps(results: &mut [ActionResult]) {
 proptest! {
     #[test]
     fn batches_leases_and_deadlines_follow_the_model(drafts in drafts(), written in any::<u32>()) {
-        let (store, other) = (MemoryStore::new(), MemoryStore::new());
-        let (mut machine, mut late) = (create(&store), create(&other));
-        let (mut model, mut commits) = (Model { history: Some(1), ..Model::default() }, Vec::new());
+        let store = MemoryStore::new();
+        let other = MemoryStore::new();
+        let mut machine = create(&store);
+        let mut late = create(&other);
+        let mut model = Model { history: Some(1), ..Model::default() };
+        let mut commits = Vec::new();
         let mut states = BTreeMap::from([(1, BTreeMap::new())]);
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
         let begin = Committed { index: 1, term: 1, level: duet_proto::Level::NEWEST, commands: vec![Command::Configure { request, history: Some(HISTORY) }] };
@@ -389,7 +393,8 @@ proptest! {
             }
             prop_assert_eq!(&found, state, "as of {}", revision);
             let mut values = state.clone();
-            let (mut from, mut seen) = (*revision, Vec::new());
+            let mut from = *revision;
+            let mut seen = Vec::new();
             while from < timeline.revision {
                 let (commits, upto) = changes_after(&*store, NamespaceId(7), timeline, &KeyRange::all(), from, 1).unwrap();
                 for Update { key, old, new, .. } in commits.iter().flat_map(|commit| commit.updates.clone()) {

@@ -183,7 +183,8 @@ fn late_writes_come_in_under_their_own_stamps() {
 /// Returns a replica with a snapshot of another one.
 fn installed(store: &MemoryStore, group: &MachineContext) -> (Arc<MemoryStore>, Machine) {
     let mut capture = Capture::new(store.snapshot(), group.namespace, group.epoch, Bytes::new()).unwrap();
-    let (copy, mut batch) = (MemoryStore::new(), Batch::new());
+    let copy = MemoryStore::new();
+    let mut batch = Batch::new();
     let mut installer = Installer::begin(group, &capture.next_chunk().unwrap().unwrap().1, &mut batch).unwrap();
     while let Some((_, chunk)) = capture.next_chunk().unwrap() {
         installer.accept(&chunk, &mut batch).unwrap();
@@ -213,8 +214,10 @@ proptest! {
         let entries: Vec<_> =
             steps.iter().zip(2..).map(|(keys, at)| if keys.is_empty() { settle(at) } else { deletes(at, keys) }).collect();
         let (before, after) = entries.split_at(cut.min(entries.len()));
-        let (whole, single) = (MemoryStore::new(), MemoryStore::new());
-        let (mut one, mut other) = (owed(&whole), owed(&single));
+        let whole = MemoryStore::new();
+        let single = MemoryStore::new();
+        let mut one = owed(&whole);
+        let mut other = owed(&single);
         apply(&mut one, &whole, &entries);
         before.iter().for_each(|entry| drop(apply(&mut other, &single, std::slice::from_ref(entry))));
         let (copy, mut third) = installed(&single, other.group());

@@ -184,7 +184,8 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
 }
 
 fn elements(rows: &dyn Rows) -> Elements {
-    let (mut scan, mut found) = (ItemScan::new(KeyRange::all()), Elements::new());
+    let mut scan = ItemScan::new(KeyRange::all());
+    let mut found = Elements::new();
     scan.limit.entries = 2;
     loop {
         let page = duet_typed::page(rows, &scan).unwrap();
@@ -212,12 +213,18 @@ proptest! {
         steps in prop::collection::vec((actions(), 0usize..3, any::<bool>()), 1..60),
         owed in prop::bool::weighted(0.3),
     ) {
-        let (store, other) = (MemoryStore::new(), MemoryStore::new());
-        let (mut machine, mut late) = (create(&store), create(&other));
-        (machine.state.keep_tombstones, late.state.keep_tombstones) = (owed, owed);
+        let store = MemoryStore::new();
+        let other = MemoryStore::new();
+        let mut machine = create(&store);
+        let mut late = create(&other);
+        machine.state.keep_tombstones = owed;
+        late.state.keep_tombstones = owed;
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 0 };
         let history = Some(History { keep: Retention::Revisions(u64::MAX), compact_to: 0 });
-        let (mut model, mut watched, mut states, mut entries) = (Naive::default(), Elements::new(), BTreeMap::new(), Vec::new());
+        let mut model = Naive::default();
+        let mut watched = Elements::new();
+        let mut states = BTreeMap::new();
+        let mut entries = Vec::new();
         let mut run = |machine: &mut Machine, command| {
             entries.push(Committed { index: entries.len() as u64 + 1, term: 1, level: duet_proto::Level::NEWEST, commands: vec![command] });
             let result = machine.apply(&*store, entries.last().cloned()).unwrap().remove(0).result;
@@ -271,7 +278,8 @@ proptest! {
         apply(&mut late, &other, &entries);
         prop_assert_eq!(dump(&*other), dump(&*store));
         // The history has each state, and the changes between them.
-        let (timeline, mut replayed) = (machine.timeline().unwrap(), Elements::new());
+        let timeline = machine.timeline().unwrap();
+        let mut replayed = Elements::new();
         for (revision, state) in &states {
             prop_assert_eq!(&elements(&AsOf { view: &*store, namespace: SPACE, revision: *revision }), state);
             prop_assert_eq!(&replayed, state);
@@ -289,7 +297,8 @@ fn an_addition_gets_a_stamp_that_no_cut_hides() {
     let batch = |index, action| written(index, Op::Batch { actions: vec![Action::Typed(action)] });
     apply(&mut machine, &store, &[batch(1, TypedAction::Put(Element::member("other", "a"), Bytes::new()))]);
     // The value has ended in an eventual epoch, on a member whose clock was ahead. The record keeps its stamp.
-    let (cut, key) = (Hlc::from_millis(5000), row::life_key(b"tags"));
+    let cut = Hlc::from_millis(5000);
+    let key = row::life_key(b"tags");
     let life = Record { stamp: Stamp::default(), body: row::Life { cut, ..row::Life::default() }.body() };
     let mut rows = Batch::new();
     rows.put(Family::Data, layout::data_key(SPACE, &key), life.encode(&key));

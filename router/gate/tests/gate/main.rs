@@ -148,7 +148,8 @@ fn hash(salt: char) -> PasswordHash {
 
 #[tokio::test]
 async fn without_grants_only_the_role_of_the_certificate_counts() {
-    let (node, compact) = (Node::new(), Op::Compact { revision: 1 });
+    let node = Node::new();
+    let compact = Op::Compact { revision: 1 };
     let admin =
         node.gate.context(Requester { who: Who::Client { name: "ops".into(), role: Role::Admin }, address: None });
     let all = [node.gate.context(Requester::node(NodeId(2))), admin, node.client("app"), node.guest("a.one", None)];
@@ -320,7 +321,9 @@ async fn closing_would_cost_the_clients_that_have_used_more_than_their_grants() 
 async fn a_watch_ends_with_its_right() {
     let mut node = Node::new();
     node.grant("a.one", "app", Right::Read, "x");
-    let (app, namespace, range) = (node.client("app"), name("a.one"), KeyRange::prefix("x"));
+    let app = node.client("app");
+    let namespace = name("a.one");
+    let range = KeyRange::prefix("x");
     let mut watch = std::pin::pin!(app.while_readable(&namespace, &range, std::future::pending::<()>()));
     node.change(None, RightsChange::SetClosed(true)).unwrap();
     assert!(futures::poll!(&mut watch).is_pending());

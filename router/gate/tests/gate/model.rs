@@ -117,8 +117,8 @@ fn range() -> impl Strategy<Value = KeyRange> {
 }
 
 fn change() -> impl Strategy<Value = (Option<&'static str>, RightsChange)> {
-    let (user, role) =
-        (|| select(&USERS[..]).prop_map(String::from), || select(&["r", "root"][..]).prop_map(String::from));
+    let user = || select(&USERS[..]).prop_map(String::from);
+    let role = || select(&["r", "root"][..]).prop_map(String::from);
     let grantee = move || prop_oneof![2 => user().prop_map(Grantee::User), 1 => role().prop_map(Grantee::Role)];
     select(&[None, Some("a.one"), Some("a.two")][..]).prop_flat_map(move |realm| {
         let namespaces = move || select(realm.map_or(vec!["*", "a.*", "a.one", "b*"], |name| vec![name]));
@@ -148,7 +148,8 @@ fn leased(right: Right, lease: u64) -> Needs {
 fn action() -> impl Strategy<Value = (Action, Needs)> {
     use Right::{Read, Write};
     (0..8, key(), range(), 0..3u64).prop_map(|(kind, key, range, lease)| {
-        let (one, element) = (KeyRange::key(key.clone()), Element::field(key.clone(), "b"));
+        let one = KeyRange::key(key.clone());
+        let element = Element::field(key.clone(), "b");
         match kind {
             0 => (Action::Read { range: range.clone(), limit: 1, keys_only: true }, vec![(Read, range)]),
             1 => (Action::Delete { range: range.clone(), limit: 1 }, vec![(Write, range)]),
@@ -177,8 +178,9 @@ fn op() -> impl Strategy<Value = (Op, Needs)> {
     let other = (0..12, [key(), key(), key(), key()], range(), 0..3u64).prop_map(|(kind, keys, range, lease)| {
         let [one, two, three, four] = keys.clone().map(KeyRange::key);
         let [key, second, third, fourth] = keys;
-        let (limit, id, mutation) =
-            (ScanLimit::default(), LeaseId(lease), Mutation { key: key.clone(), change: Change::Delete });
+        let limit = ScanLimit::default();
+        let id = LeaseId(lease);
+        let mutation = Mutation { key: key.clone(), change: Change::Delete };
         let watch =
             Box::new(Watch { range: range.clone(), start: WatchStart::Now, previous: true, bytes: 1, hold_ms: 0 });
         match kind {
@@ -191,8 +193,8 @@ fn op() -> impl Strategy<Value = (Op, Needs)> {
             6 => (Op::Write { mutation }, vec![(Write, one)]),
             7 => (Op::CompareAndSet { expect: Expect::Absent, mutation }, vec![(Read, one.clone()), (Write, one)]),
             8 => {
-                let (compares, otherwise) =
-                    (vec![Compare { key: second, expect: Expect::Absent }], vec![Mutation::put(third, "")]);
+                let compares = vec![Compare { key: second, expect: Expect::Absent }];
+                let otherwise = vec![Mutation::put(third, "")];
                 let needs = vec![(Write, one), (Read, two), (Write, three), (Read, four)];
                 (Op::Transaction { compares, then: vec![mutation], otherwise, reads: vec![fourth] }, needs)
             }
@@ -210,7 +212,8 @@ proptest! {
         steps in prop::collection::vec((change(), prop::collection::vec((0..2usize, select(&NAMES[1..]), op()), 0..8)), 1..40),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let (mut node, mut naive) = (Node::new(), Naive::default());
+        let mut node = Node::new();
+        let mut naive = Naive::default();
         // The same connections see all changes.
         let clients = USERS.map(|user| node.client(user));
         for ((realm, change), requests) in steps {

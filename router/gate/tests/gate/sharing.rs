@@ -11,7 +11,8 @@ async fn requests_and_watches_have_quotas_but_deletes_have_none() {
     let mut node = Node::new();
     node.catalog.terms.quota = Quota { requests: Some(3), watches: Some(1), ..Quota::default() };
     node.publish();
-    let (app, other) = (node.client("app"), node.client("other"));
+    let app = node.client("app");
+    let other = node.client("other");
     let exceeds = |quota| Some(Error::QuotaExceeded { namespace: name("a.one"), quota });
     let watch = Op::Watch(Box::new(Watch {
         range: KeyRange::all(),
@@ -54,7 +55,8 @@ async fn a_delete_does_not_take_other_reads_past_the_quota() {
 async fn a_busy_namespace_waits_only_on_a_node_that_is_shared_and_full() {
     for (is_shared, is_full) in [(false, true), (true, false), (true, true)] {
         let node = Node::new();
-        let (app, op) = (node.client("app"), put("k"));
+        let app = node.client("app");
+        let op = put("k");
         // None of these ends, as if their disk hung.
         let _busy = futures::future::try_join_all((0..500).map(|_| enter(&app, "a.one", &op))).await.unwrap();
         sleep(Duration::from_millis(1)).await;
@@ -75,12 +77,15 @@ async fn a_busy_namespace_waits_only_on_a_node_that_is_shared_and_full() {
 
 #[tokio::test(start_paused = true)]
 async fn writes_fill_a_slow_link_and_the_rest_is_refused() {
-    let (node, link) = (Node::new(), Arc::new(tokio::sync::Mutex::new(())));
+    let node = Node::new();
+    let link = Arc::new(tokio::sync::Mutex::new(()));
     let end = Instant::now() + Duration::from_secs(30);
     let client = |_| {
-        let (app, link) = (node.client("app"), link.clone());
+        let app = node.client("app");
+        let link = link.clone();
         async move {
-            let (op, mut delivered) = (Op::Write { mutation: Mutation::put("k", vec![0; 100_000]) }, 0);
+            let op = Op::Write { mutation: Mutation::put("k", vec![0; 100_000]) };
+            let mut delivered = 0;
             let no_leases = |_| -> BoxFuture<'_, _> { unreachable!() };
             while Instant::now() < end {
                 let deadline = Instant::now() + Duration::from_secs(5);
@@ -114,8 +119,8 @@ async fn a_reader_leaves_leases_for_the_writers() {
     node.grant("a.one", "writer", Right::Write, "jobs/");
     node.catalog.realms.values_mut().for_each(|table| table.closed = true);
     node.publish();
-    let (reader, create) =
-        (node.client("reader"), Op::Lease { id: LeaseId(0), change: LeaseChange::Create { ttl_ms: 1000 } });
+    let reader = node.client("reader");
+    let create = Op::Lease { id: LeaseId(0), change: LeaseChange::Create { ttl_ms: 1000 } };
     for _ in 0..limits::LEASES / 10 {
         assert_eq!(outcome(&reader, "a.one", &create).await, "ok");
     }

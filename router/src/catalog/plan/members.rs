@@ -132,7 +132,8 @@ pub(super) fn retarget(
     if target(&entry.record) == to {
         return Ok(plan);
     }
-    let (before, now) = (entry.record.before().to_vec(), entry.record.electorate());
+    let before = entry.record.before().to_vec();
+    let now = entry.record.electorate();
     // Removing members remains possible, because it can end changes that wait for a lost member.
     let less = to.copies <= now.copies && to.nodes.iter().all(|node| now.nodes.contains(node));
     if before.len() >= MAX_EARLIER && !less {
@@ -186,7 +187,8 @@ fn put_in_force(record: &mut NamespaceRecord, mut before: Vec<Electorate>, to: E
     if now != to && !before.contains(&now) {
         before.push(now);
     }
-    (record.members, record.copies) = (to.nodes, to.copies);
+    record.members = to.nodes;
+    record.copies = to.copies;
     record.state = match before.is_empty() {
         // The request returned to the current members before anything had changed.
         true => NamespaceState::Stable,
@@ -307,7 +309,8 @@ fn conclude(
         record.version += 1;
         record.state = NamespaceState::Stable;
     } else {
-        let (moved, held) = (moved.into_iter().collect(), held.into_iter().collect());
+        let moved = moved.into_iter().collect();
+        let held = held.into_iter().collect();
         record.state = NamespaceState::Settling { before, moved, held };
     }
 }

@@ -35,7 +35,8 @@ pub(super) fn add(view: &View, address: &str, lost: Option<NodeId>) -> Result<Pl
         None => {}
     }
     check(Resource::Nodes, view.active().count() + 1, limits::NODES)?;
-    let (next, system) = (counters(view)?, find(view, &NamespaceName::system())?);
+    let next = counters(view)?;
+    let system = find(view, &NamespaceName::system())?;
     let node = next.record.node;
     let after = Counters { node: NodeId(node.0 + 1), ..*next.record };
     let record = NodeRecord::new(address.into());
@@ -211,7 +212,8 @@ pub(crate) enum Registration {
 /// Plans the registration of a node's start. The first founder also writes the catalog's own
 /// entries.
 pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[NodeId]) -> Registration {
-    let (entry, boot) = (view.nodes.get(&node), start.boot);
+    let entry = view.nodes.get(&node);
+    let boot = start.boot;
     match entry.map(|entry| &*entry.record) {
         Some(NodeRecord { state: NodeState::Removed, .. }) => {
             let why = "this node was removed from the cluster; to join again, register a new node (duet node add) \

@@ -108,8 +108,8 @@ fn add_member(
     entry: &Entry<NamespaceRecord>,
     node: NodeId,
 ) -> Result<Plan, Error> {
-    let (mut record, nodes) =
-        (copy(entry), super::checked_members(view, &[entry.record.target(), &[node]].concat())?);
+    let mut record = copy(entry);
+    let nodes = super::checked_members(view, &[entry.record.target(), &[node]].concat())?;
     let copies = record.replication().copies.min(nodes.len() as u32);
     record.extension.wanted.take_if(|wanted| wanted.members as usize <= nodes.len());
     match record.mode {

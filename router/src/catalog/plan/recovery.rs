@@ -17,7 +17,8 @@ const RECOVERIES: usize = 4;
 
 /// Plans the next transaction of a recovery. It changes nothing if there is none.
 pub(crate) fn repair(view: &View, generation: &Generation, all: &[Copies], now_ms: u64) -> Result<Plan, Error> {
-    let (mut plan, next) = (Plan::new(Goal::Again), counters(view)?);
+    let mut plan = Plan::new(Goal::Again);
+    let next = counters(view)?;
     if view.generation.as_ref().map_or(0, |known| known.record.number) < generation.number {
         let after = Counters {
             node: next.record.node.max(generation.first_new),

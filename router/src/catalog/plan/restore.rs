@@ -25,7 +25,8 @@ const OVERLAP_MS: u64 = 2000;
 
 /// Plans the note that a snapshot is complete.
 pub(crate) fn note_saved(view: &View, time_ms: u64) -> Plan {
-    let (plan, last) = (Plan::new(Goal::Done), view.last_snapshot.as_ref());
+    let plan = Plan::new(Goal::Done);
+    let last = view.last_snapshot.as_ref();
     let is_new = view.cluster_level().level >= Level::DISASTERS && last.is_none_or(|last| *last.record < time_ms);
     if is_new { plan.replace(Key::LastSnapshot, last, &time_ms) } else { plan }
 }
@@ -34,7 +35,8 @@ pub(crate) fn note_saved(view: &View, time_ms: u64) -> Plan {
 pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan, NamespaceId), Error> {
     level::needs(view, Level::DISASTERS, "restores of snapshots")?;
     check(Resource::Namespaces, namespaces as usize, limits::NAMESPACES)?;
-    let (next, count) = (counters(view)?, namespaces.max(1));
+    let next = counters(view)?;
+    let count = namespaces.max(1);
     let first = next.record.namespace;
     let after = Counters { namespace: NamespaceId(first.0 + u64::from(count)), ..*next.record };
     Ok((
@@ -112,7 +114,9 @@ pub(crate) fn next_revision(view: &View, new: &Publication, now_ms: u64) -> u64 
 
 /// Plans to give a loaded namespace its name.
 pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<Plan, Error> {
-    let (id, name, saved) = (new.id, &new.name, &new.saved.settings);
+    let id = new.id;
+    let name = &new.name;
+    let saved = &new.saved.settings;
     protect(name)?;
     let old = view.namespace(name);
     match view.id(name) {
@@ -148,7 +152,8 @@ pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64
 }
 
 fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<NamespaceRecord, Error> {
-    let (saved, members) = (&new.saved, checked_members(view, &new.members)?);
+    let saved = &new.saved;
+    let members = checked_members(view, &new.members)?;
     check_time(0, saved.coverage.last.hlc, now_ms)?;
     if 2 * new.absent.len() >= members.len() {
         return Err(invalid("a majority of the members must have the data".into()));
@@ -164,7 +169,8 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
         node: NodeId(0),
     };
     let data = BaseInfo { last, digest: new.contents.summary.digest, keys: new.contents.summary.keys };
-    let (fixed, count) = (fixed(view, &new.name), members.len() as u32);
+    let fixed = fixed(view, &new.name);
+    let count = members.len() as u32;
     let wanted = Replication {
         members: fixed.map_or(saved.settings.replication, NamespaceRecord::replication).members,
         ..saved.settings.replication
@@ -210,7 +216,8 @@ fn next_epoch(saved: &SavedNamespace, old: Option<&NamespaceRecord>) -> Option<E
 
 /// Returns the rights table of a restored namespace. If it was closed, it stays closed.
 fn own_rights(view: &View, new: &Publication) -> Result<RightsTable, Error> {
-    let (settings, pattern) = (&new.saved.settings, Pattern::new(new.name.as_str())?);
+    let settings = &new.saved.settings;
+    let pattern = Pattern::new(new.name.as_str())?;
     let present = view.id(&new.name).and_then(|id| view.rights_table(id)).cloned().unwrap_or_default();
     let mut table = chosen(&present, &settings.rights, new.replace_rights);
     table.closed |=

@@ -65,8 +65,10 @@ fn change(view: &View, name: &NamespaceName, change: impl FnOnce(Safeguards) -> 
     if namespace.is_some_and(|entry| matches!(entry.record.state, NamespaceState::Deleting { .. })) {
         return Err(changing(name, "it is being deleted"));
     }
-    let (key, before) = (Key::Safeguards(name.clone()), view.stored_safeguards(name));
-    let (after, entry) = (change(before), view.safeguards.get(name));
+    let key = Key::Safeguards(name.clone());
+    let before = view.stored_safeguards(name);
+    let after = change(before);
+    let entry = view.safeguards.get(name);
     let plan = Plan::new(Goal::Safeguards(name.clone()));
     if after == before {
         return Ok(plan);

@@ -104,7 +104,8 @@ fn create_on(text: &str, replicas: Option<u32>, members: &[u32]) -> Admin {
 }
 
 pub(super) fn create_eventual(text: &str, members: &[u32], copies: u32) -> Admin {
-    let (name, mode) = (name(text).unwrap(), Mode::Eventual);
+    let name = name(text).unwrap();
+    let mode = Mode::Eventual;
     Admin::CreateNamespace { name, mode, replicas: None, members: nodes(members), copies }
 }
 
@@ -575,7 +576,8 @@ fn every_node_votes_on_the_catalog() {
 fn an_entry_that_cannot_be_read_stops_removals() {
     let mut store = Store::founded();
     store.admin(&create_on("a", None, &[])).unwrap();
-    let (mut view, id) = (store.view(), store.record("a").id);
+    let mut view = store.view();
+    let id = store.record("a").id;
     let key = Key::Namespace(name("a").unwrap()).encode();
     view.apply(&key, Some((Stamp::default(), &[9, 9])));
     assert!(view.namespace(&name("a").unwrap()).is_none() && !view.is_deleted(id));

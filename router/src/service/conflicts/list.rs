@@ -51,7 +51,8 @@ impl List {
         room: usize,
         now_ms: u64,
     ) -> BTreeMap<ConflictId, Option<Listed>> {
-        let (mut changed, before) = (BTreeMap::new(), Vec::from_iter(self.0.keys().copied()));
+        let mut changed = BTreeMap::new();
+        let before = Vec::from_iter(self.0.keys().copied());
         for entry in entries {
             let (id, version, key, bytes, entry) = match entry {
                 Listed::Dismissed(id, found_ms) => (id, Version { is_open: false, found_ms }, Bytes::new(), 0, entry),
@@ -71,9 +72,11 @@ impl List {
                 changed.insert(id, Some(entry));
             }
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         let beyond = self.heads().into_iter().rev().filter_map(|(id, head)| {
-            (count, bytes) = (count + 1, bytes + head.bytes);
+            count += 1;
+            bytes += head.bytes;
             (count > limits::CONFLICTS
                 || bytes > room
                 || now_ms.saturating_sub(head.version.found_ms) > limits::CONFLICT_MS)
@@ -98,8 +101,8 @@ mod tests {
     use super::*;
 
     fn conflict(number: u64, size: usize) -> Conflict {
-        let (lost, won) =
-            (Record::value(Stamp::default(), vec![7; size].into()), Record::tombstone(Stamp::default()));
+        let lost = Record::value(Stamp::default(), vec![7; size].into());
+        let won = Record::tombstone(Stamp::default());
         duet_proto::new_conflict(
             number.to_string().into(),
             ConflictCause::Concurrent,
@@ -115,7 +118,8 @@ mod tests {
 
     #[test]
     fn the_latest_conflicts_stay_in_any_order_of_arrival() {
-        let (mut one, mut other) = (List::default(), List::default());
+        let mut one = List::default();
+        let mut other = List::default();
         one.merge(open(0..200, 1), usize::MAX, 0);
         assert_eq!(one.merge(open(200..1200, 1), usize::MAX, 0).values().filter(|row| row.is_none()).count(), 200);
         other.merge(open(200..1200, 1), usize::MAX, 0);

@@ -257,7 +257,8 @@ async fn from_strong(
 /// Returns the base of the current epoch if the local data matches it.
 fn expected(record: &NamespaceRecord, found: Summary) -> Result<&crate::catalog::Base, EngineError> {
     let base = record.base.as_ref().ok_or_else(|| not_the_base(record, "the catalog has no record of it".into()))?;
-    let (BaseInfo { digest, keys, .. }, Summary { digest: found, keys: count, .. }) = (base.data, found);
+    let BaseInfo { digest, keys, .. } = base.data;
+    let Summary { digest: found, keys: count, .. } = found;
     if (digest, keys) == (found, count) {
         return Ok(base);
     }

@@ -211,7 +211,8 @@ pub(super) async fn report_switch(
     report: &ReplicaReport,
     track: &Track,
 ) {
-    let (id, view) = (entry.record.id, inner.view());
+    let id = entry.record.id;
+    let view = inner.view();
     let level = view.cluster_level().level;
     let at = ReportTime {
         waited: track.in_attempt(),

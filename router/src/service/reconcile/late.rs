@@ -39,7 +39,8 @@ pub(super) async fn reconcile(
     if epoch_transition::earlier_replica(inner, record).is_some() {
         return Ok(Pace::Soon);
     }
-    let (me, stashed) = (inner.config.me, inner.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?);
+    let me = inner.config.me;
+    let stashed = inner.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?;
     let mut epochs = stashed.iter().map(|(_, late)| late.stamp.epoch);
     if let Some(epoch) = epochs.find(|epoch| !record.owed.contains(&(me, *epoch))) {
         return drop_unexpected(inner, name, record, epoch, &stashed).await;
@@ -151,7 +152,8 @@ async fn merge(
             .merge_late(EpochId { namespace: record.id, epoch: record.epoch }, late, deadline)
             .await;
     }
-    let (now_ms, is_judged) = (inner.clock.now_ms(), inner.view().cluster_level().level >= Level::CONFLICTS);
+    let now_ms = inner.clock.now_ms();
+    let is_judged = inner.view().cluster_level().level >= Level::CONFLICTS;
     let late = move |request| {
         if is_judged {
             Command::JudgedLate { request, records, seen, now_ms }

@@ -34,7 +34,8 @@ pub(super) async fn reconcile(
     entry: &Entry<NamespaceRecord>,
     track: &mut Track,
 ) -> Result<Pace, EngineError> {
-    let (record, me) = (&entry.record, inner.config.me);
+    let record = &entry.record;
+    let me = inner.config.me;
     let id = record.id;
     let Some(group) = inner.strong.group(id, record.epoch) else {
         if !inner.registration.is_registered() {
@@ -88,9 +89,11 @@ async fn configure(
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
     let view = inner.view();
-    let (allowed, history) = (view.cluster_level().level >= Level::REVISIONS, view.settings_of(record.id).history());
+    let allowed = view.cluster_level().level >= Level::REVISIONS;
+    let history = view.settings_of(record.id).history();
     // A change of the level or of the setting marks the namespace again.
-    let (timeline, revision) = (inner.strong.timeline(record.id)?, view.safeguards_of(name).first_revision);
+    let timeline = inner.strong.timeline(record.id)?;
+    let revision = view.safeguards_of(name).first_revision;
     let configured = timeline.filter(|timeline| timeline.history == history);
     if !allowed || configured.is_some_and(|timeline| timeline.revision >= revision) {
         return Ok(Pace::Settled);

@@ -49,7 +49,8 @@ impl Track {
         let now = Instant::now();
         if self.epoch.is_none_or(|(epoch, _)| epoch != record.epoch) {
             self.epoch = Some((record.epoch, now));
-            (self.last_campaign, self.campaigns) = (None, 0);
+            self.last_campaign = None;
+            self.campaigns = 0;
         }
         let writes = match &record.state {
             _ if record.fence().is_some() => Writes::Stopped,

@@ -23,7 +23,8 @@ impl Run<'_> {
         cursor: &mut WatchCursor,
         deadline: Instant,
     ) -> Result<Vec<WatchEvent>, Error> {
-        let (mut events, mut noted) = (Vec::new(), BTreeMap::new());
+        let mut events = Vec::new();
+        let mut noted = BTreeMap::new();
         for Commit { place, updates } in commits {
             let revision = match (&place, &cursor.place) {
                 // Another member may have been ahead of this one.
@@ -48,10 +49,8 @@ impl Run<'_> {
                 Some(element) => vec![self.read_element(element, stamp, cursor, deadline).await?],
                 None => {
                     let owner = Bytes::from(row::owner(&key).into_owned());
-                    let (left, rows) = (
-                        self.read_value(&owner, cursor, deadline).await?,
-                        row::rows_of(&KeyRange::key(owner.clone())),
-                    );
+                    let left = self.read_value(&owner, cursor, deadline).await?;
+                    let rows = row::rows_of(&KeyRange::key(owner.clone()));
                     if left.iter().any(|change| change.stamp.epoch > epoch) {
                         return Err(compacted("a typed value has ended, and was changed again after a switch"));
                     }

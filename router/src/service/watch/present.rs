@@ -24,7 +24,9 @@ impl Run<'_> {
         scanned: &Bytes,
         deadline: Instant,
     ) -> Result<WatchPage, Error> {
-        let (range, epoch, typed) = (&self.watch.range, self.record.epoch, row::is_reserved(scanned));
+        let range = &self.watch.range;
+        let epoch = self.record.epoch;
+        let typed = row::is_reserved(scanned);
         let limit = ScanLimit { bytes: self.bytes() as u32, ..ScanLimit::default() };
         let op = match typed {
             true => Op::Items(Box::new(ItemScan { from: scanned.clone(), limit, ..ItemScan::new(range.clone()) })),
@@ -99,7 +101,8 @@ impl Run<'_> {
 
     /// Returns the same changes from the history.
     async fn earlier_between(&self, known: &Place, end: &Place, range: &KeyRange) -> Result<Vec<Commit>, Error> {
-        let (mut known, mut commits) = (known.clone(), Vec::new());
+        let mut known = known.clone();
+        let mut commits = Vec::new();
         loop {
             if let (Place::Revision { revision: known, .. }, Place::Revision { revision: end, .. }) = (&known, end)
                 && known >= end

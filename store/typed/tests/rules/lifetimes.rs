@@ -85,9 +85,12 @@ fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
             replica.reach(now);
             model.reach(now);
         }
-        let (at, from) = (rng.random_range(0..3), rng.random_range(0..3));
-        let (other, member) = (all[from].clone(), MEMBERS[rng.random_range(0..MEMBERS.len())]);
-        let ((replica, model), element) = (&mut all[at], Element::member("tags", member));
+        let at = rng.random_range(0..3);
+        let from = rng.random_range(0..3);
+        let other = all[from].clone();
+        let member = MEMBERS[rng.random_range(0..MEMBERS.len())];
+        let (replica, model) = &mut all[at];
+        let element = Element::member("tags", member);
         let action = match rng.random_range(0..12) {
             0..3 => {
                 model.add(member, now);
@@ -140,7 +143,8 @@ fn a_delete_that_removes_the_lifetime_breaks_the_rule() {
 
 /// Returns two members with a cart that ends at 100, which the first one has deleted at 20.
 fn deleted_cart() -> (Replica, Replica) {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.at(1, put(&Element::member("cart", "apples"), ""));
     a.at(2, expire("cart", Some(98)));
     b.merge(&a);
@@ -155,7 +159,8 @@ fn deadline(replica: &Replica, element: &Element) -> Option<u64> {
 #[test]
 fn an_addition_that_a_delete_has_not_seen_keeps_the_lifetime() {
     for time in [10, 30] {
-        let ((mut a, mut b), pears) = (deleted_cart(), Element::member("cart", "pears"));
+        let (mut a, mut b) = deleted_cart();
+        let pears = Element::member("cart", "pears");
         b.at(time, put(&pears, ""));
         a.merge(&b);
         assert_eq!(deadline(&a, &pears), Some(100));
@@ -164,7 +169,8 @@ fn an_addition_that_a_delete_has_not_seen_keeps_the_lifetime() {
 
 #[test]
 fn the_value_after_a_delete_wins_against_an_earlier_setting_that_it_has_not_seen() {
-    let ((mut a, mut b), pears) = (deleted_cart(), Element::member("cart", "pears"));
+    let (mut a, mut b) = deleted_cart();
+    let pears = Element::member("cart", "pears");
     b.at(10, expire("cart", Some(500)));
     a.at(30, put(&pears, ""));
     a.merge(&b);

@@ -26,7 +26,8 @@ impl Rows for Replica {
     }
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        let (rows, range) = (self.rows.range(range.start.clone()..), range.clone());
+        let rows = self.rows.range(range.start.clone()..);
+        let range = range.clone();
         Ok(Box::new(
             rows.take_while(move |(key, _)| range.contains(key))
                 .map(|(key, record)| Ok((key.clone(), record.clone()))),
@@ -87,7 +88,8 @@ impl Replica {
 
     fn switch(&mut self, mode: Mode, owed: bool) {
         self.cx.stamp.epoch.0 += 1;
-        (self.cx.mode, self.cx.owed) = (mode, owed);
+        self.cx.mode = mode;
+        self.cx.owed = owed;
     }
 
     fn value(&self, element: &Element) -> Option<String> {
@@ -117,7 +119,9 @@ fn put(element: &Element, value: &'static str) -> TypedAction {
 
 #[test]
 fn an_addition_wins_against_a_later_removal_that_has_not_seen_it() {
-    let (mut a, mut b, red) = (Replica::new(1), Replica::new(2), Element::member("tags", "red"));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
+    let red = Element::member("tags", "red");
     a.at(1, put(&red, ""));
     b.merge(&a);
     a.at(2, put(&red, ""));
@@ -129,7 +133,9 @@ fn an_addition_wins_against_a_later_removal_that_has_not_seen_it() {
 
 #[test]
 fn a_delete_takes_away_only_the_sum_that_it_has_seen_even_if_two_members_delete() {
-    let (mut a, mut b, mut c) = (Replica::new(1), Replica::new(2), Replica::new(3));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
+    let mut c = Replica::new(3);
     a.at(1, add(10));
     b.merge(&a);
     a.at(2, add(5));
@@ -144,7 +150,9 @@ fn a_delete_takes_away_only_the_sum_that_it_has_seen_even_if_two_members_delete(
 #[test]
 fn a_field_that_is_set_and_added_to_at_once_has_both_unless_it_is_text() {
     for (value, at_ms, expected) in [("10", 2, "15"), ("tea", 2, "5"), ("tea", 9, "tea")] {
-        let (mut a, mut b, field) = (Replica::new(1), Replica::new(2), Element::field("cart", "f"));
+        let mut a = Replica::new(1);
+        let mut b = Replica::new(2);
+        let field = Element::field("cart", "f");
         a.at(1, TypedAction::Add(field.clone(), 3));
         b.merge(&a);
         b.at(at_ms, put(&field, value));
@@ -155,7 +163,8 @@ fn a_field_that_is_set_and_added_to_at_once_has_both_unless_it_is_text() {
 
 #[test]
 fn the_first_strong_write_replaces_the_rows_of_all_nodes_by_one() {
-    let (mut a, mut gone) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut gone = Replica::new(2);
     gone.at(1, add(7));
     a.at(1, add(5));
     a.merge(&gone);
@@ -169,7 +178,8 @@ fn the_first_strong_write_replaces_the_rows_of_all_nodes_by_one() {
 
 /// The base has 10 of the 15 of a member that was left out. Its late row arrives two epochs later.
 fn with_late_row(planted: Option<Planted>, deletes: bool) -> Option<String> {
-    let (mut away, mut base) = (Replica::new(1), Replica::new(2));
+    let mut away = Replica::new(1);
+    let mut base = Replica::new(2);
     away.at(1, add(10));
     base.merge(&away);
     away.at(2, add(5));
@@ -179,7 +189,8 @@ fn with_late_row(planted: Option<Planted>, deletes: bool) -> Option<String> {
     }
     base.at(4, add(100));
     base.switch(Mode::Eventual, true);
-    (base.cx.stamp.node, base.cx.planted) = (NodeId(1), planted);
+    base.cx.stamp.node = NodeId(1);
+    base.cx.planted = planted;
     base.at(5, add(1000));
     base.merge_late(&away);
     base.value(&visits())
@@ -214,7 +225,9 @@ fn an_addition_after_the_end_begins_a_new_value() {
 
 #[test]
 fn a_key_has_one_type_unless_two_members_have_chosen_differently() {
-    let (mut a, mut b, member) = (Replica::new(1), Replica::new(2), Element::member("visits", "ada"));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
+    let member = Element::member("visits", "ada");
     a.at(1, add(1));
     assert_eq!(a.try_at(2, put(&member, "")), Err(Error::wrong_type(&"visits".into(), Some(Kind::Counter)).into()));
     assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Level::NEWEST).is_err());
@@ -229,7 +242,8 @@ fn a_key_has_one_type_unless_two_members_have_chosen_differently() {
 
 #[test]
 fn a_number_beyond_64_bits_can_only_shrink() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.at(1, add(i64::MAX));
     b.at(1, add(i64::MAX));
     assert!(matches!(a.try_at(2, add(1)), Err(Fault::Refused(Error::InvalidRequest { .. }))));
@@ -244,7 +258,8 @@ fn a_large_set_is_deleted_in_parts_or_hidden_at_once() {
     for number in 0..limits::DELETED_KEYS + 5 {
         eventual.at(1, put(&Element::member("large", number.to_string()), ""));
     }
-    let (mut strong, clear) = (eventual.clone(), TypedAction::Clear { key: "large".into() });
+    let mut strong = eventual.clone();
+    let clear = TypedAction::Clear { key: "large".into() };
     assert_eq!(eventual.at(2, clear.clone()), ActionResult::Deleted { keys: 0, more: true });
     assert_eq!(eventual.at(3, clear.clone()), ActionResult::Deleted { keys: 1, more: false });
     strong.switch(Mode::Strong, false);
@@ -252,11 +267,13 @@ fn a_large_set_is_deleted_in_parts_or_hidden_at_once() {
     assert_eq!(strong.rows.len(), limits::DELETED_KEYS + 6);
     // Each page passes only some rows, so other requests need not wait for all.
     for replica in [eventual, strong] {
-        let (mut scan, mut pages) = (ItemScan { limit: ScanLimit::default(), ..ItemScan::new(KeyRange::all()) }, 1);
+        let mut scan = ItemScan { limit: ScanLimit::default(), ..ItemScan::new(KeyRange::all()) };
+        let mut pages = 1;
         while let Some(from) =
             duet_typed::page(&replica, &scan).inspect(|page| assert_eq!(page.items, [])).unwrap().next
         {
-            (scan.from, pages) = (from, pages + 1);
+            scan.from = from;
+            pages += 1;
         }
         assert_eq!(pages, 3);
     }
@@ -295,7 +312,8 @@ fn a_lifetime_ends_with_the_last_element() {
 
 #[test]
 fn the_later_setting_wins_also_if_it_says_never() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.at(1, add(1));
     b.merge(&a);
     a.at(2, expire("visits", Some(10)));
@@ -328,7 +346,8 @@ fn late_writes_undo_no_write_of_a_later_epoch() {
 
 #[test]
 fn a_counter_that_is_set_twice_counts_once() {
-    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let mut a = Replica::new(1);
+    let mut b = Replica::new(2);
     a.at(1, add(7));
     a.at(2, put(&visits(), "100"));
     b.at(3, put(&visits(), "100"));
@@ -350,7 +369,8 @@ fn many_ended_members_do_not_hide_the_type() {
 
 #[test]
 fn a_read_of_another_type_is_refused_until_a_restore_adds_it() {
-    let (mut a, member) = (Replica::new(1), Element::member("visits", "ada"));
+    let mut a = Replica::new(1);
+    let member = Element::member("visits", "ada");
     a.at(1, add(1));
     let scan = ItemScan { kind: Some(Kind::Set), ..ItemScan::new(KeyRange::key("visits")) };
     let wrong = Fault::from(Error::wrong_type(&"visits".into(), Some(Kind::Counter)));
@@ -362,7 +382,8 @@ fn a_read_of_another_type_is_refused_until_a_restore_adds_it() {
 
 #[test]
 fn a_watcher_gets_every_page_of_a_value_that_comes_back() {
-    let (mut a, life) = (Replica::new(1), row::life_key(b"doc"));
+    let mut a = Replica::new(1);
+    let life = row::life_key(b"doc");
     for name in ["a", "b", "c", "d"] {
         a.at(1, TypedAction::Put(Element::field("doc", name), vec![b'x'; 400_000].into()));
     }

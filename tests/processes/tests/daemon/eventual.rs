@@ -39,7 +39,8 @@ async fn put_soon(direct: &mut Direct, key: &str, value: &str) -> Result<()> {
 
 /// Returns all entries that a node has, or its refusal.
 async fn all(direct: &mut Direct) -> Result<Result<Entries, Error>> {
-    let (mut all, mut cursor) = (Entries::new(), None);
+    let mut all = Entries::new();
+    let mut cursor = None;
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     loop {
         let op = Op::Scan { range: KeyRange::all(), limit: ScanLimit::default(), cursor };
@@ -60,7 +61,8 @@ async fn all(direct: &mut Direct) -> Result<Result<Entries, Error>> {
 /// Waits until each of the nodes holds exactly `expected`.
 async fn hold(cluster: &mut Cluster, nodes: &[u32], expected: &Entries) -> Result<()> {
     for node in nodes {
-        let (mut direct, until) = (cluster.direct(*node).await?, Instant::now() + PATIENCE);
+        let mut direct = cluster.direct(*node).await?;
+        let until = Instant::now() + PATIENCE;
         loop {
             let found = all(&mut direct).await?;
             if found.as_ref() == Ok(expected) {
@@ -86,10 +88,12 @@ struct Load {
 
 impl Load {
     async fn on(cluster: &mut Cluster, node: u32) -> Result<Load> {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicU64::new(0));
         let mut direct = cluster.direct(node).await?;
         let task = tokio::spawn({
-            let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
             async move {
                 let mut ledger = BTreeMap::new();
                 for i in 0.. {
@@ -97,7 +101,8 @@ impl Load {
                         break;
                     }
                     // Half of the writes replace earlier ones.
-                    let (key, value) = (format!("load/{node}/{}", i / 2), format!("{i}"));
+                    let key = format!("load/{node}/{}", i / 2);
+                    let value = format!("{i}");
                     direct
                         .put("carts", &key, value.clone())
                         .await
@@ -131,12 +136,14 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() -> Result<()> {
-    let (cluster, mut expected) = (&mut Cluster::start(Layout::local(3))?, Entries::new());
+    let cluster = &mut Cluster::start(Layout::local(3))?;
+    let mut expected = Entries::new();
     create(cluster, "carts", NewNamespace::eventual()).await?;
     for node in 1..=3 {
         let mut direct = cluster.direct(node).await?;
         for i in 0..20 {
-            let (key, value) = (format!("start/{node}/{i}"), format!("from {node}"));
+            let key = format!("start/{node}/{i}");
+            let value = format!("from {node}");
             put_soon(&mut direct, &key, &value).await?;
             expected.insert(key, value);
         }
@@ -184,7 +191,8 @@ async fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_alone_takes_eventual_writes_and_refuses_strong_ones() -> Result<()> {
-    let (cluster, mut expected) = (&mut Cluster::start(Layout::local(3))?, Entries::new());
+    let cluster = &mut Cluster::start(Layout::local(3))?;
+    let mut expected = Entries::new();
     create(cluster, "orders", NewNamespace::strong()).await?;
     create(cluster, "carts", NewNamespace::eventual()).await?;
     for node in 1..=3 {
@@ -201,7 +209,8 @@ async fn a_node_that_starts_alone_takes_eventual_writes_and_refuses_strong_ones(
     for node in [1, 2] {
         cluster.spawn(node)?;
         cluster.wait_http(node, "/healthz", 200)?;
-        let (mut direct, key) = (cluster.direct(node).await?, format!("alone/{node}"));
+        let mut direct = cluster.direct(node).await?;
+        let key = format!("alone/{node}");
         put_soon(&mut direct, &key, "y").await?;
         let read = direct.get("carts", &key, Consistency::Linearizable).await??;
         assert_eq!(read.map(|(_, value)| value), Some(Bytes::from("y")));

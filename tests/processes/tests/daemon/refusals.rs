@@ -141,7 +141,8 @@ fn another_disk_than_before() -> Result<()> {
 
 #[test]
 fn a_second_daemon_and_ports_in_use() -> Result<()> {
-    let (mut first, second) = (prepare(1)?, &mut prepare(1)?);
+    let mut first = prepare(1)?;
+    let second = &mut prepare(1)?;
     first.revive(1)?;
     // The second process has the first one's configuration.
     let config = first.node_folder(1).join("duetd.toml");

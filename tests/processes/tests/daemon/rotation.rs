@@ -41,13 +41,16 @@ impl Load {
     fn begin(client: &Client) -> Load {
         let (stop, done): (Arc<AtomicBool>, Arc<AtomicU32>) = Default::default();
         let tasks = ["orders", "carts"].map(|name| {
-            let (data, stop, done) = (client.namespace(name).unwrap(), stop.clone(), done.clone());
+            let data = client.namespace(name).unwrap();
+            let stop = stop.clone();
+            let done = done.clone();
             tokio::spawn(async move {
                 for n in 0u32.. {
                     if stop.load(Relaxed) {
                         return;
                     }
-                    let (key, value) = (format!("{:03}", n % 100), n.to_string());
+                    let key = format!("{:03}", n % 100);
+                    let value = n.to_string();
                     data.put(key.clone(), value.clone()).await.unwrap_or_else(|e| panic!("{name}, write {n}: {e}"));
                     let held = data.get(key).await.unwrap_or_else(|e| panic!("{name}, read {n}: {e}"));
                     assert_eq!(held.map(|held| held.value), Some(value.into()), "{name}, {n}");
@@ -103,7 +106,8 @@ async fn every_certificate_is_replaced_and_nobody_notices() -> Result<()> {
     load.go_on(Duration::from_millis(100)).await;
 
     // All nodes and clients trust both authorities.
-    let (old, new) = (fs::read_to_string(cluster.path("ca.pem"))?, cluster.change_authority()?);
+    let old = fs::read_to_string(cluster.path("ca.pem"))?;
+    let new = cluster.change_authority()?;
     fs::write(cluster.path("ca.pem"), format!("{old}{new}"))?;
     client.renew(tls(cluster, "app")?)?;
     (1..=3).try_for_each(|node| cluster.signal(node, SIGHUP))?;

@@ -121,7 +121,8 @@ impl PostgresCluster {
     /// so the servers need not wait for the disk.
     fn configure(&self, node: usize, endpoints: &[String]) -> Result<()> {
         let [postgres, api] = self.nodes[node].ports.each_ref().map(|port| format!("127.0.0.1:{}", port.number()));
-        let (folder, programs) = (self.folder.path().display(), self.programs.display());
+        let folder = self.folder.path().display();
+        let programs = self.programs.display();
         let text = format!(
             "\
 scope: programs

@@ -91,7 +91,8 @@ impl Program {
                 self.lines.send(format!("watch {}", kv.value_str()?))?;
             }
             if answer.canceled() {
-                let (why, first) = (answer.cancel_reason(), answer.compact_revision());
+                let why = answer.cancel_reason();
+                let first = answer.compact_revision();
                 return Err(anyhow!("canceled, compact_revision {first}: {why}"));
             }
         }

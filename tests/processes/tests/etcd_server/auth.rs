@@ -14,7 +14,8 @@ fn script() -> Vec<(&'static str, &'static str, Value)> {
         let permission = json!({ "permType": kind, "key": key, "range_end": end });
         json!({ "name": "r", "perm": permission })
     };
-    let (role, none) = (|name: &str| json!({ "role": name }), || json!({}));
+    let role = |name: &str| json!({ "role": name });
+    let none = || json!({});
     vec![
         ("", "auth/status", none()),
         ("", "auth/authenticate", user("root")),
@@ -102,7 +103,8 @@ fn answers(endpoint: &str) -> Result<Vec<Value>> {
             curl.args(["--data", &document.to_string(), &format!("http://{endpoint}/v3/{call}")]).output()?;
         serde_json::from_slice(&output.stdout).with_context(|| format!("{call}: {output:?}"))
     };
-    let (mut tokens, mut answers) = (BTreeMap::from([("", String::new())]), Vec::new());
+    let mut tokens = BTreeMap::from([("", String::new())]);
+    let mut answers = Vec::new();
     for (user, call, document) in script() {
         if !tokens.contains_key(user) {
             let answer = post("", "auth/authenticate", &json!({ "name": user, "password": "secret" }))?;

@@ -95,7 +95,8 @@ fn renewals_need_not_wait_for_answers() -> Result<()> {
         }
         requests.send_data(Bytes::new(), true)?;
         let mut answers = answer.await?.into_body();
-        let (mut received, mut messages) = (Vec::new(), 0);
+        let mut received = Vec::new();
+        let mut messages = 0;
         while let Some(data) = answers.data().await {
             let data = data?;
             answers.flow_control().release_capacity(data.len())?;
@@ -106,7 +107,8 @@ fn renewals_need_not_wait_for_answers() -> Result<()> {
                 if received.len() < end {
                     break;
                 }
-                (at, messages) = (end, messages + 1);
+                at = end;
+                messages += 1;
             }
             received.drain(..at);
         }
@@ -224,7 +226,8 @@ fn hanging_snapshots_stop_no_other() -> Result<()> {
         let mut maintenance = MaintenanceClient::new(channel);
         for _ in 0..20 {
             let all = async {
-                let (mut size, mut parts) = (0, maintenance.snapshot(SnapshotRequest {}).await?.into_inner());
+                let mut size = 0;
+                let mut parts = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
                 while let Some(part) = parts.message().await? {
                     size += part.blob.len();
                 }

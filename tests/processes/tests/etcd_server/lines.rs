@@ -24,7 +24,8 @@ async fn grant(channel: &Channel) -> Result<i64> {
 
 /// Returns the keys of a line.
 async fn waiting(channel: &Channel, name: &str) -> Result<Vec<String>> {
-    let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+    let key = format!("{name}/").into();
+    let range_end = format!("{name}0").into();
     let read = RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() };
     let found = KvClient::new(channel.clone()).range(read).await?.into_inner().kvs;
     found.into_iter().map(|kv| Ok(String::from_utf8(kv.key.into())?)).collect()
@@ -39,7 +40,9 @@ fn lock(channel: &Channel, lease: i64) -> JoinHandle<Result<LockResponse, Status
 #[test]
 fn a_lock_passes_from_one_client_to_the_next() -> Result<()> {
     with_members(async |members| {
-        let (one, two, three) = (connect(members, 0).await?, connect(members, 1).await?, connect(members, 2).await?);
+        let one = connect(members, 0).await?;
+        let two = connect(members, 1).await?;
+        let three = connect(members, 2).await?;
         let leases = [grant(&one).await?, grant(&two).await?, grant(&three).await?, grant(&one).await?];
         let held = lock(&one, leases[0]).await??;
         ensure!(held.key == format!("job/{:x}", leases[0]), "{:?}", held.key);
@@ -77,7 +80,8 @@ fn a_lock_passes_from_one_client_to_the_next() -> Result<()> {
 #[test]
 fn a_waiting_client_gets_the_lock_after_the_loss_of_a_member() -> Result<()> {
     with_members(async |members| {
-        let (one, two) = (connect(members, 0).await?, connect(members, 1).await?);
+        let one = connect(members, 0).await?;
+        let two = connect(members, 1).await?;
         let held = lock(&one, grant(&one).await?).await??;
         let waits = lock(&two, grant(&two).await?);
         until("no client waits", async || Ok(waiting(&two, "job").await?.len() == 2)).await?;
@@ -98,7 +102,8 @@ fn a_switch_to_eventual_ends_the_wait_for_a_lock() -> Result<()> {
         if !members.are_duet() {
             return Ok(());
         }
-        let (one, two) = (connect(members, 0).await?, connect(members, 1).await?);
+        let one = connect(members, 0).await?;
+        let two = connect(members, 1).await?;
         let leases = [grant(&one).await?, grant(&two).await?];
         lock(&one, leases[0]).await??;
         let waits = lock(&two, leases[1]);
@@ -121,7 +126,8 @@ fn a_switch_to_eventual_ends_the_wait_for_a_lock() -> Result<()> {
 #[test]
 fn a_leader_is_elected_observed_and_followed() -> Result<()> {
     with_members(async |members| {
-        let (one, two) = (connect(members, 0).await?, connect(members, 1).await?);
+        let one = connect(members, 0).await?;
+        let two = connect(members, 1).await?;
         let mut elections = ElectionClient::new(one.clone());
         let name = || LeaderRequest { name: "boss".into() };
         let none = elections.leader(name()).await.err().context("a leader before the election")?;

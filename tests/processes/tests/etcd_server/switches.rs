@@ -37,7 +37,8 @@ fn no_request_fails_after_a_switch_to_strong() -> Result<()> {
         let shared = Arc::new((AtomicBool::new(false), AtomicU64::new(0)));
         let mut clients = Vec::new();
         for member in 0..3 {
-            let (keys, shared) = (KvClient::new(connect(members, member).await?), shared.clone());
+            let keys = KvClient::new(connect(members, member).await?);
+            let shared = shared.clone();
             let mut client = Counter { keys, own: format!("own{member}").into() };
             clients.push(tokio::spawn(async move {
                 let (stop, counted) = &*shared;

@@ -123,8 +123,8 @@ fn a_watch_continues_on_another_node_and_ends_with_its_right() -> Result<()> {
         served.duet(words)?;
     }
     let watch = |node: usize, id: &str| {
-        let (url, after) =
-            (format!("{}/v1/ns/n/watch?previous", served.urls[node]), format!("-HLast-Event-ID: {id}"));
+        let url = format!("{}/v1/ns/n/watch?previous", served.urls[node]);
+        let after = format!("-HLast-Event-ID: {id}");
         Program::start(Command::new("curl").args(["-sN", "-m60", "--noproxy", "*", "-uapp:secret", &after, &url]))
     };
     served.send(1, "PUT ns/n/keys/k 1", &[]).has("204");

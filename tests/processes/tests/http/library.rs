@@ -45,7 +45,8 @@ impl Library {
     }
 
     async fn answer(&mut self, words: &[&str]) -> Result<String, ClientError> {
-        let (ns, ([key, second, _], number)) = (self.client.namespace(&self.name)?, arguments(words));
+        let ns = self.client.namespace(&self.name)?;
+        let ([key, second, _], number) = arguments(words);
         let or_none = |value: Option<Bytes>| value.map_or("none".into(), |value| shown(&value));
         Ok(match words[0] {
             "get" => {
@@ -117,9 +118,10 @@ impl Library {
     }
 
     async fn act(&mut self, words: &[&str]) -> Result<(), ClientError> {
-        let (ns, ([key, second, third], number)) = (self.client.namespace(&self.name)?, arguments(words));
-        let (admin, mode) =
-            (self.client.admin(), if words.ends_with(&["strong"]) { Mode::Strong } else { Mode::Eventual });
+        let ns = self.client.namespace(&self.name)?;
+        let ([key, second, third], number) = arguments(words);
+        let admin = self.client.admin();
+        let mode = if words.ends_with(&["strong"]) { Mode::Strong } else { Mode::Eventual };
         match words[0] {
             "use" => {
                 self.name = words[1].into();

@@ -29,7 +29,8 @@ struct Served {
 
 impl Served {
     fn start(mut layout: Layout, settings: &str) -> Result<Served> {
-        let (mut urls, mut ports) = (Vec::new(), Vec::new());
+        let mut urls = Vec::new();
+        let mut ports = Vec::new();
         for host in &mut layout.hosts {
             let port = Port::claim()?;
             let address = format!("{}:{}", host.address, port.number());
@@ -99,7 +100,8 @@ impl Reply {
 }
 
 fn curl(url: &str, request: &str, options: &[&str]) -> Reply {
-    let (mut parts, mut command) = (request.splitn(3, ' '), Command::new("curl"));
+    let mut parts = request.splitn(3, ' ');
+    let mut command = Command::new("curl");
     command.args(["-sSig", "--path-as-is", "--noproxy", "*", "-HExpect:", "-X", parts.next().unwrap()]).args(options);
     command.arg(format!("{url}/v1/{}", parts.next().unwrap())).args(parts.flat_map(|body| ["--data-binary", body]));
     let output = command.output().unwrap();

@@ -21,7 +21,8 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 #[test]
 #[ignore = "make test-all: needs other programs"]
 fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
-    let (folder, tools) = (TempDir::new()?, tools()?.join("languages"));
+    let folder = TempDir::new()?;
+    let tools = tools()?.join("languages");
     let mut playground = Program::start(
         Command::new(binary("duet")?)
             .args(["playground", "--base-port", "0"])
@@ -97,7 +98,8 @@ async fn the_shop_keeps_exact_books_on_both_sides_of_a_partition_and_through_swi
     ] {
         served.duet(words)?;
     }
-    let (client, mut command) = (served.cluster.client().await?, python()?);
+    let client = served.cluster.client().await?;
+    let mut command = python()?;
     command
         .arg(root().join("tests/clients/ledger.py"))
         .arg(served.cluster.path("api.pem"))

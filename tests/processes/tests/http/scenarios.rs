@@ -45,11 +45,14 @@ fn python_forks() -> Result<()> {
 }
 
 fn run(package: Option<&mut Command>) -> Result<()> {
-    let (runtime, mut served, is_rust) = (Runtime::new()?, Served::start(Layout::local(3), "")?, package.is_none());
+    let runtime = Runtime::new()?;
+    let mut served = Served::start(Layout::local(3), "")?;
+    let is_rust = package.is_none();
     let mut package =
         package.map(|command| Program::start(command.env("DUET_URLS", served.urls.join(",")))).transpose()?;
     let mut connect = || runtime.block_on(served.cluster.client()).map(Library::new);
-    let (mut library, mut witness) = (connect()?, connect()?);
+    let mut library = connect()?;
+    let mut witness = connect()?;
     let mut ask = |line: &str| match line.split_once(' ').unwrap_or((line, "")) {
         ("!kill", node) => served.cluster.kill(node.parse()?).map(|()| "ok".to_owned()),
         ("!revive", node) => served.cluster.revive(node.parse()?).map(|()| "ok".into()),

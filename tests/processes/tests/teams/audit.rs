@@ -43,7 +43,8 @@ fn changes_and_refusals_are_in_a_chain() -> Result<()> {
     site.all("ops", &["ns pin team-a.shop", &format!("backup --local {}", site.cluster.path("backup").display())])?;
     ensure!(fs::read_to_string(site.cluster.path("backup/backup.json"))?.contains("\"pinned\": true"));
     until("the backup is noted", || Ok(site.succeed("ops", "audit --user ops")?.contains("begin backup: ")))?;
-    let (text, all) = (site.succeed("ops", "audit --from 1")?, site.succeed("ops", "audit --from 1 --all")?);
+    let text = site.succeed("ops", "audit --from 1")?;
+    let all = site.succeed("ops", "audit --from 1 --all")?;
     ensure!(text.contains("  pin\n") && !text.contains("register node") && all.contains("register node\n"), "{all}");
 
     site.cluster.kill(1)?;
@@ -68,7 +69,8 @@ fn requests_are_recorded_or_refused_or_counted() -> Result<()> {
     site.succeed("ops", "ns record team-a.shop writes")?;
     site.settle()?;
     let file = site.cluster.node_folder(3).join("data/audit/team-a.shop.jsonl");
-    let (url, options) = (site.url(3, 0), format!("--file {}", file.display()));
+    let url = site.url(3, 0);
+    let options = format!("--file {}", file.display());
     let put = |key: &str| post(&[], &url, "kv/put", &json!({ "key": base64(key), "value": base64("confidential") }));
     post(&[], &url, "kv/range", &json!({ "key": base64("read") }))?;
     put("first")?;

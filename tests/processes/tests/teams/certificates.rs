@@ -16,7 +16,8 @@ fn certificates_name_the_users_of_kamaji_and_cilium() -> Result<()> {
         ports[1].number()
     );
     let mut cluster = Cluster::prepare(Layout { hosts: vec![Host { settings, ..Host::local() }] })?;
-    let (name, folder) = (ClusterName::new("web")?, cluster.node_folder(1));
+    let name = ClusterName::new("web")?;
+    let folder = cluster.node_folder(1);
     let mut authority = CertificateAuthority::generate(&name, Validity::days(1))?;
     let issued = authority.issue(&Identity::node(name, NodeId(1)), Validity::days(1), &["127.0.0.1".into()])?;
     for (file, text) in [("web.pem", &*issued.cert), ("web.key", &issued.key)] {

@@ -59,7 +59,8 @@ fn requests_and_watches_are_limited() -> Result<()> {
     site.succeed("ops", "ns quota team-a.shop --requests 0")?;
     site.settle()?;
     site.refuse("app-a", "get team-a.shop k", 1, "quota of requests, 0 per second")?;
-    let (url, key) = (site.url(3, 0), json!({ "key": base64("k"), "prev_kv": true }));
+    let url = site.url(3, 0);
+    let key = json!({ "key": base64("k"), "prev_kv": true });
     ensure!(post(&[], &url, "kv/range", &key)?["message"] == "etcdserver: too many requests");
     ensure!(post(&[], &url, "kv/deleterange", &key)?["header"].is_object());
     site.all("app-a", &["del team-a.shop k", "put team-b.shop k 1"])?;
@@ -138,7 +139,8 @@ fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> R
     );
     until("the compaction makes room", || Ok(site.run("app-a", &put)?.0 == 0))?;
 
-    let (folder, defaults) = (site.cluster.path("backup"), site.json("ops", "ns default-quota")?);
+    let folder = site.cluster.path("backup");
+    let defaults = site.json("ops", "ns default-quota")?;
     site.succeed("ops", &format!("backup {}", folder.display()))?;
     site.all(
         "ops",

@@ -28,7 +28,8 @@ fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<
     ensure!([&backup, &file].iter().all(|path| fs::metadata(path).unwrap().permissions().mode() & 0o77 == 0));
 
     // The first attempt ends in the middle of a namespace.
-    let (new, records) = (Site::start()?, fs::read(&file)?);
+    let new = Site::start()?;
+    let records = fs::read(&file)?;
     let restore = format!("restore {} team-a.shop", backup.display());
     fs::write(&file, [&records[..], b"{"].concat())?;
     new.refuse("ops", &restore, 1, "saved, also any that were revoked since: app-a")?;
@@ -64,7 +65,8 @@ fn a_backup_needs_no_role_and_its_revision_counts_up_to_a_day_ahead() -> Result<
     let output = site.command("app-a", &format!("backup {}", backup.display()))?.output()?;
     let said = String::from_utf8(output.stderr)?;
     ensure!(output.status.success() && said.contains("team-a.shop: the backup lacks the pin"), "{said}");
-    let (file, restore) = (backup.join("backup.json"), format!("restore {} team-a.shop", backup.display()));
+    let file = backup.join("backup.json");
+    let restore = format!("restore {} team-a.shop", backup.display());
     let mut list: serde_json::Value = serde_json::from_slice(&fs::read(&file)?)?;
     ensure!(list["namespaces"][0]["revision"] == site.revision(1)?, "{list}");
 
@@ -111,8 +113,10 @@ fn a_key_with_two_types_is_restored() -> Result<()> {
 #[test]
 #[ignore = "make test-all: needs other programs"]
 fn a_snapshot_of_etcd_brings_its_keys_leases_users_and_revision() -> Result<()> {
-    let (site, etcd) = (Site::with_namespaces()?, EtcdApi::etcd()?);
-    let (address, file) = (etcd.endpoints().remove(0), site.cluster.path("etcd.db"));
+    let site = Site::with_namespaces()?;
+    let etcd = EtcdApi::etcd()?;
+    let address = etcd.endpoints().remove(0);
+    let file = site.cluster.path("etcd.db");
     let call = |call: &str, document| post(&[], &format!("http://{address}"), call, &document);
     call("lease/grant", json!({ "TTL": 600, "ID": 77 }))?;
     // Enough for a tree with branches, and for values that span pages.
@@ -209,7 +213,8 @@ fn a_snapshot_gives_leases_to_values_with_lifetimes() -> Result<()> {
     site.all("ops", &["user add ada --password", "grant team-a.* --to ada --read"])?;
     site.all("ops", &["grant team-a.shop --closed --yes", "put team-a.shop session x --ttl 1h"])?;
     // The value with the lifetime is not on the first page.
-    let (records, file) = (site.cluster.path("large.jsonl"), site.cluster.path("etcd.db"));
+    let records = site.cluster.path("large.jsonl");
+    let file = site.cluster.path("etcd.db");
     let record = |key: u32| format!("{}\n", json!({ "key": key.to_string(), "value": "x".repeat(1 << 20) }));
     fs::write(&records, String::from_iter((0..5).map(record)))?;
     site.succeed("ops", &format!("import team-a.shop {}", records.display()))?;

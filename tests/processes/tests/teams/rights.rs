@@ -176,11 +176,12 @@ fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
         // Node 3 asks the members, and must still check the rights.
         for (mode, node) in [("strong", 1), ("strong", 3), ("eventual", 3), ("eventual", 2)] {
             site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
-            let (mut root, mut dev) =
-                (log_in(&site.url(node, 0), "root").await?, log_in(&site.url(node, 0), "dev").await?);
+            let mut root = log_in(&site.url(node, 0), "root").await?;
+            let mut dev = log_in(&site.url(node, 0), "dev").await?;
             ensure!(log_in(&site.url(node, 1), "root").await.is_err(), "root belongs to one namespace");
             denied(log_in(&site.url(node, 1), "dev").await?.get("/a/1", None).await)?;
-            let (own, foreign) = (dev.lease_grant(600, None).await?.id(), root.lease_grant(600, None).await?.id());
+            let own = dev.lease_grant(600, None).await?.id();
+            let foreign = root.lease_grant(600, None).await?.id();
             dev.put("/a/1", "x", Some(PutOptions::new().with_lease(own))).await?;
             root.put("/leased", "x", Some(PutOptions::new().with_lease(foreign))).await?;
             if mode == "eventual" {
@@ -222,7 +223,8 @@ fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
         }
 
         // etcd's API shows and changes the table of duet.
-        let (mut root, mut dev) = (log_in(&site.url(1, 0), "root").await?, log_in(&site.url(3, 0), "dev").await?);
+        let mut root = log_in(&site.url(1, 0), "root").await?;
+        let mut dev = log_in(&site.url(3, 0), "dev").await?;
         ensure!(
             root.user_list().await?.users() == ["dev", "root"]
                 && root.role_get("user:dev").await?.permissions().len() == 3
@@ -240,7 +242,8 @@ fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
         anyhow::Ok(())
     })?;
 
-    let (url, key) = (site.url(2, 0), json!({ "key": base64("/other") }));
+    let url = site.url(2, 0);
+    let key = json!({ "key": base64("/other") });
     ensure!(post(&[], &url, "kv/range", &key)?["message"] == "etcdserver: user name is empty");
     let token = post(&[], &url, "auth/authenticate", &json!({ "name": "dev", "password": "secret" }))?;
     let header = format!("Authorization: {}", token["token"].as_str().context("a token")?);

@@ -138,7 +138,8 @@ fn a_session_deletes_what_it_has_added_through_another_member() -> Result<()> {
 fn the_revision_of_a_key_and_a_foreign_lease_continue_through_switches() -> Result<()> {
     let site = Site::with_namespaces()?;
     // An id as etcd chooses them.
-    let (lease, key) = (json!({ "ID": "8017430727438819092", "TTL": 600 }), json!({ "key": base64("k") }));
+    let lease = json!({ "ID": "8017430727438819092", "TTL": 600 });
+    let key = json!({ "key": base64("k") });
     site.call(1, "lease/grant", &lease)?;
     site.call(1, "kv/put", &json!({ "key": base64("leased"), "lease": lease["ID"] }))?;
     site.all("ops", &["put team-a.shop k v", "map set team-a.shop map f v"])?;

@@ -80,7 +80,8 @@ impl Sample {
         entries.push(entry("long", 500, vec![7; 1 << 20], 0));
         entries.push(entry("mortal", 501, "x", LEASES[0].0));
         let mut first = entry("first", 1, "", 0);
-        (first.create_revision, first.version) = (1, 1);
+        first.create_revision = 1;
+        first.version = 1;
         entries.push(first);
         entries.sort_by(|one, other| one.key.cmp(&other.key));
         [
@@ -171,7 +172,8 @@ fn save(mut database: File) -> tempfile::NamedTempFile {
 
 /// Restores a snapshot into a folder, and starts a server there.
 fn restore(tool: &Path, etcd: &Path, file: &Path, folder: &TempDir) -> Server {
-    let (data, peer) = (folder.path().join("data"), free_address());
+    let data = folder.path().join("data");
+    let peer = free_address();
     run(Command::new(tool).args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(&data).args([
         "--name=test",
         &format!("--initial-cluster=test={peer}"),

@@ -111,7 +111,8 @@ impl Database {
         (mut page, mut offset): Page,
         visit: &mut dyn FnMut(Entry) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let (mut waiting, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut waiting = Vec::new();
+        let mut seen = BTreeSet::new();
         loop {
             let elements = (0..number(&page, 10, 2)? as usize).map(|at| HEADER * (at + 1));
             match number(&page, 8, 2)? {

@@ -61,17 +61,20 @@ impl Snapshot {
     pub(super) fn open(path: &Path) -> Result<Snapshot, Fault> {
         let file = File::open(path)?;
         check_hash(&file)?;
-        let (database, mut leases) = (Database::open(file)?, BTreeMap::new());
+        let database = Database::open(file)?;
+        let mut leases = BTreeMap::new();
         database.bucket("lease", &mut |entry| {
             let Lease { id, ttl_s } = decode(entry.value)?;
             let ttl_ms = u64::try_from(ttl_s).unwrap_or_default().saturating_mul(1000);
             leases.insert(LeaseId(id.cast_unsigned()), ttl_ms.clamp(limits::LEASE_MIN_MS, limits::LEASE_MS));
             Ok(())
         })?;
-        let (mut present, mut revision) = (HashMap::new(), 0);
+        let mut present = HashMap::new();
+        let mut revision = 0;
         let has_keys = database.bucket("key", &mut |Entry { key, value, offset }| {
             revision = revision.max(revision_of(&key)?);
-            let (length, change) = (value.len(), decode::<KeyValue>(value)?);
+            let length = value.len();
+            let change = decode::<KeyValue>(value)?;
             if key.len() > CHANGE_KEY {
                 present.remove(&change.key);
             } else {
@@ -147,7 +150,9 @@ fn check_hash(mut file: &File) -> Result<(), Fault> {
     if length % BLOCK != HASH {
         return if length.is_multiple_of(BLOCK) { Ok(()) } else { Err(damaged("it ends in the middle of a page")) };
     }
-    let (mut hash, mut buffer, mut left) = (Sha256::new(), vec![0; 1 << 20], length - HASH);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 1 << 20];
+    let mut left = length - HASH;
     while left > 0 {
         let part = &mut buffer[..left.min(1 << 20) as usize];
         file.read_exact(part)?;

@@ -181,7 +181,8 @@ impl World {
         };
         let Some(plan) = report_membership(&name("e").unwrap(), &entry, node, &stand) else { return };
         assert!(self.store.commit(&plan), "planned on what is there");
-        let (before, after) = (&entry.record, self.record());
+        let before = &entry.record;
+        let after = self.record();
         assert!(after.version == before.version || after.version == before.version + 1);
         if before.state != NamespaceState::Stable && after.state == NamespaceState::Stable {
             let earlier = |w: &&Write| w.acknowledged.as_ref().is_some_and(|(version, _)| *version < before.version);
@@ -399,7 +400,8 @@ fn a_change_ends_without_a_member_whose_disk_is_lost() {
 #[test]
 fn a_member_lost_after_its_report_can_be_given_up() {
     let mut store = replaced(1, &[1, 2, 4]);
-    let (alone, others) = (stand(&store, &[(3, 9)]), stand(&store, &[(1, 5)]));
+    let alone = stand(&store, &[(3, 9)]);
+    let others = stand(&store, &[(1, 5)]);
     assert!(say(&mut store, 3, &alone));
     for node in [1, 2, 4, 1, 2] {
         say(&mut store, node, &others);

@@ -87,7 +87,8 @@ impl World {
             Act::Abort => self.admin(&Admin::AbortSwitch { name: name("e").unwrap() }),
             Act::Learn(node) => self.learn(NodeId(*node)),
             Act::Write(node) => {
-                let (origin, hlc) = (NodeId(*node), Hlc(self.writes.len() as u64 + 1));
+                let origin = NodeId(*node);
+                let hlc = Hlc(self.writes.len() as u64 + 1);
                 if let Some(replica) = self.replicas.get_mut(&origin).filter(|r| r.fence.is_none()) {
                     replica.held.raise(origin, hlc);
                     self.writes.push(Write { origin, hlc, acknowledged: false });
@@ -125,7 +126,9 @@ impl World {
             _ => Vec::new(),
         };
         if (replica.fence, &replica.only) != (record.fence(), &only) {
-            (replica.fence, replica.only, replica.pulled) = (record.fence(), only, BTreeSet::from([node]));
+            replica.fence = record.fence();
+            replica.only = only;
+            replica.pulled = BTreeSet::from([node]);
         }
     }
 
@@ -140,7 +143,8 @@ impl World {
     }
 
     fn report(&mut self, node: NodeId, long: bool) {
-        let (entry, replica) = (self.store.entry("e"), &self.replicas[&node]);
+        let entry = self.store.entry("e");
+        let replica = &self.replicas[&node];
         let last = Stamp { epoch: Epoch(1), ..Stamp::default() };
         let digest =
             replica.held.iter().fold(0u128, |sum, (node, hlc)| sum * 1000 + u128::from(node.0) + u128::from(hlc.0));
