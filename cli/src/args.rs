@@ -237,19 +237,19 @@ impl Command {
     #[must_use]
     pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
         Some(match self {
-            Command::Put(verb) => &verb.namespace,
-            Command::Get(verb) => &verb.namespace,
-            Command::Del(verb) => &verb.namespace,
-            Command::Scan(verb) => &verb.namespace,
+            Command::Put(args) => &args.namespace,
+            Command::Get(args) => &args.namespace,
+            Command::Del(args) => &args.namespace,
+            Command::Scan(args) => &args.namespace,
             Command::Add(Add { of, .. }) | Command::Expire(Expire { of, .. }) => &of.namespace,
-            Command::Set(verb) => &verb.target().namespace,
-            Command::Map(verb) => &verb.target().namespace,
-            Command::Cas(verb) => &verb.namespace,
-            Command::Txn(verb) => &verb.namespace,
-            Command::Watch(verb) => &verb.namespace,
-            Command::Conflicts(verb) => &verb.namespace,
-            Command::Import(verb) => &verb.namespace,
-            Command::Export(verb) => &verb.namespace,
+            Command::Set(args) => &args.target().namespace,
+            Command::Map(args) => &args.target().namespace,
+            Command::Cas(args) => &args.namespace,
+            Command::Txn(args) => &args.namespace,
+            Command::Watch(args) => &args.namespace,
+            Command::Conflicts(args) => &args.namespace,
+            Command::Import(args) => &args.namespace,
+            Command::Export(args) => &args.namespace,
             _ => return None,
         })
     }
@@ -564,9 +564,9 @@ mod tests {
     #[test]
     fn completion_offers_files_for_files_only() {
         let command = command();
-        let hint = |verb: &str, name: &str| {
-            let verb = command.find_subcommand(verb).unwrap();
-            verb.get_arguments().find(|argument| argument.get_id() == name).unwrap().get_value_hint()
+        let hint = |args: &str, name: &str| {
+            let args = command.find_subcommand(args).unwrap();
+            args.get_arguments().find(|argument| argument.get_id() == name).unwrap().get_value_hint()
         };
         assert_eq!((hint("import", "file"), hint("import", "concurrency")), (ValueHint::AnyPath, ValueHint::Other));
         assert_eq!(hint("import", "namespace"), ValueHint::Other);

@@ -11,8 +11,8 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_proto::{
-    Class, Cleared, ElementChange, Entry, Epoch, Error, Hlc, Item, KeyChange, KeyRange, NodeId, Op, Outcome, Place,
-    Token, Watch, WatchEvent, WatchPage, WatchStart, frame, limits,
+    Class, Cleared, ElementChange, Entry, Epoch, Error, Hlc, Item, KeyChange, KeyRange, NodeId, Op, Outcome, Token,
+    Watch, WatchEvent, WatchPage, WatchPosition, WatchStart, frame, limits,
 };
 use futures::{FutureExt, Stream, future::BoxFuture};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
@@ -282,7 +282,7 @@ impl Changes {
         self.confirmed = Instant::now();
         let begins = matches!(&self.watch.start, WatchStart::Snapshot)
             || matches!(&self.watch.start, WatchStart::After(cursor) if cursor.scanned.is_some());
-        if let Place::Frontier(Token { epoch, .. }) = &page.next.place
+        if let WatchPosition::Frontier(Token { epoch, .. }) = &page.next.place
             && self.namespace.handle.options.session
         {
             // A read after an event must not return what was there before it.
@@ -366,7 +366,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_text_of_a_cursor_reads_back_and_no_text_panics(id in any::<u64>(), text in ".{0,40}") {
-            let place = Place::Revision { epoch: Epoch(1), revision: id };
+            let place = WatchPosition::Revision { epoch: Epoch(1), revision: id };
             let namespace = NamespaceId(id);
             let cursor = WatchCursor(duet_proto::WatchCursor { namespace, place, local: None, seen: vec![], scanned: None });
             prop_assert_eq!(cursor.to_string().parse(), Ok(cursor.clone()));

@@ -8,14 +8,15 @@ use std::{
     time::Duration,
 };
 
-use crate::fake::{Act, Fake, data, fails, ip, meta, stamp, written};
 use bytes::Bytes;
 use duet_client::{Event, KeyRange};
 use duet_proto::{
-    Boot, Epoch, Error, KeyChange, LocalPlace, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Place, Token,
-    WatchCursor, WatchEvent, WatchPage, WatchStart,
+    Boot, Epoch, Error, KeyChange, LocalPlace, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Token, WatchCursor,
+    WatchEvent, WatchPage, WatchPosition, WatchStart,
 };
 use tokio::time::{Instant, timeout};
+
+use crate::fake::{Act, Fake, data, fails, ip, meta, stamp, written};
 
 /// Members of an eventual namespace. Each knows only the positions that it has told, as members do that have forgotten
 /// which writes all of them have. `changes` is the number of changes so far. After every sixth answer, the connection breaks.
@@ -45,7 +46,7 @@ fn members(changes: Arc<AtomicU64>) -> Fake {
         };
         let next = WatchCursor {
             namespace: NamespaceId(1),
-            place: Place::Frontier(Token { epoch: Epoch(1), seen: Vec::new() }),
+            place: WatchPosition::Frontier(Token { epoch: Epoch(1), seen: Vec::new() }),
             local: Some(LocalPlace { node: NodeId(node), boot: Boot(1), sequence: now }),
             seen: Vec::new(),
             scanned: None,

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClockFault, Denial, Epoch, InvalidName, Kind, LeaseId, Level, Mode, NamespaceName, NodeId, QuotaLimit,
     RightsFault, Role, Stamp,
-    readable::quoted,
-    readable::{count, moment, size, span},
+    readable::{count, moment, quoted, size, span},
 };
 
 /// The class of an error, which says how to react to it.
@@ -23,7 +22,7 @@ pub enum Class {
     /// Nothing was done. An operator must intervene.
     Fatal,
     /// The request may have run, or may still run. Sending it again is safe only with a
-    /// [`Try`](crate::Try).
+    /// [`WriteId`](crate::Try).
     Unknown,
 }
 

@@ -87,7 +87,7 @@ pub use policy::{
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
 pub use report::{NodeReport, Problem, ProblemKind};
-pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, Try};
+pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, WriteId};
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
 pub use rights::{
@@ -103,7 +103,7 @@ pub use status::{
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
 pub use tagged::Unknown;
 pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
-pub use watch::{KeyChange, LocalPlace, Place, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart};
+pub use watch::{KeyChange, LocalPlace, Watch, WatchCursor, WatchEvent, WatchPage, WatchPosition, WatchStart};
 
 /// The mode of a namespace: how its members are kept consistent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]

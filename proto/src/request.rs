@@ -125,13 +125,13 @@ pub struct DataRequest {
     pub namespace: NamespaceName,
     /// The latest epoch that the client has seen; 0 if none. A node that lags behind first learns
     /// of this epoch, so that no client goes back in time. A write for an earlier epoch is answered
-    /// with `EpochChanged`, unless its [`Try`] has an answer.
+    /// with `EpochChanged`, unless its [`WriteId`] has an answer.
     pub epoch: Epoch,
     /// The operation.
     pub op: Op,
     /// The number of a strong write, which makes a retry safe. Without it, the client sends a write
     /// only once.
-    pub attempt: Option<Try>,
+    pub attempt: Option<WriteId>,
     /// For eventual namespaces, everything that the session has seen: at most one token for each
     /// epoch, in the order of epochs. A read must see at least as much, and a write must get a
     /// later stamp.
@@ -257,7 +257,7 @@ pub struct SessionId(pub u128);
 /// If not, the write has never run. The exception is a write with `seen` below the remembered positions:
 /// it gets `SessionExpired`, and this copy does not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Try {
+pub struct WriteId {
     /// The session.
     pub session: SessionId,
     /// The number of the request in its session, from 1 on. Each number is used only once.

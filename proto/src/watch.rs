@@ -47,7 +47,7 @@ pub struct WatchCursor {
     /// The namespace. A later one with the same name has another history.
     pub namespace: NamespaceId,
     /// The position.
-    pub place: Place,
+    pub place: WatchPosition,
     /// The same position in the memory of the node that answered.
     pub local: Option<LocalPlace>,
     /// In an eventual epoch: for each node, the time of its latest write that the watcher has seen,
@@ -61,7 +61,7 @@ pub struct WatchCursor {
 
 /// A position that every member understands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum WatchPosition {
     /// In a strong epoch: a revision.
     Revision {
         /// The epoch.
@@ -73,13 +73,13 @@ pub enum Place {
     Frontier(Token),
 }
 
-impl Place {
+impl WatchPosition {
     /// Returns the epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         match self {
-            Place::Revision { epoch, .. } => *epoch,
-            Place::Frontier(token) => token.epoch,
+            WatchPosition::Revision { epoch, .. } => *epoch,
+            WatchPosition::Frontier(token) => token.epoch,
         }
     }
 }

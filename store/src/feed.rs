@@ -24,7 +24,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Amount, Body, Epoch, KeyRange, NamespaceId, Place, Record, Stamp, Summary, Token, portion::Portion, row,
+    Amount, Body, Epoch, KeyRange, NamespaceId, Record, Stamp, Summary, Token, WatchPosition, portion::Portion, row,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -94,7 +94,7 @@ impl Update {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
     /// The position.
-    pub place: Place,
+    pub place: WatchPosition,
     /// The changes.
     pub updates: Vec<Update>,
 }
@@ -163,12 +163,12 @@ pub struct Feed {
 struct FeedState {
     /// The number of the first commit in the list. Numbers begin with 1.
     first: u64,
-    commits: VecDeque<Kept>,
+    commits: VecDeque<FeedCommit>,
     bytes: usize,
     packer: Packer,
     /// The position before the first commit in the list, and the one after the last.
-    from: Option<Place>,
-    place: Option<Place>,
+    from: Option<WatchPosition>,
+    place: Option<WatchPosition>,
     /// The number of the last commit of each key in an eventual epoch, among those up to `indexed`. Only
     /// readers extend it, so it costs nothing without watchers.
     /// Each epoch has its own: the strong epoch between two of them begins with the last changes of the first.
@@ -184,8 +184,8 @@ struct FeedState {
 pub struct Prepared(Option<(Packed, usize)>);
 
 /// A commit in the feed.
-struct Kept {
-    place: Place,
+struct FeedCommit {
+    place: WatchPosition,
     updates: Packed,
     bytes: usize,
 }
@@ -198,19 +198,21 @@ pub struct Part {
     /// The number of the last commit that was looked at.
     pub next: u64,
     /// The position after it.
-    pub place: Place,
+    pub place: WatchPosition,
     /// Whether that is the end of the feed.
     pub end: bool,
 }
 
 /// Returns whether a position in the log of a strong epoch, or its epoch, comes before another one.
 /// Frontiers of one epoch are not ordered.
-fn precedes(one: &Place, other: &Place) -> bool {
+fn precedes(one: &WatchPosition, other: &WatchPosition) -> bool {
     match one.epoch().cmp(&other.epoch()) {
         Ordering::Less => true,
         Ordering::Greater => false,
         Ordering::Equal => match (one, other) {
-            (Place::Revision { revision: one, .. }, Place::Revision { revision: other, .. }) => one <= other,
+            (WatchPosition::Revision { revision: one, .. }, WatchPosition::Revision { revision: other, .. }) => {
+                one <= other
+            }
             _ => false,
         },
     }
@@ -267,13 +269,13 @@ impl Feed {
     }
 
     /// Adds changes, and wakes the watchers of their keys.
-    pub fn publish(&self, place: Place, updates: Vec<Update>) {
-        if let Place::Frontier(_) = place {
+    pub fn publish(&self, place: WatchPosition, updates: Vec<Update>) {
+        if let WatchPosition::Frontier(_) = place {
             return self.publish_prepared(place, self.prepare(updates));
         }
         let state = &mut *self.lock();
         let (updates, bytes) = state.pack(&updates);
-        self.push(state, Kept { place, updates, bytes });
+        self.push(state, FeedCommit { place, updates, bytes });
     }
 
     /// Copies the changes of an eventual step, while they are still in the processor's cache. Watchers see none of them
@@ -285,13 +287,13 @@ impl Feed {
     }
 
     /// Does the rest of [`Feed::publish`]. Without changes, it only notes the position.
-    pub fn publish_prepared(&self, place: Place, prepared: Prepared) {
+    pub fn publish_prepared(&self, place: WatchPosition, prepared: Prepared) {
         let Some((updates, bytes)) = prepared.0 else { return self.reach(place) };
-        self.push(&mut self.lock(), Kept { place, updates, bytes });
+        self.push(&mut self.lock(), FeedCommit { place, updates, bytes });
     }
 
     /// Adds a commit, wakes its watchers, and drops the oldest commits that no longer fit.
-    fn push(&self, state: &mut FeedState, commit: Kept) {
+    fn push(&self, state: &mut FeedState, commit: FeedCommit) {
         if state.waiting.has_watchers() {
             let known = state.end();
             commit.updates.iter().for_each(|update| state.waiting.wake(&row::owner(update.key), known));
@@ -307,7 +309,7 @@ impl Feed {
 
     /// Notes a later position without any changes before it. The replica of an earlier epoch may still
     /// report its own.
-    pub fn reach(&self, place: Place) {
+    pub fn reach(&self, place: WatchPosition) {
         let mut state = self.lock();
         if state.place.as_ref().is_some_and(|last| last.epoch() > place.epoch()) {
             return;
@@ -320,7 +322,7 @@ impl Feed {
 
     /// Begins at the position of a replica that was opened from the disk. The feed lacks what the replica has got
     /// before, even if it knows the end of the epoch before.
-    pub fn begin(&self, place: Place) {
+    pub fn begin(&self, place: WatchPosition) {
         let mut state = self.lock();
         if state.place.as_ref().is_none_or(|last| last.epoch() <= place.epoch()) {
             state.clear(Some(place));
@@ -329,7 +331,7 @@ impl Feed {
 
     /// Forgets everything, because the data of the namespace was replaced by a copy. All watchers
     /// find a gap.
-    pub fn restart(&self, place: Place) {
+    pub fn restart(&self, place: WatchPosition) {
         self.lock().clear(Some(place));
     }
 
@@ -343,7 +345,7 @@ impl Feed {
     /// Returns the number of the last commit and the position after it. `None` if the node has no
     /// replica of the namespace, or one that does not report its position.
     #[must_use]
-    pub fn end(&self) -> Option<(u64, Place)> {
+    pub fn end(&self) -> Option<(u64, WatchPosition)> {
         let state = self.lock();
         Some((state.end(), state.place.clone()?))
     }
@@ -351,7 +353,7 @@ impl Feed {
     /// Returns the number of the last commit that a watcher with a position in a strong epoch knows.
     /// `None` if there is a gap.
     #[must_use]
-    pub fn find(&self, known: &Place) -> Option<u64> {
+    pub fn find(&self, known: &WatchPosition) -> Option<u64> {
         let state = self.lock();
         if !state.from.as_ref().is_some_and(|from| precedes(from, known)) {
             return None;
@@ -361,7 +363,7 @@ impl Feed {
     }
 
     /// Waits until the feed has every change up to a position in a strong epoch.
-    pub async fn reached(self: &Arc<Feed>, place: &Place) {
+    pub async fn reached(self: &Arc<Feed>, place: &WatchPosition) {
         loop {
             let Some((end, last)) = self.end() else { return };
             if precedes(place, &last) {
@@ -451,7 +453,7 @@ impl FeedState {
         self.first - 1 + self.commits.len() as u64
     }
 
-    fn clear(&mut self, place: Option<Place>) {
+    fn clear(&mut self, place: Option<WatchPosition>) {
         self.first = self.end() + 2;
         self.commits.clear();
         self.latest.clear();
@@ -466,7 +468,7 @@ impl FeedState {
     fn index(&mut self) {
         let from = self.first.max(self.indexed + 1);
         for (commit, number) in self.commits.range((from - self.first) as usize..).zip(from..) {
-            if matches!(commit.place, Place::Frontier(_)) {
+            if matches!(commit.place, WatchPosition::Frontier(_)) {
                 self.latest
                     .entry(commit.place.epoch())
                     .or_default()
@@ -514,7 +516,7 @@ impl Wait {
     /// Ends the wait without a change. Returns the last commit and the position after it. `None` if
     /// the watcher was woken meanwhile.
     #[must_use]
-    pub fn give_up(self) -> Option<(u64, Place)> {
+    pub fn give_up(self) -> Option<(u64, WatchPosition)> {
         let mut state = self.feed.lock();
         let waits = state.waiting.remove(self.id);
         let end = (state.end(), state.place.clone()?);
@@ -538,8 +540,8 @@ mod tests {
 
     const EPOCH: Epoch = Epoch(1);
 
-    fn strong(revision: u64) -> Place {
-        Place::Revision { epoch: EPOCH, revision }
+    fn strong(revision: u64) -> WatchPosition {
+        WatchPosition::Revision { epoch: EPOCH, revision }
     }
 
     fn update(key: &str) -> Update {
@@ -581,7 +583,7 @@ mod tests {
 
     #[test]
     fn after_a_restart_a_feed_begins_with_the_latest_epoch() {
-        let eventual = Place::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
+        let eventual = WatchPosition::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
         let feeds = Feeds::default();
         // The replicas of both epochs are on the disk, and the order in which they are opened does not matter.
         for (namespace, order) in [(1, [strong(7), eventual.clone()]), (2, [eventual.clone(), strong(7)])] {
@@ -597,7 +599,7 @@ mod tests {
     #[test]
     fn only_the_latest_change_of_a_key_counts_in_an_eventual_epoch() {
         let feed = feed();
-        let place = || Place::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
+        let place = || WatchPosition::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
         feed.publish(place(), vec![update("a"), update("b")]);
         feed.publish(place(), vec![update("a")]);
         let part = feed.read(0, &KeyRange::all(), usize::MAX).unwrap();
@@ -614,7 +616,7 @@ mod tests {
     fn a_change_of_a_later_eventual_epoch_hides_none_of_an_earlier_one() {
         let feed = feed();
         for epoch in [2, 2, 4].map(Epoch) {
-            feed.publish(Place::Frontier(Token { epoch, seen: Vec::new() }), vec![update("a")]);
+            feed.publish(WatchPosition::Frontier(Token { epoch, seen: Vec::new() }), vec![update("a")]);
         }
         assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "a"]);
     }
@@ -622,7 +624,7 @@ mod tests {
     #[tokio::test]
     async fn the_renewal_of_a_lease_is_no_change() {
         let feed = feed();
-        let place = || Place::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
+        let place = || WatchPosition::Frontier(Token { epoch: Epoch(2), seen: Vec::new() });
         let leased = |value: &str, lease, at_ms| {
             let expiry = Some(Expiry::Renewable { at_ms, lease: LeaseId(lease), ttl_ms: 5000 });
             Some(Body::Value(value.to_owned().into()).with(Attributes { expiry, ..Attributes::default() }))
@@ -652,7 +654,7 @@ mod tests {
         assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), [""; 0]);
         // This watcher comes while the step is being written.
         let mut wait = feed.wait(0, &KeyRange::key("k")).unwrap();
-        feed.publish_prepared(Place::Frontier(Token { epoch: Epoch(2), seen: Vec::new() }), prepared);
+        feed.publish_prepared(WatchPosition::Frontier(Token { epoch: Epoch(2), seen: Vec::new() }), prepared);
         assert!(feed.lock().waiting.is_empty());
         assert_eq!(wait.woken().await, 0);
         assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "k"]);

@@ -16,7 +16,7 @@ const CHUNKS: usize = 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Asked {
+pub(crate) struct AuditQuery {
     /// The `next` of an earlier answer.
     before: Option<u64>,
     /// Words that an entry must all have, in any case.
@@ -26,7 +26,7 @@ pub(crate) struct Asked {
     with_nodes: bool,
 }
 
-pub(crate) async fn page(client: &Client, asked: Asked) -> Result<Value, Failure> {
+pub(crate) async fn page(client: &Client, asked: AuditQuery) -> Result<Value, Failure> {
     let admin = client.admin();
     let mut entries = Vec::new();
     let mut before = (admin.audit_end().await?.number + 1).min(asked.before.unwrap_or(u64::MAX));
@@ -58,7 +58,7 @@ fn numbered(line: &[u8]) -> Option<(u64, AuditEvent)> {
     Some((Chain::before(line)?.number + 1, serde_json::from_slice(line).ok()?))
 }
 
-impl Asked {
+impl AuditQuery {
     fn selects(&self, event: &AuditEvent) -> bool {
         let AuditEvent { user, address, namespace, action, outcome, detail, .. } = event;
         let namespace = namespace.as_ref().map(ToString::to_string);
@@ -80,10 +80,13 @@ mod tests {
         let action = "grant".into();
         let outcome = "ok".into();
         let grant = AuditEvent { user, action, outcome, ..AuditEvent::default() };
-        let finds = |words: &str| Asked { words: words.into(), ..Asked::default() }.selects(&grant);
+        let finds = |words: &str| AuditQuery { words: words.into(), ..AuditQuery::default() }.selects(&grant);
         assert_eq!(["", "GRANT  ada", "ada revoke"].map(finds), [true, true, false]);
-        assert!(!Asked { only_refused: true, ..Asked::default() }.selects(&grant));
+        assert!(!AuditQuery { only_refused: true, ..AuditQuery::default() }.selects(&grant));
         let step = AuditEvent { action: "report replica".into(), ..grant };
-        assert!(!Asked::default().selects(&step) && Asked { with_nodes: true, ..Asked::default() }.selects(&step));
+        assert!(
+            !AuditQuery::default().selects(&step)
+                && AuditQuery { with_nodes: true, ..AuditQuery::default() }.selects(&step)
+        );
     }
 }

@@ -13,14 +13,14 @@ use crate::{failure::Failure, listing, session::Escaped};
 const PAGE: u32 = limits::SCAN_ENTRIES / 5;
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct FolderQuery {
     namespace: NamespaceName,
     prefix: Escaped,
     /// The `next` of an earlier answer.
     from: Option<Escaped>,
 }
 
-impl Asked {
+impl FolderQuery {
     fn range(&self) -> KeyRange {
         let all = KeyRange::prefix(self.prefix.0.clone());
         KeyRange { start: all.start.max(self.from.clone().unwrap_or_default().0), end: all.end }
@@ -28,14 +28,14 @@ impl Asked {
 }
 
 /// Counts a page of keys. A counter, a set or a map is one key.
-pub(crate) async fn count(client: &Client, asked: Asked) -> Result<Value, Failure> {
+pub(crate) async fn count(client: &Client, asked: FolderQuery) -> Result<Value, Failure> {
     let namespace = client.namespace(asked.namespace.as_str())?;
     let (keys, next) = listing::page(&namespace, &asked.range(), PAGE as usize).await?;
     Ok(json!({ "keys": keys.len(), "next": next.map(Escaped) }))
 }
 
 /// Returns a page of plain values with their expiry, which the lists of the HTTP API lack.
-pub(crate) async fn values(client: &Client, asked: Asked) -> Result<Value, Failure> {
+pub(crate) async fn values(client: &Client, asked: FolderQuery) -> Result<Value, Failure> {
     let actions = vec![Action::Read { range: asked.range(), limit: PAGE, keys_only: false }];
     let result = match client.namespace(asked.namespace.as_str())?.routing().run(Op::Batch { actions }).await?.outcome
     {

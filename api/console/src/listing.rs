@@ -22,7 +22,7 @@ const SEARCH_PAGE: usize = 1000;
 const SEARCH_PAGES: usize = 20;
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct ListingQuery {
     namespace: NamespaceName,
     prefix: Escaped,
     /// Instead of folders, the keys that have this text after the prefix, in any case.
@@ -41,7 +41,7 @@ struct ListedKey {
     kind: &'static str,
 }
 
-pub(crate) async fn list(client: &Client, asked: Asked) -> Result<Value, Failure> {
+pub(crate) async fn list(client: &Client, asked: ListingQuery) -> Result<Value, Failure> {
     let readable = readable(client, &asked.namespace).await?;
     let namespace = client.namespace(asked.namespace.as_str())?;
     let prefix = &asked.prefix.0;

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 const PULSE: Duration = Duration::from_millis(250);
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct PulseQuery {
     namespace: NamespaceName,
     /// The nodes to ask.
     nodes: Vec<NodeId>,
@@ -25,7 +25,7 @@ pub(crate) struct Asked {
 
 /// Returns the writes and the reads that each node has answered since its start, and the state of the switch. The page draws
 /// the differences. It sends no requests of its own to the namespace.
-pub(crate) async fn pulse(client: &Client, Asked { namespace, nodes }: Asked) -> Result<Value, Failure> {
+pub(crate) async fn pulse(client: &Client, PulseQuery { namespace, nodes }: PulseQuery) -> Result<Value, Failure> {
     let count = async |node: &NodeId| {
         let Response::Status(status) =
             timeout(PULSE, client.routing().ask(*node, Query::Status.into())).await.ok()?.ok()?

@@ -15,12 +15,12 @@ use crate::failure::Failure;
 const WITHOUT_QUOTAS: usize = 20;
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct QuotasQuery {
     /// A part of the names.
     filter: String,
 }
 
-pub(crate) async fn list(client: &Client, Asked { filter }: Asked) -> Result<Value, Failure> {
+pub(crate) async fn list(client: &Client, QuotasQuery { filter }: QuotasQuery) -> Result<Value, Failure> {
     let (topology, mut known) = tokio::try_join!(client.topology(), amounts(client, None))?;
     let names = topology.namespaces.iter().map(|info| &info.name);
     let mut names = Vec::from_iter(names.filter(|name| !name.is_system() && name.as_str().contains(&filter)));

@@ -33,7 +33,7 @@ pub struct Recorder {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct RecorderQuery {
     namespace: Option<NamespaceName>,
     node: Option<NodeId>,
 }
@@ -48,7 +48,11 @@ impl Recorder {
     }
 
     /// Returns the points of a chart. They count only the namespaces that the cluster shows to `user` now.
-    pub(crate) async fn chart(&self, user: &Client, Asked { namespace, node }: Asked) -> Result<Value, Failure> {
+    pub(crate) async fn chart(
+        &self,
+        user: &Client,
+        RecorderQuery { namespace, node }: RecorderQuery,
+    ) -> Result<Value, Failure> {
         let is_admin = if_supported(user.whoami().await.map(|me| me.certificate == Role::Admin))?;
         let mut selected = None;
         if !is_admin || namespace.is_some() {

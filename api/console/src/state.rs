@@ -31,7 +31,7 @@ const ASIDE: Duration = Duration::from_millis(700);
 const FOLLOW: Duration = Duration::from_millis(300);
 
 #[derive(Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct StateQuery {
     namespace: Option<NamespaceName>,
 }
 
@@ -50,7 +50,11 @@ struct Sample {
 }
 
 impl Observer {
-    pub(crate) async fn state(&self, client: &Client, Asked { namespace }: Asked) -> Result<Value, Failure> {
+    pub(crate) async fn state(
+        &self,
+        client: &Client,
+        StateQuery { namespace }: StateQuery,
+    ) -> Result<Value, Failure> {
         let (sample, details) = tokio::join!(self.sample(client), details(client, namespace.as_ref()));
         let sample = sample?;
         let Sample { report, me, by_namespace, by_node, .. } = &*sample;

@@ -25,7 +25,7 @@ type Header = Option<ResponseHeader>;
 /// A call of a client that has a namespace.
 pub(crate) struct Auth<'a> {
     pub(crate) api: &'a Api,
-    pub(crate) space: &'a EtcdNamespace,
+    pub(crate) namespace: &'a EtcdNamespace,
 }
 
 /// The two rights tables, as far as they concern the namespace and the client may see them.
@@ -71,15 +71,15 @@ pub(crate) async fn status(api: &Api, caller: &Caller) -> pb::AuthStatusResponse
     let name = caller.namespace.as_ref();
     let users = &api.users().access().users;
     let in_file = users.values().any(|namespace| name.is_none_or(|name| name == namespace));
-    let realms = [policy.cluster(), name.and_then(|name| policy.rights_table_of(name))];
-    let enabled = in_file || realms.iter().flatten().any(|realm| realm.closed);
-    let auth_revision = 1 + realms.iter().flatten().map(|realm| realm.revision).sum::<u64>();
+    let tables = [policy.cluster(), name.and_then(|name| policy.rights_table_of(name))];
+    let enabled = in_file || tables.iter().flatten().any(|table| table.closed);
+    let auth_revision = 1 + tables.iter().flatten().map(|table| table.revision).sum::<u64>();
     pb::AuthStatusResponse { header: header(api.selected(caller).as_ref()).await, enabled, auth_revision }
 }
 
-async fn header(space: Option<&EtcdNamespace>) -> Header {
-    let space = space?.as_monitor();
-    space.header_at(space.now(Consistency::Local).await.ok())
+async fn header(namespace: Option<&EtcdNamespace>) -> Header {
+    let namespace = namespace?.as_monitor();
+    namespace.header_at(namespace.now(Consistency::Local).await.ok())
 }
 
 impl Auth<'_> {
@@ -119,19 +119,19 @@ impl Auth<'_> {
     }
 
     pub(crate) async fn user_get(self, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Status> {
-        let realms = self.rights_tables().await?;
-        let found: Vec<_> = realms.both().into_iter().filter_map(|realm| realm.users.get(&request.name)).collect();
+        let tables = self.rights_tables().await?;
+        let found: Vec<_> = tables.both().into_iter().filter_map(|table| table.users.get(&request.name)).collect();
         if found.is_empty() {
             return self.administer("show").await.and(Err(error::user_not_found()));
         }
         let roles = sorted(found.into_iter().flat_map(|user| &user.roles));
-        Ok(pb::AuthUserGetResponse { header: header(Some(self.space)).await, roles })
+        Ok(pb::AuthUserGetResponse { header: header(Some(self.namespace)).await, roles })
     }
 
     pub(crate) async fn user_list(self, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse, Status> {
         self.administer("show").await?;
-        let users = sorted(self.rights_tables().await?.both().into_iter().flat_map(|realm| realm.users.keys()));
-        Ok(pb::AuthUserListResponse { header: header(Some(self.space)).await, users })
+        let users = sorted(self.rights_tables().await?.both().into_iter().flat_map(|table| table.users.keys()));
+        Ok(pb::AuthUserListResponse { header: header(Some(self.namespace)).await, users })
     }
 
     pub(crate) async fn user_delete(
@@ -178,11 +178,11 @@ impl Auth<'_> {
     }
 
     pub(crate) async fn role_get(self, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Status> {
-        let realms = self.rights_tables().await?;
-        let found: Vec<_> = realms.both().into_iter().filter_map(|realm| realm.roles.get(&request.role)).collect();
+        let tables = self.rights_tables().await?;
+        let found: Vec<_> = tables.both().into_iter().filter_map(|table| table.roles.get(&request.role)).collect();
         let perm = match found.is_empty() {
             true => return self.administer("show").await.and(Err(error::role_not_found())),
-            false if request.role == RightsTable::ROOT && realms.own.roles.contains_key(RightsTable::ROOT) => {
+            false if request.role == RightsTable::ROOT && tables.own.roles.contains_key(RightsTable::ROOT) => {
                 vec![Permission {
                     perm_type: Type::Readwrite.into(),
                     key: Bytes::new(),
@@ -191,13 +191,13 @@ impl Auth<'_> {
             }
             false => found.into_iter().flatten().map(permission).collect(),
         };
-        Ok(pb::AuthRoleGetResponse { header: header(Some(self.space)).await, perm })
+        Ok(pb::AuthRoleGetResponse { header: header(Some(self.namespace)).await, perm })
     }
 
     pub(crate) async fn role_list(self, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse, Status> {
         self.administer("show").await?;
-        let roles = sorted(self.rights_tables().await?.both().into_iter().flat_map(|realm| realm.roles.keys()));
-        Ok(pb::AuthRoleListResponse { header: header(Some(self.space)).await, roles })
+        let roles = sorted(self.rights_tables().await?.both().into_iter().flat_map(|table| table.roles.keys()));
+        Ok(pb::AuthRoleListResponse { header: header(Some(self.namespace)).await, roles })
     }
 
     pub(crate) async fn role_delete(
@@ -238,7 +238,7 @@ impl Auth<'_> {
     }
 
     fn grant(&self, range: KeyRange, rights: &[Right]) -> Grant {
-        Grant { namespaces: self.space.name().into(), range, rights: rights.iter().copied().collect() }
+        Grant { namespaces: self.namespace.name().into(), range, rights: rights.iter().copied().collect() }
     }
 
     /// Returns the hash of a password. A client may send the hash instead, in base64.
@@ -256,14 +256,15 @@ impl Auth<'_> {
         }
         self.api
             .users()
-            .hash(self.space.name(), password)
+            .hash(self.namespace.name(), password)
             .await
             .ok_or_else(|| Status::internal("the password cannot be hashed"))
     }
 
     /// Checks that the client administers the whole namespace.
     async fn administer(&self, action: &str) -> Result<(), Status> {
-        let decided = self.space.context()?.administers(self.space.name(), action, Instant::now() + TIMEOUT).await;
+        let decided =
+            self.namespace.context()?.administers(self.namespace.name(), action, Instant::now() + TIMEOUT).await;
         decided.map_err(|error| error::status(&error))
     }
 
@@ -275,18 +276,20 @@ impl Auth<'_> {
     }
 
     async fn rights_tables(&self) -> Result<RightsTables, Status> {
-        let shown = self.space.administer(Admin::ShowRights { name: Some(self.space.name().clone()) }).await;
-        let mut realms = RightsTables::default();
-        let Response::Rights(shown) = shown.map_err(|error| error::status(&error))? else { return Ok(realms) };
-        for NamedRightsTable { namespace, realm } in shown {
-            *(if namespace.is_some() { &mut realms.own } else { &mut realms.cluster }) = realm;
+        let shown = self.namespace.administer(Admin::ShowRights { name: Some(self.namespace.name().clone()) }).await;
+        let mut tables = RightsTables::default();
+        let Response::Rights(shown) = shown.map_err(|error| error::status(&error))? else { return Ok(tables) };
+        for NamedRightsTable { namespace, realm: table } in shown {
+            *(if namespace.is_some() { &mut tables.own } else { &mut tables.cluster }) = table;
         }
-        Ok(realms)
+        Ok(tables)
     }
 
     async fn change(&self, change: RightsChange) -> Result<Header, Status> {
-        let admin = Admin::ChangeRights { name: Some(self.space.name().clone()), change: Box::new(change) };
-        let Err(error) = self.space.administer(admin).await else { return Ok(header(Some(self.space)).await) };
+        let admin = Admin::ChangeRights { name: Some(self.namespace.name().clone()), change: Box::new(change) };
+        let Err(error) = self.namespace.administer(admin).await else {
+            return Ok(header(Some(self.namespace)).await);
+        };
         // The lists have the name, so "not found" would puzzle.
         let is_shared = match &error {
             Error::Rights(RightsFault::UserNotFound(user)) => {

@@ -17,9 +17,9 @@ use tonic::Status;
 use crate::{
     header::number,
     namespace::{EtcdNamespace, ReadPoint},
-    room::Outbox,
     service::Api,
     snapshot::SnapshotWriter,
+    stream_budget::Outbox,
     wire::{etcdserverpb::SnapshotResponse, mvccpb::KeyValue},
 };
 
@@ -34,10 +34,10 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 const PART_BYTES: usize = 256 << 10;
 
 /// Sends the namespace as it is now. The temporary files are in `folder`.
-pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
+pub(crate) async fn send(api: Api, namespace: EtcdNamespace, folder: PathBuf, client: Outbox<SnapshotResponse>) {
     let sent = async {
-        let _turns = (client.room.snapshot().await, space.snapshots().acquire().await);
-        send_file(write(&api, &space, folder).await?, &client).await
+        let _turns = (client.budget.snapshot().await, namespace.snapshots().acquire().await);
+        send_file(write(&api, &namespace, folder).await?, &client).await
     };
     let ended = tokio::select! {
         sent = sent => sent,
@@ -48,16 +48,16 @@ pub(crate) async fn send(api: Api, space: EtcdNamespace, folder: PathBuf, client
     }
 }
 
-async fn write(api: &Api, space: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
-    space.with_history(false).await?;
-    let (leases, now) = space.leases(None).await?;
+async fn write(api: &Api, namespace: &EtcdNamespace, folder: PathBuf) -> Result<File, Status> {
+    namespace.with_history(false).await?;
+    let (leases, now) = namespace.leases(None).await?;
     let gate = api.gate();
-    let requester = space.context()?.requester();
-    let name = space.name();
+    let requester = namespace.context()?.requester();
+    let name = namespace.name();
     gate.catch_up().await;
     let rights = duet_gate::exported(&*gate.policy(), requester, name);
     let mut writer = blocking(move || SnapshotWriter::create(&folder)).await?;
-    let mut reader = Reader { space, now, rest: Some(KeyRange::all()), lifetimes: BTreeMap::new() };
+    let mut reader = Reader { namespace, now, rest: Some(KeyRange::all()), lifetimes: BTreeMap::new() };
     while let Some(entries) = reader.next_page().await? {
         writer = blocking(move || {
             entries.iter().try_for_each(|entry| writer.add(entry))?;
@@ -78,7 +78,7 @@ async fn write(api: &Api, space: &EtcdNamespace, folder: PathBuf) -> Result<File
 
 /// A reader of all entries. In etcd, only a lease ends a value, so each value with a lifetime gets one.
 struct Reader<'a> {
-    space: &'a EtcdNamespace,
+    namespace: &'a EtcdNamespace,
     now: ReadPoint,
     rest: Option<KeyRange>,
     /// The leases that stand for lifetimes, by their seconds.
@@ -87,15 +87,15 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, Status> {
-        let (space, Some(range)) = (self.space, self.rest.take()) else { return Ok(None) };
+        let (namespace, Some(range)) = (self.namespace, self.rest.take()) else { return Ok(None) };
         let (read, at) = match self.now.mode {
             Mode::Strong => {
                 let limit = ScanLimit { entries: limits::SCAN_ENTRIES, bytes: limits::SCAN_BYTES, keys_only: false };
-                (space.read_past(range.clone(), self.now.revision, limit, false).await?, self.now)
+                (namespace.read_past(range.clone(), self.now.revision, limit, false).await?, self.now)
             }
             Mode::Eventual => {
                 let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
-                let mut done = space.batch(Consistency::Linearizable, vec![read]).await?;
+                let mut done = namespace.batch(Consistency::Linearizable, vec![read]).await?;
                 (done.results.pop(), done.at)
             }
         };
@@ -105,11 +105,12 @@ impl Reader<'_> {
         };
         self.rest = entries.last().filter(|_| *more).and_then(|last| range.after(&last.key));
         let attributes = attributes.clone();
-        let mut entries = space.present_values(read, at)?;
+        let mut entries = namespace.present_values(read, at)?;
         for (position, known) in attributes {
             if let (Some(entry), Some(Expiry::At(end_ms))) = (entries.get_mut(position as usize), known.expiry) {
-                let ttl_s = lease_seconds(end_ms.saturating_sub(space.now_ms()));
-                entry.lease = self.lifetimes.entry(ttl_s).or_insert_with(|| space.new_lease(ttl_s)).0.cast_signed();
+                let ttl_s = lease_seconds(end_ms.saturating_sub(namespace.now_ms()));
+                entry.lease =
+                    self.lifetimes.entry(ttl_s).or_insert_with(|| namespace.new_lease(ttl_s)).0.cast_signed();
             }
         }
         Ok(Some(entries))
@@ -134,7 +135,7 @@ async fn send_file(file: File, client: &Outbox<SnapshotResponse>) -> Result<(), 
     let mut file = file;
     let mut hash = Context::new(&SHA256);
     loop {
-        let share = unless_stalled(client.room.take()).await?.shrink(PART_BYTES);
+        let share = unless_stalled(client.budget.take()).await?.shrink(PART_BYTES);
         let size = PART_BYTES.min(usize::try_from(left).unwrap_or(PART_BYTES));
         let blob: Bytes = if size > 0 {
             let mut bytes = vec![0; size];

@@ -46,32 +46,33 @@ struct Told {
 }
 
 impl Members {
-    pub(crate) async fn list(&self, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
-        let now = space.now(Consistency::Local).await?;
-        let Response::Topology(topology) = query_here(space, Query::Topology).await? else {
+    pub(crate) async fn list(&self, namespace: &EtcdNamespace) -> Result<MemberListResponse, Status> {
+        let now = namespace.now(Consistency::Local).await?;
+        let Response::Topology(topology) = query_here(namespace, Query::Topology).await? else {
             return Err(Status::internal("the node has no list of nodes"));
         };
-        let Response::Peers(peers) = query_here(space, Query::Peers).await? else {
+        let Response::Peers(peers) = query_here(namespace, Query::Peers).await? else {
             return Err(Status::internal("the node has no list of its connections"));
         };
-        let due = self.due(space.name(), space.node(), &topology.nodes, &peers);
+        let due = self.due(namespace.name(), namespace.node(), &topology.nodes, &peers);
         let ask = due.into_iter().map(|node| async move {
-            let asked = space.query(Route::Node(node.id), Query::EtcdUrls(space.name().clone()), URLS_TIMEOUT);
+            let asked =
+                namespace.query(Route::Node(node.id), Query::EtcdUrls(namespace.name().clone()), URLS_TIMEOUT);
             match timeout(URLS_TIMEOUT, asked).await {
                 Ok(Ok(Response::Urls(urls))) => Some((node, urls)),
                 _ => None,
             }
         });
         let answers = join_all(ask).await;
-        let replicas = topology.namespaces.iter().find(|namespace| namespace.name == *space.name());
+        let replicas = topology.namespaces.iter().find(|info| info.name == *namespace.name());
         let replicas = replicas.map_or(&[][..], |namespace| &namespace.members);
         let mut known = self.lock();
         for (node, urls) in answers.into_iter().flatten() {
-            known.insert((space.name().clone(), node.id), Told { boot: node.boot, urls });
+            known.insert((namespace.name().clone(), node.id), Told { boot: node.boot, urls });
         }
         let mut urls = Vec::with_capacity(topology.nodes.len());
         for node in &topology.nodes {
-            let told = known.get(&(space.name().clone(), node.id)).map(|told| told.urls.clone());
+            let told = known.get(&(namespace.name().clone(), node.id)).map(|told| told.urls.clone());
             // A member may not have answered since this node has started.
             if told.is_some() || replicas.contains(&node.id) {
                 urls.push((node, told));
@@ -88,7 +89,7 @@ impl Members {
             client_ur_ls: urls.clone().unwrap_or_else(|| vec![presumed_url(&node.address, &told)]),
             is_learner: false,
         });
-        Ok(MemberListResponse { members: members.collect(), header: space.header(now) })
+        Ok(MemberListResponse { members: members.collect(), header: namespace.header(now) })
     }
 
     /// Returns the nodes that must tell their addresses: those that have started since they did. A node that is down cannot,
@@ -128,34 +129,34 @@ fn presumed_url(address: &str, told: &[&String]) -> String {
     presumed.unwrap_or_else(|| format!("https://{address}"))
 }
 
-async fn query_here(space: &EtcdNamespace, query: Query) -> Result<Response, Status> {
-    space.query(Route::Local, query, STATUS_TIMEOUT).await.map_err(|error| error::status(&error))
+async fn query_here(namespace: &EtcdNamespace, query: Query) -> Result<Response, Status> {
+    namespace.query(Route::Local, query, STATUS_TIMEOUT).await.map_err(|error| error::status(&error))
 }
 
 /// Returns the state of this member.
-pub(crate) async fn status(space: &EtcdNamespace) -> Result<StatusResponse, Status> {
-    let now = space.now(Consistency::Local).await?;
-    let answer = query_here(space, Query::Status).await?;
+pub(crate) async fn status(namespace: &EtcdNamespace) -> Result<StatusResponse, Status> {
+    let now = namespace.now(Consistency::Local).await?;
+    let answer = query_here(namespace, Query::Status).await?;
     let Response::Status(mut node) = answer else { return Err(Status::internal("the node has no status")) };
-    let replica = match take_replica(&mut node, space) {
-        None => status_of_member(space).await,
+    let replica = match take_replica(&mut node, namespace) {
+        None => status_of_member(namespace).await,
         replica => replica,
     };
     let replica = replica.as_ref();
     // Every member of an eventual namespace takes writes.
     let leader = match now.mode {
         Mode::Strong => replica.and_then(|replica| replica.leader),
-        Mode::Eventual => Some(space.node()),
+        Mode::Eventual => Some(namespace.node()),
     };
     // All namespaces of a node share one store, so this is the size that the quota counts. A node that is no member guesses
     // it. etcdctl divides by it, so it is never 0.
-    let usage = match query_here(space, Query::Usage(Some(space.name().clone()))).await {
+    let usage = match query_here(namespace, Query::Usage(Some(namespace.name().clone()))).await {
         Ok(Response::Usage(mut usage)) => usage.pop(),
         _ => None,
     };
     let bytes = usage.as_ref().and_then(|usage| usage.amount?.bytes);
     let size = number(bytes.unwrap_or(replica.map_or(0, |replica| replica.keys) * 64).max(PAGE_BYTES));
-    let mut errors = Vec::from_iter(space.sickness());
+    let mut errors = Vec::from_iter(namespace.sickness());
     if leader.is_none() {
         errors.push(error::no_leader().message().to_owned());
     }
@@ -163,7 +164,7 @@ pub(crate) async fn status(space: &EtcdNamespace) -> Result<StatusResponse, Stat
         errors.push("NOSPACE".into());
     }
     Ok(StatusResponse {
-        header: space.header(now),
+        header: namespace.header(now),
         version: VERSION.into(),
         db_size: size,
         db_size_in_use: size,
@@ -180,15 +181,15 @@ pub(crate) async fn status(space: &EtcdNamespace) -> Result<StatusResponse, Stat
 }
 
 /// Asks the members for the status of their replicas, for a node that has none. Returns the first that knows a leader.
-async fn status_of_member(space: &EtcdNamespace) -> Option<NamespaceStatus> {
-    let Ok(Response::Topology(topology)) = query_here(space, Query::Topology).await else { return None };
-    let members = &topology.namespaces.iter().find(|namespace| namespace.name == *space.name())?.members;
+async fn status_of_member(namespace: &EtcdNamespace) -> Option<NamespaceStatus> {
+    let Ok(Response::Topology(topology)) = query_here(namespace, Query::Topology).await else { return None };
+    let members = &topology.namespaces.iter().find(|info| info.name == *namespace.name())?.members;
     let mut found = None;
-    for member in members.iter().filter(|member| **member != space.node()) {
+    for member in members.iter().filter(|member| **member != namespace.node()) {
         if let Ok(Response::Status(mut status)) =
-            space.query(Route::Node(*member), Query::Status, STATUS_TIMEOUT).await
+            namespace.query(Route::Node(*member), Query::Status, STATUS_TIMEOUT).await
         {
-            found = take_replica(&mut status, space).or(found);
+            found = take_replica(&mut status, namespace).or(found);
         }
         if found.as_ref().is_some_and(|replica| replica.leader.is_some()) {
             break;
@@ -197,45 +198,45 @@ async fn status_of_member(space: &EtcdNamespace) -> Option<NamespaceStatus> {
     found
 }
 
-fn take_replica(node: &mut NodeStatus, space: &EtcdNamespace) -> Option<NamespaceStatus> {
-    let at = node.namespaces.iter().position(|replica| replica.name == *space.name())?;
+fn take_replica(node: &mut NodeStatus, namespace: &EtcdNamespace) -> Option<NamespaceStatus> {
+    let at = node.namespaces.iter().position(|replica| replica.name == *namespace.name())?;
     Some(node.namespaces.swap_remove(at))
 }
 
-pub(crate) async fn alarm(space: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    let now = space.now(Consistency::Local).await?;
+pub(crate) async fn alarm(namespace: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    let now = namespace.now(Consistency::Local).await?;
     let action = AlarmAction::try_from(request.action);
     if action == Ok(AlarmAction::Activate) || action.is_err() {
         return Err(error::unsupported("duetd raises alarms itself"));
     }
-    let answer = query_here(space, Query::Status).await?;
+    let answer = query_here(namespace, Query::Status).await?;
     let full = matches!(answer, Response::Status(node) if node.disk_full);
     // An alarm ends by itself when there is space again.
-    let alarm = AlarmMember { member_id: member(space.node()), alarm: AlarmType::Nospace.into() };
-    Ok(AlarmResponse { header: space.header(now), alarms: if full { vec![alarm] } else { Vec::new() } })
+    let alarm = AlarmMember { member_id: member(namespace.node()), alarm: AlarmType::Nospace.into() };
+    Ok(AlarmResponse { header: namespace.header(now), alarms: if full { vec![alarm] } else { Vec::new() } })
 }
 
 /// Returns a checksum of all entries as of a revision. It is the same on all members.
-pub(crate) async fn hash(space: &EtcdNamespace, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-    let now = space.now(Consistency::Local).await?;
+pub(crate) async fn hash(namespace: &EtcdNamespace, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    let now = namespace.now(Consistency::Local).await?;
     let mut from = Some(bytes::Bytes::from_static(&[0]));
     let revision = if request.revision > 0 { request.revision } else { number(now.revision) };
     let mut hash = 0;
     while let Some(key) = from {
-        let (entries, next) = space.page(key, now.mode, revision).await?;
+        let (entries, next) = namespace.page(key, now.mode, revision).await?;
         for entry in &entries {
             let parts: [&[u8]; 3] = [&entry.key, &entry.mod_revision.to_be_bytes(), &entry.value];
             hash = parts.iter().fold(hash, |hash, part| crc32c::crc32c_append(hash, part));
         }
         from = next;
     }
-    let header = space.header(now);
+    let header = namespace.header(now);
     Ok(HashKvResponse { header, hash, compact_revision: 0, hash_revision: revision })
 }
 
 /// Reads the revision of a namespace, to see whether it serves requests.
-pub(crate) async fn health(space: &EtcdNamespace, serializable: bool) -> Result<(), Status> {
-    space.now(read_consistency(serializable)).await.map(drop)
+pub(crate) async fn health(namespace: &EtcdNamespace, serializable: bool) -> Result<(), Status> {
+    namespace.now(read_consistency(serializable)).await.map(drop)
 }
 
 #[cfg(test)]

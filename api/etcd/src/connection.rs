@@ -8,7 +8,7 @@
 //! | the rest of a large request | few other large ones are under way |
 //! | a read | few other reads run |
 //! | any call for keys | the client has read most of its answers |
-//! | an answer of a stream | there is room for it (`room.rs`) |
+//! | an answer of a stream | there is room for it (`stream_budget.rs`) |
 
 use std::{
     convert::Infallible,
@@ -37,8 +37,8 @@ use tower::ServiceExt;
 
 use crate::{
     metrics::{Call, Counts, Method},
-    room::{ConnectionRoom, Room},
     service::{Api, unknown},
+    stream_budget::{ConnectionBudget, StreamBudget},
     unary::Unary,
 };
 
@@ -67,7 +67,7 @@ struct State {
     reads: Semaphore,
     unknown_streams: Arc<Semaphore>,
     unread: Arc<Unread>,
-    streams: Arc<ConnectionRoom>,
+    streams: Arc<ConnectionBudget>,
 }
 
 impl Connection {
@@ -97,18 +97,19 @@ impl Connection {
             _ => None,
         };
         if for_keys {
-            state.unread.room().await;
+            state.unread.budget().await;
         }
         let mut call = method.map(|method| state.counts.begin(method));
         let is_unary = method.is_some_and(Method::is_unary);
         let uri = request.uri().clone();
         let first = if is_unary && for_keys { next_part(request.body_mut()).await } else { None };
-        let room = (!is_unary).then(|| Room::new(&state.streams));
+        let budget = (!is_unary).then(|| StreamBudget::new(&state.streams));
         let mut response = match state.short_message(&request, &first) {
             Some(message) => Box::pin(state.run_short(message, request)).await.unwrap_or_else(Status::into_http),
-            None => Box::pin(state.route(request, first, method, room.clone())).await,
+            None => Box::pin(state.route(request, first, method, budget.clone())).await,
         };
-        let is_unknown = room.is_some() && !state.caller.is_known() && response.body().size_hint().exact().is_none();
+        let is_unknown =
+            budget.is_some() && !state.caller.is_known() && response.body().size_hint().exact().is_none();
         let place = is_unknown.then(|| state.unknown_streams.clone().try_acquire_owned().ok());
         if let Some(None) = place {
             response = too_many_streams(uri.path());
@@ -124,7 +125,7 @@ impl Connection {
         }
         let unread = state.unread.clone();
         let mut answer =
-            response.map(|body| Answer { body, first: None, call, unread, room, _place: place.flatten() });
+            response.map(|body| Answer { body, first: None, call, unread, budget, _place: place.flatten() });
         if is_unary || answer.body().size_hint().exact().is_some() {
             answer.body_mut().prepare().await;
         }
@@ -155,14 +156,14 @@ impl State {
         mut request: Request<Incoming>,
         first: Received,
         method: Option<&Method>,
-        room: Option<Room>,
+        budget: Option<StreamBudget>,
     ) -> Response<Body> {
         request.extensions_mut().insert(self.caller.clone());
         compress_as_asked(request.headers_mut());
         // Streams may be long, but consist of short messages.
-        let permit = room.is_none().then(UploadPermit::default);
-        if let Some(room) = room {
-            request.extensions_mut().insert(room);
+        let permit = budget.is_none().then(UploadPermit::default);
+        if let Some(budget) = budget {
+            request.extensions_mut().insert(budget);
         }
         let upload = |body| Upload {
             body,
@@ -285,7 +286,7 @@ pub(crate) struct Answer {
     call: Option<Call>,
     unread: Arc<Unread>,
     /// `None` for calls with a single answer.
-    room: Option<Room>,
+    budget: Option<StreamBudget>,
     /// The place among the streams of an unknown client.
     _place: Option<OwnedSemaphorePermit>,
 }
@@ -312,13 +313,13 @@ impl Answer {
         }
         let unread = &self.unread;
         let call = &self.call;
-        let room = &self.room;
+        let budget = &self.budget;
         Poll::Ready(Some(Ok(frame.map_data(|data| {
             if let Some(call) = call {
                 call.sent(data.len());
             }
-            let framed = match room {
-                Some(room) => room.frame(data),
+            let framed = match budget {
+                Some(budget) => budget.frame(data),
                 None => Err(data),
             };
             match framed {
@@ -369,7 +370,7 @@ struct Unread {
 
 impl Unread {
     /// Waits until the client has read most of its answers.
-    async fn room(&self) {
+    async fn budget(&self) {
         loop {
             let less = self.less.notified();
             if self.size.load(SeqCst) < UNREAD {

@@ -5,8 +5,8 @@ use tonic::Status;
 
 use crate::{
     namespace::EtcdNamespace,
-    room::{Outbox, Room},
     service::{Answers, Api},
+    stream_budget::{Outbox, StreamBudget},
     wait_queue::{WaitQueue, created_at, revision, uncoded},
     wire::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, request_op::Request},
@@ -21,10 +21,10 @@ use crate::{
 /// Waits until the client is the leader.
 pub(crate) async fn campaign(
     api: &Api,
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
-    let wait_queue = WaitQueue::new(api, space, &request.name).await?;
+    let wait_queue = WaitQueue::new(api, namespace, &request.name).await?;
     let turn = wait_queue.wait(request.lease, request.value, not_leader).await.map_err(uncoded)?;
     let leader = LeaderKey { name: request.name, key: turn.key, rev: turn.created, lease: turn.lease };
     Ok(CampaignResponse { header: turn.header, leader: Some(leader) })
@@ -33,11 +33,11 @@ pub(crate) async fn campaign(
 /// Changes the value of a leader.
 pub(crate) async fn proclaim(
     api: &Api,
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: ProclaimRequest,
 ) -> Result<ProclaimResponse, Status> {
     let leader = request.leader.ok_or_else(no_key)?;
-    let wait_queue = WaitQueue::new(api, space, &leader.name).await?;
+    let wait_queue = WaitQueue::new(api, namespace, &leader.name).await?;
     let put =
         PutRequest { key: leader.key.clone(), value: request.value, lease: leader.lease, ..PutRequest::default() };
     let answer = wait_queue
@@ -50,11 +50,11 @@ pub(crate) async fn proclaim(
 /// Ends a leadership. It may have ended before.
 pub(crate) async fn resign(
     api: &Api,
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: ResignRequest,
 ) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(no_key)?;
-    let wait_queue = WaitQueue::new(api, space, &leader.name).await?;
+    let wait_queue = WaitQueue::new(api, namespace, &leader.name).await?;
     let delete = DeleteRangeRequest { key: leader.key.clone(), ..DeleteRangeRequest::default() };
     let answer = wait_queue
         .txn(created_at(&leader.key, leader.rev), &[Request::RequestDeleteRange(delete)], &[])
@@ -66,10 +66,10 @@ pub(crate) async fn resign(
 /// Returns the present leader.
 pub(crate) async fn leader(
     api: &Api,
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Status> {
-    let (header, kv) = WaitQueue::new(api, space, &request.name).await?.first().await?;
+    let (header, kv) = WaitQueue::new(api, namespace, &request.name).await?.first().await?;
     match kv {
         Some(kv) => Ok(LeaderResponse { header, kv: Some(kv) }),
         None => Err(Status::unknown("election: no leader")),
@@ -79,16 +79,16 @@ pub(crate) async fn leader(
 /// Returns the present leader, each later one, and each of their values.
 pub(crate) fn observe(
     api: &Api,
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: LeaderRequest,
-    room: Room,
+    budget: StreamBudget,
 ) -> Answers<LeaderResponse> {
-    let (client, answers) = room.channel();
+    let (client, answers) = budget.channel();
     let api = api.clone();
-    let space = space.clone();
+    let namespace = namespace.clone();
     tokio::spawn(async move {
         let follow = async {
-            let wait_queue = WaitQueue::new(&api, &space, &request.name).await?.within(&room);
+            let wait_queue = WaitQueue::new(&api, &namespace, &request.name).await?.within(&budget);
             follow(&wait_queue, &client).await
         };
         let ended = tokio::select! {
@@ -135,7 +135,7 @@ async fn follow(wait_queue: &WaitQueue, client: &Outbox<LeaderResponse>) -> Resu
 
 async fn send_leader(client: &Outbox<LeaderResponse>, leader: LeaderResponse) {
     let size = leader.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
-    let share = client.room.take().await.shrink(size);
+    let share = client.budget.take().await.shrink(size);
     client.send_large(leader, Some(share)).await.ok();
 }
 

@@ -43,11 +43,11 @@ use tonic::{Code, Status};
 
 use crate::{
     error,
+    event_barrier::EventBarrier,
     kv::{after, lifetime, read_limit},
     namespace::{Done, EtcdNamespace, ReadPoint, read_consistency, unexpected},
     positions::Positions,
     selection::Selection,
-    spread::Spread,
     wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
@@ -132,7 +132,7 @@ pub(crate) struct Eventual {
     used: Mutex<BTreeSet<LeaseId>>,
     /// Leases that were granted here, each with its end if it is never renewed.
     granted: Mutex<BTreeMap<LeaseId, Instant>>,
-    pub(crate) spread: Spread,
+    pub(crate) barrier: EventBarrier,
 }
 
 impl Eventual {
@@ -209,8 +209,8 @@ impl EtcdNamespace {
         let mut selection = Selection::new(request);
         let mut total = 0;
         loop {
-            let room = needed.saturating_sub(total as usize);
-            let keys_only = room == 0;
+            let budget = needed.saturating_sub(total as usize);
+            let keys_only = budget == 0;
             let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only };
             let Some(read) = self.batch(consistency, vec![read]).await?.results.pop() else {
                 return Err(Status::internal("a read has no result"));
@@ -221,7 +221,7 @@ impl EtcdNamespace {
             if let Some(last) = page.last() {
                 range.start = after(&last.key);
             }
-            selection.add(page.into_iter().take(room))?;
+            selection.add(page.into_iter().take(budget))?;
             if !self.is_current() {
                 return Err(Status::unavailable("the namespace was deleted while it was read"));
             }
@@ -307,7 +307,7 @@ impl EtcdNamespace {
             return Ok(None);
         }
         // The members know the leases of an earlier start, and those of others, by their values.
-        let began = self.began();
+        let began = self.issue_revision_time();
         let answer = self.at_home(lease, Op::Lease { id: lease, change: LeaseChange::Renew }).await;
         let answer = answer.inspect_err(|_| self.eventual().revoked(lease))?;
         match answer.outcome {
@@ -321,7 +321,7 @@ impl EtcdNamespace {
     pub(crate) async fn with_lease(&self, lease: i64, mut actions: Vec<Action>) -> Result<Done, Status> {
         for _ in 0..2 {
             let mode = self.mode().await?;
-            let began = self.began();
+            let began = self.issue_revision_time();
             let done = match mode {
                 Mode::Strong => self.batch(Consistency::Linearizable, actions.clone()).await,
                 Mode::Eventual => {

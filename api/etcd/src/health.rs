@@ -57,7 +57,7 @@ pub(crate) async fn health(
     let query = query.as_deref();
     let serializable = values(query, "serializable").contains("true");
     let fault = match api.selected(&caller) {
-        Some(space) => fault(&api, &space, serializable, &values(query, "exclude")).await,
+        Some(namespace) => fault(&api, &namespace, serializable, &values(query, "exclude")).await,
         // The address alone selects no namespace.
         None => None,
     };
@@ -69,22 +69,27 @@ pub(crate) async fn health(
 }
 
 /// Returns why a namespace does not serve its clients, in etcd's words.
-async fn fault(api: &Api, space: &EtcdNamespace, serializable: bool, ignored: &BTreeSet<String>) -> Option<String> {
-    if let Some(why) = space.sickness().filter(|_| !serializable) {
+async fn fault(
+    api: &Api,
+    namespace: &EtcdNamespace,
+    serializable: bool,
+    ignored: &BTreeSet<String>,
+) -> Option<String> {
+    if let Some(why) = namespace.sickness().filter(|_| !serializable) {
         return Some(why);
     }
-    let alarm = alarms(api, space).await.into_iter().find(|alarm| !ignored.contains(alarm.as_str_name()));
+    let alarm = alarms(api, namespace).await.into_iter().find(|alarm| !ignored.contains(alarm.as_str_name()));
     if let Some(alarm) = alarm {
         return Some(format!("ALARM {}", alarm.as_str_name()));
     }
-    if !serializable && !space.in_contact() {
+    if !serializable && !namespace.in_contact() {
         return Some("RAFT NO LEADER".into());
     }
-    cluster::health(space, serializable).await.err().map(|status| format!("RANGE ERROR:{}", status.message()))
+    cluster::health(namespace, serializable).await.err().map(|status| format!("RANGE ERROR:{}", status.message()))
 }
 
-async fn alarms(api: &Api, space: &EtcdNamespace) -> Vec<AlarmType> {
-    let alarms = api.alarm(space, AlarmRequest::default()).await.map(|answer| answer.alarms).unwrap_or_default();
+async fn alarms(api: &Api, namespace: &EtcdNamespace) -> Vec<AlarmType> {
+    let alarms = api.alarm(namespace, AlarmRequest::default()).await.map(|answer| answer.alarms).unwrap_or_default();
     alarms.iter().map(|member| member.alarm()).collect()
 }
 
@@ -131,13 +136,13 @@ impl Checks {
     }
 
     async fn run(self, api: &Api, caller: &Caller, names: Vec<&'static str>, verbose: bool) -> Response {
-        let space = api.selected(caller);
+        let namespace = api.selected(caller);
         let counts = api.counts(caller);
         let mut good = true;
         let mut results = String::new();
         for name in names {
-            let result = match &space {
-                Some(space) => check(api, space, name).await,
+            let result = match &namespace {
+                Some(namespace) => check(api, namespace, name).await,
                 None => Ok(()),
             };
             counts.check(self.kind, name, result.is_ok());
@@ -158,15 +163,15 @@ impl Checks {
     }
 }
 
-async fn check(api: &Api, space: &EtcdNamespace, name: &str) -> Result<(), String> {
+async fn check(api: &Api, namespace: &EtcdNamespace, name: &str) -> Result<(), String> {
     match name {
-        "data_corruption" if alarms(api, space).await.contains(&AlarmType::Corrupt) => {
+        "data_corruption" if alarms(api, namespace).await.contains(&AlarmType::Corrupt) => {
             Err("alarm activated: CORRUPT".into())
         }
-        "serializable_read" => cluster::health(space, true).await.map_err(|status| status.message().into()),
-        "linearizable_read" if let Some(why) = space.sickness() => Err(why),
-        "linearizable_read" if !space.in_contact() => Err(crate::error::no_leader().message().into()),
-        "linearizable_read" => cluster::health(space, false).await.map_err(|status| status.message().into()),
+        "serializable_read" => cluster::health(namespace, true).await.map_err(|status| status.message().into()),
+        "linearizable_read" if let Some(why) = namespace.sickness() => Err(why),
+        "linearizable_read" if !namespace.in_contact() => Err(crate::error::no_leader().message().into()),
+        "linearizable_read" => cluster::health(namespace, false).await.map_err(|status| status.message().into()),
         // No member is a learner.
         _ => Ok(()),
     }

@@ -10,6 +10,7 @@ use axum::{
     routing::{get, post},
 };
 use bytes::{Bytes, BytesMut};
+use duet_front::Caller;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
@@ -21,11 +22,10 @@ use crate::{
     cluster::{self, VERSION},
     election, health, lock, metrics,
     namespace::EtcdNamespace,
-    room::Room,
     service::{Answers, Api, unknown},
+    stream_budget::StreamBudget,
     wire::DESCRIPTORS,
 };
-use duet_front::Caller;
 
 /// The largest message of a client.
 const MESSAGE_BYTES: usize = 4 << 20;
@@ -72,25 +72,25 @@ struct Gateway {
     api: Api,
     token: Option<String>,
     caller: Caller,
-    room: Room,
+    budget: StreamBudget,
 }
 
 async fn call(
     State(api): State<Api>,
     Path(name): Path<String>,
     Extension(caller): Extension<Caller>,
-    Extension(room): Extension<Room>,
+    Extension(budget): Extension<StreamBudget>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
     let token = headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok()).map(ToOwned::to_owned);
-    let gateway = Gateway { api, token, caller, room };
+    let gateway = Gateway { api, token, caller, budget };
     gateway.call(&name, body).await.unwrap_or_else(|status| refusal(&status))
 }
 
 impl Gateway {
-    async fn space(&self) -> Result<EtcdNamespace, Status> {
-        self.api.space(self.token.as_deref(), &self.caller).await
+    async fn namespace(&self) -> Result<EtcdNamespace, Status> {
+        self.api.namespace(self.token.as_deref(), &self.caller).await
     }
 
     async fn call(&self, name: &str, body: Body) -> Result<Response, Status> {
@@ -98,14 +98,15 @@ impl Gateway {
         match name {
             "watch" => {
                 let requests = Box::pin(messages("WatchRequest", body));
-                return lines("WatchResponse", api.watch(self.space().await, requests, false, &self.room)).await;
+                return lines("WatchResponse", api.watch(self.namespace().await, requests, false, &self.budget))
+                    .await;
             }
             "lease/keepalive" => {
                 let requests = Box::pin(messages("LeaseKeepAliveRequest", body));
-                return lines("LeaseKeepAliveResponse", api.keep_alive(self.space().await?, requests)).await;
+                return lines("LeaseKeepAliveResponse", api.keep_alive(self.namespace().await?, requests)).await;
             }
             "maintenance/snapshot" => {
-                return lines("SnapshotResponse", api.snapshot(self.space().await?, &self.room)).await;
+                return lines("SnapshotResponse", api.snapshot(self.namespace().await?, &self.budget)).await;
             }
             _ => {}
         }
@@ -120,62 +121,67 @@ impl Gateway {
             "auth/status" => return answer("AuthStatusResponse", &auth::status(api, &self.caller).await),
             _ => {}
         }
-        let space = self.space().await?;
+        let namespace = self.namespace().await?;
         match name {
-            "kv/range" => answer("RangeResponse", &space.range(read("RangeRequest", &body)?).await?),
-            "kv/put" => answer("PutResponse", &space.put(read("PutRequest", &body)?).await?),
+            "kv/range" => answer("RangeResponse", &namespace.range(read("RangeRequest", &body)?).await?),
+            "kv/put" => answer("PutResponse", &namespace.put(read("PutRequest", &body)?).await?),
             "kv/deleterange" => {
-                answer("DeleteRangeResponse", &space.delete_range(read("DeleteRangeRequest", &body)?).await?)
+                answer("DeleteRangeResponse", &namespace.delete_range(read("DeleteRangeRequest", &body)?).await?)
             }
-            "kv/txn" => answer("TxnResponse", &space.txn(read("TxnRequest", &body)?).await?),
-            "kv/compaction" => answer("CompactionResponse", &space.compact(read("CompactionRequest", &body)?).await?),
-            "lease/grant" => answer("LeaseGrantResponse", &space.grant(read("LeaseGrantRequest", &body)?).await?),
+            "kv/txn" => answer("TxnResponse", &namespace.txn(read("TxnRequest", &body)?).await?),
+            "kv/compaction" => {
+                answer("CompactionResponse", &namespace.compact(read("CompactionRequest", &body)?).await?)
+            }
+            "lease/grant" => answer("LeaseGrantResponse", &namespace.grant(read("LeaseGrantRequest", &body)?).await?),
             "lease/revoke" | "kv/lease/revoke" => {
-                answer("LeaseRevokeResponse", &space.revoke(read("LeaseRevokeRequest", &body)?).await?)
+                answer("LeaseRevokeResponse", &namespace.revoke(read("LeaseRevokeRequest", &body)?).await?)
             }
             "lease/timetolive" | "kv/lease/timetolive" => {
                 let request = read("LeaseTimeToLiveRequest", &body)?;
-                answer("LeaseTimeToLiveResponse", &space.time_to_live(request).await?)
+                answer("LeaseTimeToLiveResponse", &namespace.time_to_live(request).await?)
             }
             "lease/leases" | "kv/lease/leases" => {
-                answer("LeaseLeasesResponse", &space.list_leases(read("LeaseLeasesRequest", &body)?).await?)
+                answer("LeaseLeasesResponse", &namespace.list_leases(read("LeaseLeasesRequest", &body)?).await?)
             }
-            "lock/lock" => {
-                answer("v3lockpb.LockResponse", &lock::lock(api, &space, read("v3lockpb.LockRequest", &body)?).await?)
-            }
+            "lock/lock" => answer(
+                "v3lockpb.LockResponse",
+                &lock::lock(api, &namespace, read("v3lockpb.LockRequest", &body)?).await?,
+            ),
             "lock/unlock" => answer(
                 "v3lockpb.UnlockResponse",
-                &lock::unlock(&space, read("v3lockpb.UnlockRequest", &body)?).await?,
+                &lock::unlock(&namespace, read("v3lockpb.UnlockRequest", &body)?).await?,
             ),
             "election/campaign" => {
                 let request = read("v3electionpb.CampaignRequest", &body)?;
-                answer("v3electionpb.CampaignResponse", &election::campaign(api, &space, request).await?)
+                answer("v3electionpb.CampaignResponse", &election::campaign(api, &namespace, request).await?)
             }
             "election/proclaim" => {
                 let request = read("v3electionpb.ProclaimRequest", &body)?;
-                answer("v3electionpb.ProclaimResponse", &election::proclaim(api, &space, request).await?)
+                answer("v3electionpb.ProclaimResponse", &election::proclaim(api, &namespace, request).await?)
             }
             "election/leader" => {
                 let request = read("v3electionpb.LeaderRequest", &body)?;
-                answer("v3electionpb.LeaderResponse", &election::leader(api, &space, request).await?)
+                answer("v3electionpb.LeaderResponse", &election::leader(api, &namespace, request).await?)
             }
             "election/observe" => {
                 let request = read("v3electionpb.LeaderRequest", &body)?;
-                let observed = election::observe(api, &space, request, self.room.clone());
+                let observed = election::observe(api, &namespace, request, self.budget.clone());
                 lines("v3electionpb.LeaderResponse", observed).await
             }
             "election/resign" => {
                 let request = read("v3electionpb.ResignRequest", &body)?;
-                answer("v3electionpb.ResignResponse", &election::resign(api, &space, request).await?)
+                answer("v3electionpb.ResignResponse", &election::resign(api, &namespace, request).await?)
             }
-            "cluster/member/list" => answer("MemberListResponse", &api.members(&space).await?),
-            "maintenance/status" => answer("StatusResponse", &api.status(&space).await?),
-            "maintenance/alarm" => answer("AlarmResponse", &api.alarm(&space, read("AlarmRequest", &body)?).await?),
-            "maintenance/defragment" => answer("DefragmentResponse", &api.defragment(&space).await?),
+            "cluster/member/list" => answer("MemberListResponse", &api.members(&namespace).await?),
+            "maintenance/status" => answer("StatusResponse", &api.status(&namespace).await?),
+            "maintenance/alarm" => {
+                answer("AlarmResponse", &api.alarm(&namespace, read("AlarmRequest", &body)?).await?)
+            }
+            "maintenance/defragment" => answer("DefragmentResponse", &api.defragment(&namespace).await?),
             "maintenance/hash" | "maintenance/hashkv" => {
-                answer("HashKVResponse", &cluster::hash(&space, read("HashKVRequest", &body)?).await?)
+                answer("HashKVResponse", &cluster::hash(&namespace, read("HashKVRequest", &body)?).await?)
             }
-            _ => Box::pin(call_auth(Auth { api, space: &space }, &self.caller, name, &body)).await,
+            _ => Box::pin(call_auth(Auth { api, namespace: &namespace }, &self.caller, name, &body)).await,
         }
     }
 }

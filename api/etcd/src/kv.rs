@@ -271,7 +271,7 @@ impl EtcdNamespace {
             return Err(error::empty_key());
         }
         let mut rest = key_range(&request.key, &request.range_end);
-        self.free();
+        self.exempt_from_rate_limit();
         let mut has_gathered = rest.only_key().is_none() && self.is_eventual();
         let mut member = if has_gathered { Box::pin(self.gather()).await } else { None };
         let mut deleted = 0;

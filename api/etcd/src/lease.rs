@@ -58,7 +58,7 @@ impl EtcdNamespace {
 
     pub(crate) async fn revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
         let id = LeaseId(request.id.cast_unsigned());
-        let (_, at) = self.free().change_lease(id, LeaseChange::Revoke).await?;
+        let (_, at) = self.exempt_from_rate_limit().change_lease(id, LeaseChange::Revoke).await?;
         self.eventual().revoked(id);
         Ok(LeaseRevokeResponse { header: self.header(at) })
     }
@@ -77,7 +77,7 @@ impl EtcdNamespace {
     /// Changes a lease. Returns its full time in milliseconds.
     async fn change_lease(&self, id: LeaseId, change: LeaseChange) -> Result<(u64, ReadPoint), Status> {
         let op = Op::Lease { id, change };
-        let began = self.began();
+        let began = self.issue_revision_time();
         let answer = match self.mode().await? {
             Mode::Strong => self.run(Consistency::Linearizable, op).await?,
             Mode::Eventual => self.at_home(id, op).await?,
@@ -96,7 +96,7 @@ impl EtcdNamespace {
     }
 
     pub(crate) async fn leases(&self, id: Option<LeaseId>) -> Result<(Vec<LeaseInfo>, ReadPoint), Status> {
-        let began = self.began();
+        let began = self.issue_revision_time();
         let answer = self.run(Consistency::Linearizable, Op::Leases { id }).await?;
         match answer.outcome {
             Outcome::Leases { leases, revision } => Ok((leases, self.read_point(revision, &answer.meta, began))),

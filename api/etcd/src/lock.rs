@@ -14,16 +14,16 @@ use crate::{
 };
 
 /// Waits for a lock.
-pub(crate) async fn lock(api: &Api, space: &EtcdNamespace, request: LockRequest) -> Result<LockResponse, Status> {
-    let wait_queue = WaitQueue::new(api, space, &request.name).await?;
+pub(crate) async fn lock(api: &Api, namespace: &EtcdNamespace, request: LockRequest) -> Result<LockResponse, Status> {
+    let wait_queue = WaitQueue::new(api, namespace, &request.name).await?;
     let turn = wait_queue.wait(request.lease, Bytes::new(), expired).await.map_err(uncoded)?;
     Ok(LockResponse { header: turn.header, key: turn.key })
 }
 
 /// Frees a lock.
-pub(crate) async fn unlock(space: &EtcdNamespace, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+pub(crate) async fn unlock(namespace: &EtcdNamespace, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    Ok(UnlockResponse { header: space.delete_range(delete).await.map_err(uncoded)?.header })
+    Ok(UnlockResponse { header: namespace.delete_range(delete).await.map_err(uncoded)?.header })
 }
 
 fn expired() -> Status {

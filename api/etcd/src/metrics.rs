@@ -211,14 +211,14 @@ impl Drop for Call {
 
 /// Returns the metrics in the text format of Prometheus. Without a namespace, they are only those of the calls and of the
 /// process.
-pub(crate) async fn text(api: &Api, space: Option<&EtcdNamespace>, counts: &Counts) -> String {
+pub(crate) async fn text(api: &Api, namespace: Option<&EtcdNamespace>, counts: &Counts) -> String {
     let mut samples = Samples::default();
-    let status = match space {
-        Some(space) => api.status(space).await.ok(),
+    let status = match namespace {
+        Some(namespace) => api.status(namespace).await.ok(),
         None => None,
     };
-    if let (Some(space), Some(status)) = (space, &status) {
-        of_namespace(&mut samples, space, status, counts);
+    if let (Some(namespace), Some(status)) = (namespace, &status) {
+        of_namespace(&mut samples, namespace, status, counts);
     }
     let minor = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
     for (name, label, version) in
@@ -232,9 +232,9 @@ pub(crate) async fn text(api: &Api, space: Option<&EtcdNamespace>, counts: &Coun
     samples.into_text().unwrap_or_default()
 }
 
-fn of_namespace(samples: &mut Samples, space: &EtcdNamespace, status: &StatusResponse, counts: &Counts) {
+fn of_namespace(samples: &mut Samples, namespace: &EtcdNamespace, status: &StatusResponse, counts: &Counts) {
     let own = status.header.as_ref().map_or(0, |header| header.member_id);
-    let led = space.in_contact() && status.leader != 0;
+    let led = namespace.in_contact() && status.leader != 0;
     let revision = status.header.as_ref().map_or(0, |header| header.revision);
     let gauges: [(&str, &str, i64); 8] = [
         ("etcd_server_has_leader", "Whether a leader exists.", led.into()),

@@ -13,8 +13,8 @@ use duet_front::{Call, Host, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, DataRequest, Entry, Epoch, Error,
-    KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, Query, Request,
-    Response, Revisions, Stamp, WatchCursor, revision,
+    KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Query, Request,
+    Response, Revisions, Stamp, WatchCursor, WatchPosition, revision,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -184,7 +184,7 @@ impl EtcdNamespace {
     }
 
     /// Returns the same namespace for a call that the quota of requests must not refuse.
-    pub(crate) fn free(&self) -> EtcdNamespace {
+    pub(crate) fn exempt_from_rate_limit(&self) -> EtcdNamespace {
         self.call.iter().for_each(|call| call.is_charged.store(true, Relaxed));
         self.clone()
     }
@@ -254,7 +254,7 @@ impl EtcdNamespace {
     }
 
     /// Returns the time for the answer to a request that was not sent yet. Eventual namespaces make revisions of it.
-    pub(crate) fn began(&self) -> u64 {
+    pub(crate) fn issue_revision_time(&self) -> u64 {
         self.eventual().positions().issue(self.now_ms())
     }
 
@@ -299,7 +299,7 @@ impl EtcdNamespace {
             // A watch may continue from the revision of this answer.
             Box::pin(self.remember()).await;
         }
-        let began = self.began();
+        let began = self.issue_revision_time();
         let answer = self.ask_member(only, consistency, Op::Batch { actions }).await?;
         match answer.outcome {
             Outcome::Batch(BatchResult { revision, compacted, results, .. }) => {
@@ -395,8 +395,8 @@ impl EtcdNamespace {
     /// Returns the moment up to which a watcher with this position knows all changes.
     pub(crate) fn read_point_of(&self, cursor: &WatchCursor) -> ReadPoint {
         match &cursor.place {
-            Place::Revision { epoch, revision } => self.read_point_in(Mode::Strong, *revision, *epoch, 0),
-            Place::Frontier(token) => {
+            WatchPosition::Revision { epoch, revision } => self.read_point_in(Mode::Strong, *revision, *epoch, 0),
+            WatchPosition::Frontier(token) => {
                 let known_ms = self.eventual().positions().issue_known(self.now_ms(), cursor);
                 self.read_point_in(Mode::Eventual, 0, token.epoch, known_ms)
             }

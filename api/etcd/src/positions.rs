@@ -90,7 +90,7 @@ fn is_before(one: &WatchCursor, other: &WatchCursor) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Boot, Epoch, NamespaceId, NodeId, Place, Token};
+    use duet_proto::{Boot, Epoch, NamespaceId, NodeId, Token, WatchPosition};
     use proptest::prelude::*;
 
     use super::*;
@@ -98,7 +98,7 @@ mod tests {
     fn at(sequence: u64) -> WatchCursor {
         WatchCursor {
             namespace: NamespaceId(1),
-            place: Place::Frontier(Token { epoch: Epoch(1), seen: Vec::new() }),
+            place: WatchPosition::Frontier(Token { epoch: Epoch(1), seen: Vec::new() }),
             local: Some(LocalPlace { node: NodeId(1), boot: Boot(1), sequence }),
             seen: Vec::new(),
             scanned: None,

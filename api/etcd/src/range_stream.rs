@@ -10,8 +10,8 @@ use crate::{
     error,
     kv::{PastPage, after, check_range, has_bounds},
     namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency},
-    room::Room,
     service::Answers,
+    stream_budget::StreamBudget,
     wire::{
         etcdserverpb::{
             RangeRequest, RangeResponse, RangeStreamResponse,
@@ -23,7 +23,7 @@ use crate::{
 
 /// A range that is being read.
 struct Parts {
-    space: EtcdNamespace,
+    namespace: EtcdNamespace,
     request: RangeRequest,
     /// The keys that were not sent yet.
     rest: KeyRange,
@@ -35,22 +35,22 @@ struct Parts {
 
 impl EtcdNamespace {
     /// Answers a read in parts. The next one is read when the client has room for it.
-    pub(crate) fn range_stream(&self, request: RangeRequest, room: Room) -> Answers<RangeStreamResponse> {
+    pub(crate) fn range_stream(&self, request: RangeRequest, budget: StreamBudget) -> Answers<RangeStreamResponse> {
         let begun = Parts::begin(self.clone(), request);
-        let parts = stream::unfold((State::Begin(Box::pin(begun)), room), async |(state, room)| {
+        let parts = stream::unfold((State::Begin(Box::pin(begun)), budget), async |(state, budget)| {
             let parts = match state {
                 State::Begin(begun) => begun.await,
                 State::Next(parts) => Ok(*parts),
                 State::End => return None,
             };
-            let share = room.take().await;
+            let share = budget.take().await;
             let (part, next) = match async { parts?.next().await }.await {
                 Ok((part, Some(rest))) => (Ok(part), State::Next(Box::new(rest))),
                 Ok((part, None)) => (Ok(part), State::End),
                 Err(status) => (Err(status), State::End),
             };
-            room.framed(share.shrink(part.as_ref().map_or(0, Message::encoded_len)));
-            Some((part, (next, room)))
+            budget.framed(share.shrink(part.as_ref().map_or(0, Message::encoded_len)));
+            Some((part, (next, budget)))
         });
         Box::pin(parts)
     }
@@ -63,12 +63,12 @@ enum State<F> {
 }
 
 impl Parts {
-    async fn begin(space: EtcdNamespace, request: RangeRequest) -> Result<Parts, Status> {
+    async fn begin(namespace: EtcdNamespace, request: RangeRequest) -> Result<Parts, Status> {
         check(&request)?;
-        let now = space.with_history(request.serializable).await?;
-        let revision = if now.mode == Mode::Strong { space.read_revision(&request, now).await? } else { 0 };
+        let now = namespace.with_history(request.serializable).await?;
+        let revision = if now.mode == Mode::Strong { namespace.read_revision(&request, now).await? } else { 0 };
         let rest = key_range(&request.key, &request.range_end);
-        Ok(Parts { space, request, rest, now, revision, sent: 0 })
+        Ok(Parts { namespace, request, rest, now, revision, sent: 0 })
     }
 
     /// Returns the next part, and the rest if there is any.
@@ -94,7 +94,7 @@ impl Parts {
 
     fn last(&self, kvs: Vec<KeyValue>, more: bool, count: u64) -> RangeStreamResponse {
         let range_response =
-            RangeResponse { header: self.space.header(self.now), kvs, more, count: count.cast_signed() };
+            RangeResponse { header: self.namespace.header(self.now), kvs, more, count: count.cast_signed() };
         RangeStreamResponse { range_response: Some(range_response) }
     }
 
@@ -106,7 +106,7 @@ impl Parts {
             serializable: self.request.serializable,
             ..RangeRequest::default()
         };
-        Ok(self.space.entries(&request, self.rest.clone(), self.now).await?.1)
+        Ok(self.namespace.entries(&request, self.rest.clone(), self.now).await?.1)
     }
 
     async fn page(&self, most: u32) -> Result<PastPage, Status> {
@@ -114,20 +114,20 @@ impl Parts {
         let mut page = match self.now.mode {
             Mode::Strong => {
                 let limit = ScanLimit { entries: most, bytes: limits::SCAN_BYTES, keys_only };
-                let page = self.space.past_page(self.rest.clone(), self.revision, limit, false).await;
+                let page = self.namespace.past_page(self.rest.clone(), self.revision, limit, false).await;
                 // Clients take `Unimplemented` as the answer of a server without this call.
-                page.map_err(|status| if self.space.was_switched(&status) { changed() } else { status })?
+                page.map_err(|status| if self.namespace.was_switched(&status) { changed() } else { status })?
             }
             Mode::Eventual => {
                 let read = Action::Read { range: self.rest.clone(), limit: most, keys_only };
                 let consistency = read_consistency(self.request.serializable);
-                let mut done = self.space.batch(consistency, vec![read]).await?;
-                if done.at.mode != Mode::Eventual || !self.space.is_current() {
+                let mut done = self.namespace.batch(consistency, vec![read]).await?;
+                if done.at.mode != Mode::Eventual || !self.namespace.is_current() {
                     return Err(changed());
                 }
                 let read = done.results.pop().ok_or_else(|| Status::internal("a read has no result"))?;
                 let more = matches!(read, ActionResult::Read { more: true, .. });
-                PastPage { entries: self.space.key_values(read, Mode::Eventual)?, more, total: None }
+                PastPage { entries: self.namespace.key_values(read, Mode::Eventual)?, more, total: None }
             }
         };
         if keys_only {

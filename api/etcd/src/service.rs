@@ -18,7 +18,7 @@ use crate::{
     lock,
     metrics::Counts,
     namespace::EtcdNamespace,
-    room::Room,
+    stream_budget::StreamBudget,
     watch,
     wire::{
         etcdserverpb::{
@@ -80,7 +80,7 @@ impl Api {
     }
 
     /// Returns the namespace of a request, for the client that makes it.
-    pub(crate) async fn space(&self, token: Option<&str>, caller: &Caller) -> Result<EtcdNamespace, Status> {
+    pub(crate) async fn namespace(&self, token: Option<&str>, caller: &Caller) -> Result<EtcdNamespace, Status> {
         let select = || self.0.users.access().select(token, caller, &*self.gate().policy(), self.gate().now_ms());
         let guest = match select() {
             Ok(guest) => guest,
@@ -108,17 +108,17 @@ impl Api {
     fn named(&self, name: &NamespaceName) -> EtcdNamespace {
         let core = &*self.0;
         let mut spaces = core.spaces.lock();
-        if let Some(space) = spaces.get(name).filter(|space| space.is_current()) {
-            return space.clone();
+        if let Some(namespace) = spaces.get(name).filter(|namespace| namespace.is_current()) {
+            return namespace.clone();
         }
-        let space = EtcdNamespace::new(core.host.clone(), name, core.leases.clone());
-        spaces.insert(name.clone(), space.clone());
-        space
+        let namespace = EtcdNamespace::new(core.host.clone(), name, core.leases.clone());
+        spaces.insert(name.clone(), namespace.clone());
+        namespace
     }
 
     /// Returns the namespace that has the name now. A stream may be older than it.
-    pub(crate) fn current(&self, space: &EtcdNamespace) -> EtcdNamespace {
-        if space.is_current() { space.clone() } else { self.named(space.name()).in_place_of(space) }
+    pub(crate) fn current(&self, namespace: &EtcdNamespace) -> EtcdNamespace {
+        if namespace.is_current() { namespace.clone() } else { self.named(namespace.name()).in_place_of(namespace) }
     }
 
     async fn of(&self, metadata: &MetadataMap, extensions: &Extensions) -> Result<EtcdNamespace, Status> {
@@ -132,58 +132,62 @@ impl Api {
         caller: &Caller,
     ) -> Result<EtcdNamespace, Status> {
         let token = ["token", "authorization"].iter().find_map(|name| metadata.get(*name)?.to_str().ok());
-        let space = self.space(token, caller).await?;
-        if requires_leader(metadata) && !space.in_contact() {
+        let namespace = self.namespace(token, caller).await?;
+        if requires_leader(metadata) && !namespace.in_contact() {
             return Err(error::no_leader());
         }
-        Ok(space)
+        Ok(namespace)
     }
 
-    pub(crate) async fn members(&self, space: &EtcdNamespace) -> Result<MemberListResponse, Status> {
-        self.0.members.list(space).await
+    pub(crate) async fn members(&self, namespace: &EtcdNamespace) -> Result<MemberListResponse, Status> {
+        self.0.members.list(namespace).await
     }
 
-    pub(crate) async fn status(&self, space: &EtcdNamespace) -> Result<StatusResponse, Status> {
-        cluster::status(space).await
+    pub(crate) async fn status(&self, namespace: &EtcdNamespace) -> Result<StatusResponse, Status> {
+        cluster::status(namespace).await
     }
 
-    pub(crate) async fn alarm(&self, space: &EtcdNamespace, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-        cluster::alarm(space, request).await
+    pub(crate) async fn alarm(
+        &self,
+        namespace: &EtcdNamespace,
+        request: AlarmRequest,
+    ) -> Result<AlarmResponse, Status> {
+        cluster::alarm(namespace, request).await
     }
 
-    pub(crate) async fn defragment(&self, space: &EtcdNamespace) -> Result<DefragmentResponse, Status> {
+    pub(crate) async fn defragment(&self, namespace: &EtcdNamespace) -> Result<DefragmentResponse, Status> {
         // The store does that all the time.
-        Ok(DefragmentResponse { header: space.header(space.now(Consistency::Local).await?) })
+        Ok(DefragmentResponse { header: namespace.header(namespace.now(Consistency::Local).await?) })
     }
 
-    pub(crate) fn snapshot(&self, space: EtcdNamespace, room: &Room) -> Answers<SnapshotResponse> {
-        let (outbox, answers) = room.channel();
-        tokio::spawn(backup::send(self.clone(), space, self.0.folder.clone(), outbox));
+    pub(crate) fn snapshot(&self, namespace: EtcdNamespace, budget: &StreamBudget) -> Answers<SnapshotResponse> {
+        let (outbox, answers) = budget.channel();
+        tokio::spawn(backup::send(self.clone(), namespace, self.0.folder.clone(), outbox));
         answers
     }
 
     pub(crate) fn watch(
         &self,
-        space: Result<EtcdNamespace, Status>,
+        namespace: Result<EtcdNamespace, Status>,
         requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
         requires_leader: bool,
-        room: &Room,
+        budget: &StreamBudget,
     ) -> Answers<WatchResponse> {
-        let (outbox, answers) = room.channel();
-        tokio::spawn(watch::serve(self.clone(), space, requests, outbox, requires_leader));
+        let (outbox, answers) = budget.channel();
+        tokio::spawn(watch::serve(self.clone(), namespace, requests, outbox, requires_leader));
         answers
     }
 
     pub(crate) fn keep_alive(
         &self,
-        space: EtcdNamespace,
+        namespace: EtcdNamespace,
         requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     ) -> Answers<LeaseKeepAliveResponse> {
         let api = self.clone();
-        let space = space.free();
+        let namespace = namespace.exempt_from_rate_limit();
         let renewals = requests.map(move |request| {
-            let space = api.current(&space);
-            async move { space.keep_alive(request?).await }
+            let namespace = api.current(&namespace);
+            async move { namespace.keep_alive(request?).await }
         });
         // Renewals that run side by side share a log entry. The answers stay in the order of the requests.
         Box::pin(renewals.buffered(RENEWALS))
@@ -206,8 +210,8 @@ impl KvService {
         &self,
         request: Request<WatchRequest>,
     ) -> impl Stream<Item = Result<WatchResponse, Status>> + use<> {
-        let space = self.0.of(request.metadata(), request.extensions()).await;
-        self.0.watch(space, futures::stream::iter([Ok(request.into_inner())]), false, &Room::default())
+        let namespace = self.0.of(request.metadata(), request.extensions()).await;
+        self.0.watch(namespace, futures::stream::iter([Ok(request.into_inner())]), false, &StreamBudget::default())
     }
 
     /// Returns the calls of the service.
@@ -222,8 +226,8 @@ fn caller(extensions: &Extensions) -> Result<&Caller, Status> {
 }
 
 /// Returns the memory for a stream. The connection has added it to the request.
-fn room(extensions: &Extensions) -> Room {
-    extensions.get::<Room>().cloned().unwrap_or_default()
+fn budget(extensions: &Extensions) -> StreamBudget {
+    extensions.get::<StreamBudget>().cloned().unwrap_or_default()
 }
 
 /// Returns whether a client wants an error if this member has no contact with a leader.
@@ -236,12 +240,12 @@ pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 
 /// Implements a service. Each of the listed calls selects the namespace of a request and passes its message on.
 macro_rules! service {
-    ($service:path { $($name:ident($request:ty) -> $response:ty = |$api:ident, $space:ident, $message:ident| $call:expr;)* $(; $($rest:tt)*)? }) => {
+    ($service:path { $($name:ident($request:ty) -> $response:ty = |$api:ident, $namespace:ident, $message:ident| $call:expr;)* $(; $($rest:tt)*)? }) => {
         #[tonic::async_trait]
         impl $service for Api {
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 let $api = self;
-                let $space = &self.of(request.metadata(), request.extensions()).await?;
+                let $namespace = &self.of(request.metadata(), request.extensions()).await?;
                 let $message = request.into_inner();
                 $call.await.map(Response::new)
             })*
@@ -251,18 +255,19 @@ macro_rules! service {
 }
 
 service! { kv_server::Kv {
-    range(RangeRequest) -> RangeResponse = |_api, space, request| space.range(request);
-    put(PutRequest) -> PutResponse = |_api, space, request| space.put(request);
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse = |_api, space, request| space.delete_range(request);
-    txn(TxnRequest) -> TxnResponse = |_api, space, request| space.txn(request);
-    compact(CompactionRequest) -> CompactionResponse = |_api, space, request| space.compact(request);
+    range(RangeRequest) -> RangeResponse = |_api, namespace, request| namespace.range(request);
+    put(PutRequest) -> PutResponse = |_api, namespace, request| namespace.put(request);
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse =
+        |_api, namespace, request| namespace.delete_range(request);
+    txn(TxnRequest) -> TxnResponse = |_api, namespace, request| namespace.txn(request);
+    compact(CompactionRequest) -> CompactionResponse = |_api, namespace, request| namespace.compact(request);
     ;
     type RangeStreamStream = Answers<RangeStreamResponse>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions()).await?;
-        let room = room(request.extensions());
-        Ok(Response::new(space.range_stream(request.into_inner(), room)))
+        let namespace = self.of(request.metadata(), request.extensions()).await?;
+        let budget = budget(request.extensions());
+        Ok(Response::new(namespace.range_stream(request.into_inner(), budget)))
     }
 } }
 
@@ -270,21 +275,23 @@ service! { watch_server::Watch { ;
     type WatchStream = Answers<WatchResponse>;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let space = match self.of(request.metadata(), request.extensions()).await {
+        let namespace = match self.of(request.metadata(), request.extensions()).await {
             Err(status) if status.code() == Code::Unavailable => return Err(status),
-            space => space,
+            namespace => namespace,
         };
         let requires_leader = requires_leader(request.metadata());
-        let room = room(request.extensions());
-        Ok(Response::new(Api::watch(self, space, request.into_inner(), requires_leader, &room)))
+        let budget = budget(request.extensions());
+        Ok(Response::new(Api::watch(self, namespace, request.into_inner(), requires_leader, &budget)))
     }
 } }
 
 service! { lease_server::Lease {
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = |_api, space, request| space.grant(request);
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = |_api, space, request| space.revoke(request);
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = |_api, space, request| space.time_to_live(request);
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse = |_api, space, request| space.list_leases(request);
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = |_api, namespace, request| namespace.grant(request);
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = |_api, namespace, request| namespace.revoke(request);
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse =
+        |_api, namespace, request| namespace.time_to_live(request);
+    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse =
+        |_api, namespace, request| namespace.list_leases(request);
     ;
     type LeaseKeepAliveStream = Answers<LeaseKeepAliveResponse>;
 
@@ -292,54 +299,59 @@ service! { lease_server::Lease {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions()).await?;
-        Ok(Response::new(self.keep_alive(space, request.into_inner())))
+        let namespace = self.of(request.metadata(), request.extensions()).await?;
+        Ok(Response::new(self.keep_alive(namespace, request.into_inner())))
     }
 } }
 
 service! { cluster_server::Cluster {
-    member_list(MemberListRequest) -> MemberListResponse = |api, space, _request| api.members(space);
+    member_list(MemberListRequest) -> MemberListResponse = |api, namespace, _request| api.members(namespace);
 } }
 
 service! { maintenance_server::Maintenance {
-    alarm(AlarmRequest) -> AlarmResponse = |api, space, request| Api::alarm(api, space, request);
-    status(StatusRequest) -> StatusResponse = |api, space, _request| Api::status(api, space);
-    defragment(DefragmentRequest) -> DefragmentResponse = |api, space, _request| Api::defragment(api, space);
-    hash_kv(HashKvRequest) -> HashKvResponse = |_api, space, request| cluster::hash(space, request);
+    alarm(AlarmRequest) -> AlarmResponse = |api, namespace, request| Api::alarm(api, namespace, request);
+    status(StatusRequest) -> StatusResponse = |api, namespace, _request| Api::status(api, namespace);
+    defragment(DefragmentRequest) -> DefragmentResponse = |api, namespace, _request| Api::defragment(api, namespace);
+    hash_kv(HashKvRequest) -> HashKvResponse = |_api, namespace, request| cluster::hash(namespace, request);
     ;
     type SnapshotStream = Answers<SnapshotResponse>;
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions()).await?;
-        let room = room(request.extensions());
-        Ok(Response::new(Api::snapshot(self, space, &room)))
+        let namespace = self.of(request.metadata(), request.extensions()).await?;
+        let budget = budget(request.extensions());
+        Ok(Response::new(Api::snapshot(self, namespace, &budget)))
     }
 } }
 
 service! { auth_server::Auth {
     auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse =
-        |api, space, request| Auth { api, space }.enable(request);
+        |api, namespace, request| Auth { api, namespace }.enable(request);
     auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse =
-        |api, space, request| Auth { api, space }.disable(request);
-    user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse = |api, space, request| Auth { api, space }.user_get(request);
-    user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse = |api, space, request| Auth { api, space }.user_list(request);
+        |api, namespace, request| Auth { api, namespace }.disable(request);
+    user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse =
+        |api, namespace, request| Auth { api, namespace }.user_get(request);
+    user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse =
+        |api, namespace, request| Auth { api, namespace }.user_list(request);
     user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse =
-        |api, space, request| Auth { api, space }.user_delete(request);
+        |api, namespace, request| Auth { api, namespace }.user_delete(request);
     user_change_password(pb::AuthUserChangePasswordRequest) -> pb::AuthUserChangePasswordResponse =
-        |api, space, request| Auth { api, space }.user_change_password(request);
+        |api, namespace, request| Auth { api, namespace }.user_change_password(request);
     user_grant_role(pb::AuthUserGrantRoleRequest) -> pb::AuthUserGrantRoleResponse =
-        |api, space, request| Auth { api, space }.user_grant_role(request);
+        |api, namespace, request| Auth { api, namespace }.user_grant_role(request);
     user_revoke_role(pb::AuthUserRevokeRoleRequest) -> pb::AuthUserRevokeRoleResponse =
-        |api, space, request| Auth { api, space }.user_revoke_role(request);
-    role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse = |api, space, request| Auth { api, space }.role_add(request);
-    role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse = |api, space, request| Auth { api, space }.role_get(request);
-    role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse = |api, space, request| Auth { api, space }.role_list(request);
+        |api, namespace, request| Auth { api, namespace }.user_revoke_role(request);
+    role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse =
+        |api, namespace, request| Auth { api, namespace }.role_add(request);
+    role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse =
+        |api, namespace, request| Auth { api, namespace }.role_get(request);
+    role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse =
+        |api, namespace, request| Auth { api, namespace }.role_list(request);
     role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse =
-        |api, space, request| Auth { api, space }.role_delete(request);
+        |api, namespace, request| Auth { api, namespace }.role_delete(request);
     role_grant_permission(pb::AuthRoleGrantPermissionRequest) -> pb::AuthRoleGrantPermissionResponse =
-        |api, space, request| Auth { api, space }.role_grant_permission(request);
+        |api, namespace, request| Auth { api, namespace }.role_grant_permission(request);
     role_revoke_permission(pb::AuthRoleRevokePermissionRequest) -> pb::AuthRoleRevokePermissionResponse =
-        |api, space, request| Auth { api, space }.role_revoke_permission(request);
+        |api, namespace, request| Auth { api, namespace }.role_revoke_permission(request);
     ;
     async fn authenticate(
         &self,
@@ -354,8 +366,8 @@ service! { auth_server::Auth {
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let space = &self.of(&metadata, &extensions).await?;
-        Auth { api: self, space }.user_add(caller(&extensions)?, request).await.map(Response::new)
+        let namespace = &self.of(&metadata, &extensions).await?;
+        Auth { api: self, namespace }.user_add(caller(&extensions)?, request).await.map(Response::new)
     }
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
@@ -364,22 +376,24 @@ service! { auth_server::Auth {
 } }
 
 service! { lock_server::Lock {
-    lock(LockRequest) -> LockResponse = |api, space, request| lock::lock(api, space, request);
-    unlock(UnlockRequest) -> UnlockResponse = |_api, space, request| lock::unlock(space, request);
+    lock(LockRequest) -> LockResponse = |api, namespace, request| lock::lock(api, namespace, request);
+    unlock(UnlockRequest) -> UnlockResponse = |_api, namespace, request| lock::unlock(namespace, request);
 } }
 
 service! { election_server::Election {
-    campaign(CampaignRequest) -> CampaignResponse = |api, space, request| election::campaign(api, space, request);
-    proclaim(ProclaimRequest) -> ProclaimResponse = |api, space, request| election::proclaim(api, space, request);
-    leader(LeaderRequest) -> LeaderResponse = |api, space, request| election::leader(api, space, request);
-    resign(ResignRequest) -> ResignResponse = |api, space, request| election::resign(api, space, request);
+    campaign(CampaignRequest) -> CampaignResponse =
+        |api, namespace, request| election::campaign(api, namespace, request);
+    proclaim(ProclaimRequest) -> ProclaimResponse =
+        |api, namespace, request| election::proclaim(api, namespace, request);
+    leader(LeaderRequest) -> LeaderResponse = |api, namespace, request| election::leader(api, namespace, request);
+    resign(ResignRequest) -> ResignResponse = |api, namespace, request| election::resign(api, namespace, request);
     ;
     type ObserveStream = Answers<LeaderResponse>;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let space = self.of(request.metadata(), request.extensions()).await?;
-        let room = room(request.extensions());
-        Ok(Response::new(election::observe(self, &space, request.into_inner(), room)))
+        let namespace = self.of(request.metadata(), request.extensions()).await?;
+        let budget = budget(request.extensions());
+        Ok(Response::new(election::observe(self, &namespace, request.into_inner(), budget)))
     }
 } }
 

@@ -40,12 +40,12 @@ const OPERATIONS: usize = 128;
 const DEPTH: usize = 16;
 
 /// Runs a transaction.
-pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<TxnResponse, Status> {
+pub(crate) async fn run(namespace: &EtcdNamespace, request: TxnRequest) -> Result<TxnResponse, Status> {
     check(&request, OPERATIONS, DEPTH)?;
     keys_once(&request)?;
     let mut past = PastReads::new();
     for range in earlier_reads(&request.success).into_iter().chain(earlier_reads(&request.failure)) {
-        past.push_back(match Box::pin(space.range(range.clone())).await {
+        past.push_back(match Box::pin(namespace.range(range.clone())).await {
             // Only the branch that runs needs its revisions.
             Err(status) if status.code() == Code::OutOfRange => Err(status),
             read => Ok(read?),
@@ -54,9 +54,9 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
     let mut may_wait = true;
     let done = loop {
         let actions = choose(&request.compare, branches(&request, &mut aborts(&past))?)?;
-        let ran = match space.try_batch(Consistency::Linearizable, actions).await {
+        let ran = match namespace.try_batch(Consistency::Linearizable, actions).await {
             Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
-                Box::pin(run_without_aborts(space, &request, &past)).await?
+                Box::pin(run_without_aborts(namespace, &request, &past)).await?
             }
             ran => ran,
         };
@@ -66,8 +66,8 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
                 return Err(why.clone());
             }
             // Nothing was done. Right after a switch to strong, revisions cannot be compared until the history begins.
-            Err(Error::InvalidRequest { .. }) if may_wait && space.keeps_history() => {
-                Box::pin(space.with_history(false)).await?;
+            Err(Error::InvalidRequest { .. }) if may_wait && namespace.keeps_history() => {
+                Box::pin(namespace.with_history(false)).await?;
                 may_wait = false;
             }
             Err(error) => return Err(error::status(&error)),
@@ -76,7 +76,7 @@ pub(crate) async fn run(space: &EtcdNamespace, request: TxnRequest) -> Result<Tx
     let past = past.into_iter().map(Result::unwrap_or_default).collect();
     let has_written =
         done.results.iter().any(|result| matches!(result, ActionResult::Put | ActionResult::Deleted { .. }));
-    AnswerBuilder { space, at: done.at, has_written, results: done.results.into_iter(), past }.txn(&request)
+    AnswerBuilder { namespace, at: done.at, has_written, results: done.results.into_iter(), past }.txn(&request)
 }
 
 /// The reads as of an earlier revision, in the order of the request.
@@ -89,13 +89,13 @@ fn aborts(past: &PastReads) -> impl Iterator<Item = Option<Action>> {
 
 /// Runs a transaction at a feature level that has no aborts, and returns what its batch would have returned.
 async fn run_without_aborts(
-    space: &EtcdNamespace,
+    namespace: &EtcdNamespace,
     request: &TxnRequest,
     past: &PastReads,
 ) -> Result<Result<Done, Error>, Status> {
     let mut branches = branches(request, &mut aborts(past))?;
     let [success, failure] = branches.each_mut().map(disable_if_aborting);
-    let ran = space.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await;
+    let ran = namespace.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await;
     Ok(ran.and_then(|done| {
         let held = matches!(done.results.first(), Some(ActionResult::If { held: true }));
         let reason = if held { success } else { failure };
@@ -311,7 +311,7 @@ fn condition(compare: &Compare) -> Result<Condition, Status> {
 
 /// Builds the answer from the results of the batch.
 struct AnswerBuilder<'a> {
-    space: &'a EtcdNamespace,
+    namespace: &'a EtcdNamespace,
     at: ReadPoint,
     has_written: bool,
     results: std::vec::IntoIter<ActionResult>,
@@ -325,7 +325,11 @@ impl AnswerBuilder<'_> {
 
     fn entries(&mut self, at: ReadPoint) -> Result<Vec<KeyValue>, Status> {
         let read = self.next()?;
-        if self.has_written { self.space.values_beside_writes(read, at) } else { self.space.present_values(read, at) }
+        if self.has_written {
+            self.namespace.values_beside_writes(read, at)
+        } else {
+            self.namespace.present_values(read, at)
+        }
     }
 
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Status> {
@@ -348,17 +352,17 @@ impl AnswerBuilder<'_> {
                 Some(Request::RequestRange(range)) => {
                     let entries = self.entries(self.at)?;
                     let total = entries.len() as u64;
-                    Response::ResponseRange(self.space.answer(range, entries, total, self.at))
+                    Response::ResponseRange(self.namespace.answer(range, entries, total, self.at))
                 }
                 Some(Request::RequestPut(put)) => {
                     let prev_kv = if put.prev_kv { self.entries(self.at.before())?.pop() } else { None };
                     self.next()?;
-                    Response::ResponsePut(PutResponse { header: self.space.header(self.at), prev_kv })
+                    Response::ResponsePut(PutResponse { header: self.namespace.header(self.at), prev_kv })
                 }
                 Some(Request::RequestDeleteRange(delete)) => {
                     let prev_kvs = if delete.prev_kv { self.entries(self.at.before())? } else { Vec::new() };
                     let deleted = if let ActionResult::Deleted { keys, .. } = self.next()? { keys.into() } else { 0 };
-                    let header = self.space.header(self.at);
+                    let header = self.namespace.header(self.at);
                     Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
                 }
                 Some(Request::RequestTxn(txn)) => Response::ResponseTxn(self.txn(txn)?),
@@ -369,7 +373,7 @@ impl AnswerBuilder<'_> {
         if held {
             skip(&mut self.past, &request.failure);
         }
-        Ok(TxnResponse { header: self.space.header(self.at), succeeded: held, responses })
+        Ok(TxnResponse { header: self.namespace.header(self.at), succeeded: held, responses })
     }
 }
 

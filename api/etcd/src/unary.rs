@@ -61,11 +61,11 @@ impl Unary {
         caller: &Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, Status> {
-        let space = api.space_of_call(&MetadataMap::from_headers(headers), caller).await?;
+        let namespace = api.space_of_call(&MetadataMap::from_headers(headers), caller).await?;
         match self {
-            Unary::Range(request) => respond(&space.range(request).await?),
-            Unary::Put(request) => respond(&space.put(request).await?),
-            Unary::Txn(request) => respond(&space.txn(request).await?),
+            Unary::Range(request) => respond(&namespace.range(request).await?),
+            Unary::Put(request) => respond(&namespace.put(request).await?),
+            Unary::Txn(request) => respond(&namespace.txn(request).await?),
         }
     }
 }

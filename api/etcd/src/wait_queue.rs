@@ -27,8 +27,8 @@ use tonic::{Code, Status};
 use crate::{
     error,
     namespace::EtcdNamespace,
-    room::Room,
     service::{Answers, Api},
+    stream_budget::StreamBudget,
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
@@ -55,11 +55,11 @@ const REMOVALS: usize = 10;
 #[derive(Clone, Debug)]
 pub(crate) struct WaitQueue {
     api: Api,
-    space: EtcdNamespace,
+    namespace: EtcdNamespace,
     /// What all keys of the line begin with.
     prefix: Bytes,
     /// The memory for watches.
-    room: Room,
+    budget: StreamBudget,
 }
 
 /// The key of a client that has the turn.
@@ -74,7 +74,7 @@ pub(crate) struct Holder {
 
 /// The key of a waiting client.
 #[derive(Clone, Debug)]
-struct Place {
+struct WaiterKey {
     write: PutRequest,
     /// The revision in which the key was created, and that in which the present call has written it.
     created: i64,
@@ -86,19 +86,20 @@ struct Place {
 
 impl WaitQueue {
     /// Returns the line of a name. Only strong namespaces have lines.
-    pub(crate) async fn new(api: &Api, space: &EtcdNamespace, name: &Bytes) -> Result<WaitQueue, Status> {
+    pub(crate) async fn new(api: &Api, namespace: &EtcdNamespace, name: &Bytes) -> Result<WaitQueue, Status> {
         // This node learns of a switch with its next answer.
-        if space.mode().await? == Mode::Eventual && space.now(Consistency::Linearizable).await?.mode == Mode::Eventual
+        if namespace.mode().await? == Mode::Eventual
+            && namespace.now(Consistency::Linearizable).await?.mode == Mode::Eventual
         {
-            return Err(only_strong(space));
+            return Err(only_strong(namespace));
         }
         let prefix = [name, &b"/"[..]].concat().into();
-        Ok(WaitQueue { api: api.clone(), space: space.clone(), prefix, room: Room::default() })
+        Ok(WaitQueue { api: api.clone(), namespace: namespace.clone(), prefix, budget: StreamBudget::default() })
     }
 
     /// Uses the memory of a connection for its watches.
-    pub(crate) fn within(self, room: &Room) -> WaitQueue {
-        WaitQueue { room: room.within(), ..self }
+    pub(crate) fn within(self, budget: &StreamBudget) -> WaitQueue {
+        WaitQueue { budget: budget.within(), ..self }
     }
 
     /// Waits until the client with this lease has the turn. If the caller stops waiting, the client leaves the line.
@@ -123,10 +124,10 @@ impl WaitQueue {
         value: Bytes,
         expired: fn() -> Status,
         client: &mut oneshot::Sender<Result<Holder, Status>>,
-        place: &mut Option<Place>,
+        place: &mut Option<WaiterKey>,
     ) -> Result<Holder, Status> {
         let lease = match lease {
-            0 => self.space.grant(LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await?.id,
+            0 => self.namespace.grant(LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await?.id,
             lease => lease,
         };
         loop {
@@ -164,7 +165,7 @@ impl WaitQueue {
     }
 
     /// Takes the last place in the line, or keeps the one that the client has.
-    async fn take(&self, lease: i64, value: &Bytes) -> Result<Place, Status> {
+    async fn take(&self, lease: i64, value: &Bytes) -> Result<WaiterKey, Status> {
         let key: Bytes = [&self.prefix, hexadecimal(lease).as_bytes()].concat().into();
         let write = PutRequest { key: key.clone(), value: value.clone(), lease, ..PutRequest::default() };
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
@@ -172,10 +173,11 @@ impl WaitQueue {
         let mut answer = self.txn(created_at(&key, 0), &[put], &[Request::RequestRange(read)]).await?;
         let revision = revision(answer.header.as_ref());
         let Some(Response::ResponseRange(mut found)) = answer.responses.pop().and_then(|found| found.response) else {
-            return Ok(Place { write, created: revision, written: revision, earlier: false });
+            return Ok(WaiterKey { write, created: revision, written: revision, earlier: false });
         };
         let entry = found.kvs.pop().unwrap_or_default();
-        let mut place = Place { write, created: entry.create_revision, written: entry.mod_revision, earlier: true };
+        let mut place =
+            WaiterKey { write, created: entry.create_revision, written: entry.mod_revision, earlier: true };
         if entry.value != *value {
             self.renew(&mut place).await?;
             place.earlier = true;
@@ -184,7 +186,7 @@ impl WaitQueue {
     }
 
     /// Writes the key of an earlier call again, if it is still there.
-    async fn renew(&self, place: &mut Place) -> Result<(), Status> {
+    async fn renew(&self, place: &mut WaiterKey) -> Result<(), Status> {
         let put = Request::RequestPut(place.write.clone());
         let answer = self.txn(created_at(&place.write.key, place.created), &[put], &[]).await?;
         if answer.succeeded {
@@ -202,7 +204,7 @@ impl WaitQueue {
     }
 
     /// Removes the key of a client, unless a later call of the client has written it.
-    async fn leave(&self, place: &Place) {
+    async fn leave(&self, place: &WaiterKey) {
         let unchanged = Compare {
             target: CompareTarget::Mod.into(),
             target_union: Some(TargetUnion::ModRevision(place.written)),
@@ -215,7 +217,7 @@ impl WaitQueue {
                 Err(Code::Unavailable) => sleep(RETRY).await,
                 // The namespace has become eventual, so the client's other calls have ended, too.
                 Err(Code::Unimplemented) => {
-                    self.space.delete_range(delete).await.ok();
+                    self.namespace.delete_range(delete).await.ok();
                     return;
                 }
                 _ => return,
@@ -257,11 +259,11 @@ impl WaitQueue {
     /// Reads. Waits if the cluster does not answer, as the watches in between do.
     async fn read(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         loop {
-            let space = self.api.current(&self.space);
-            let answer = space.range(request.clone()).await;
+            let namespace = self.api.current(&self.namespace);
+            let answer = namespace.range(request.clone()).await;
             // The namespace may have been switched since the line began.
-            if space.eventual().is_known() {
-                return Err(only_strong(&space));
+            if namespace.eventual().is_known() {
+                return Err(only_strong(&namespace));
             }
             match answer {
                 Err(status) if status.code() == Code::Unavailable => sleep(RETRY).await,
@@ -282,8 +284,8 @@ impl WaitQueue {
         };
         let request =
             TxnRequest { compare: vec![compare], success: operations(success), failure: operations(failure) };
-        match self.api.current(&self.space).txn(request).await {
-            Err(status) if status.code() == Code::Unimplemented => Err(only_strong(&self.space)),
+        match self.api.current(&self.namespace).txn(request).await {
+            Err(status) if status.code() == Code::Unimplemented => Err(only_strong(&self.namespace)),
             answer => answer,
         }
     }
@@ -292,7 +294,7 @@ impl WaitQueue {
     pub(crate) fn watch(&self, create: WatchCreateRequest) -> Answers<WatchResponse> {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::once(async { Ok(create) }).chain(stream::pending());
-        self.api.watch(Ok(self.api.current(&self.space)), Box::pin(requests), false, &self.room)
+        self.api.watch(Ok(self.api.current(&self.namespace)), Box::pin(requests), false, &self.budget)
     }
 
     /// Waits for the first change of a watch, or until it is better to read again.
@@ -339,8 +341,8 @@ pub(crate) fn uncoded(status: Status) -> Status {
     }
 }
 
-fn only_strong(space: &EtcdNamespace) -> Status {
-    let name = space.name();
+fn only_strong(namespace: &EtcdNamespace) -> Status {
+    let name = namespace.name();
     error::unsupported(format!(
         "locks and elections need a strong namespace, and {name} is eventual; switch it with: \
          duet ns switch {name} --to strong"

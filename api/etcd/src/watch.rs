@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_gate::Permit;
 use duet_proto::{
-    Class, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, Op, Outcome, Place, Watch, WatchCursor, WatchEvent,
-    WatchPage, WatchStart, limits,
+    Class, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, Op, Outcome, Watch, WatchCursor, WatchEvent,
+    WatchPage, WatchPosition, WatchStart, limits,
 };
 use futures::{Stream, StreamExt, future::join_all};
 use tokio::{
@@ -22,8 +22,8 @@ use crate::{
     eventual::is_time,
     header::number,
     namespace::{EtcdNamespace, ReadPoint, key_range, unexpected_answer},
-    room::{Gone, Outbox, Share},
     service::Api,
+    stream_budget::{Gone, Outbox, Share},
     wire::{
         etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
@@ -60,7 +60,7 @@ type Sender = Outbox<WatchResponse>;
 /// The watches of a stream.
 struct Watches {
     api: Api,
-    space: EtcdNamespace,
+    namespace: EtcdNamespace,
     sender: Sender,
     requires_leader: bool,
     running: BTreeMap<i64, Running>,
@@ -106,20 +106,20 @@ struct Running {
 /// namespace, `space` has the reason.
 pub(crate) async fn serve(
     api: Api,
-    space: Result<EtcdNamespace, Status>,
+    namespace: Result<EtcdNamespace, Status>,
     mut requests: impl Stream<Item = Result<WatchRequest, Status>> + Unpin,
     sender: Sender,
     requires_leader: bool,
 ) {
-    let space = match space {
-        Ok(space) => space.free(),
+    let namespace = match namespace {
+        Ok(namespace) => namespace.exempt_from_rate_limit(),
         Err(why) => return refuse_all(requests, sender, &why).await,
     };
-    let leader_lost = leader_lost(space.clone(), requires_leader);
+    let leader_lost = leader_lost(namespace.clone(), requires_leader);
     tokio::pin!(leader_lost);
     let mut watches = Watches {
         api,
-        space,
+        namespace,
         sender: sender.clone(),
         requires_leader,
         running: BTreeMap::new(),
@@ -184,14 +184,14 @@ async fn refuse_all(
 }
 
 /// Returns when this node has lost the contact with a leader, if that matters.
-async fn leader_lost(space: EtcdNamespace, matters: bool) {
+async fn leader_lost(namespace: EtcdNamespace, matters: bool) {
     if !matters {
         return std::future::pending().await;
     }
     let mut missed = 0;
     while missed < LEADER_LOOKS {
         sleep(LEADER_LOOK).await;
-        missed = if space.in_contact() { 0 } else { missed + 1 };
+        missed = if namespace.in_contact() { 0 } else { missed + 1 };
     }
 }
 
@@ -212,7 +212,7 @@ impl Watches {
                 if self.running.remove(&cancel.watch_id).is_none() {
                     return Ok(());
                 }
-                let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
+                let header = self.namespace.header_at(self.namespace.now(Consistency::Local).await.ok());
                 let watch_id = cancel.watch_id;
                 self.send(WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() }).await
             }
@@ -229,7 +229,7 @@ impl Watches {
 
     /// Refuses a watch. It gets no id, as in etcd.
     async fn refuse(&self, why: impl Into<String>) -> Result<(), Gone> {
-        let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
+        let header = self.namespace.header_at(self.namespace.now(Consistency::Local).await.ok());
         self.send(WatchResponse { created: true, cancel_reason: why.into(), ..canceled(header, NO_WATCH) }).await
     }
 
@@ -259,7 +259,7 @@ impl Watches {
             }
             id => id,
         };
-        let Some(memory) = self.sender.room.watch(request.key.len() + request.range_end.len()) else {
+        let Some(memory) = self.sender.budget.watch(request.key.len() + request.range_end.len()) else {
             return self.refuse("the connection has too many watches").await;
         };
         let permit = match self.open(&range).await {
@@ -268,34 +268,34 @@ impl Watches {
             Err(status) => return self.refuse(error::cancel_reason(&status)).await,
         };
         let begun = async {
-            self.space = self.api.current(&self.space);
-            self.space.remember().await;
-            self.space.position().await
+            self.namespace = self.api.current(&self.namespace);
+            self.namespace.remember().await;
+            self.namespace.position().await
         };
         let position = match begun.await {
             Ok(position) => position,
             Err(status) => return self.refuse(status.message()).await,
         };
-        let now = self.space.read_point_of(&position);
+        let now = self.namespace.read_point_of(&position);
         let first = u64::try_from(request.start_revision).unwrap_or_default();
         // Clients with several addresses read from one member and watch on the next. They would do so for ever if each
         // watch ended as compacted. After an error of the stream, they ask another member for the same revision.
-        if now.mode == Mode::Eventual && self.running.is_empty() && self.space.is_told_elsewhere(first) {
+        if now.mode == Mode::Eventual && self.running.is_empty() && self.namespace.is_told_elsewhere(first) {
             let why = "another member has told this revision of an eventual namespace";
             self.sender.send(Err(Status::unavailable(why))).await.ok();
             return Err(Gone);
         }
-        let header = self.space.header(now);
+        let header = self.namespace.header(now);
         self.send(WatchResponse { header, watch_id: id, created: true, ..WatchResponse::default() }).await?;
         let Some((cursor, compacted)) = self.start(first, now, position).await else {
-            return self.send(compacted(&self.space, id, None).await).await;
+            return self.send(compacted(&self.namespace, id, None).await).await;
         };
         let (tell, known) = watch::channel(if first == 0 { now.revision } else { first - 1 });
         let report = Arc::new(Notify::new());
         let follower = Follower {
             id,
             range,
-            space: self.space.clone(),
+            namespace: self.namespace.clone(),
             _permit: permit,
             sender: self.sender.clone(),
             requires_leader: self.requires_leader,
@@ -316,7 +316,8 @@ impl Watches {
 
     /// Admits a new watch. It counts as open as long as it has the permit.
     async fn open(&self, range: &KeyRange) -> Result<Permit, Status> {
-        let opened = self.space.context()?.open_watch(self.space.name(), range.clone(), Instant::now() + TIMEOUT);
+        let opened =
+            self.namespace.context()?.open_watch(self.namespace.name(), range.clone(), Instant::now() + TIMEOUT);
         opened.await.map_err(|error| error::status(&error))
     }
 
@@ -325,17 +326,17 @@ impl Watches {
     async fn start(&self, first: u64, now: ReadPoint, position: WatchCursor) -> Option<(WatchCursor, u64)> {
         match now.mode {
             _ if first == 0 => Some((position, 0)),
-            Mode::Eventual => self.space.position_before(first).map(|cursor| (cursor, 0)),
+            Mode::Eventual => self.namespace.position_before(first).map(|cursor| (cursor, 0)),
             // The revision is from a member for which the namespace was still eventual.
             Mode::Strong if is_time(first) && first > now.revision + FUTURE => None,
             Mode::Strong if first > now.revision => Some((position, 0)),
             // The members know whether they have all changes since then. They may have some that a client has compacted.
             Mode::Strong => {
-                let known = self.space.now(Consistency::Local).await.ok()?;
+                let known = self.namespace.now(Consistency::Local).await.ok()?;
                 if known.epoch == now.epoch && first < known.compacted {
                     return None;
                 }
-                let place = Place::Revision { epoch: now.epoch, revision: first - 1 };
+                let place = WatchPosition::Revision { epoch: now.epoch, revision: first - 1 };
                 Some((WatchCursor { place, local: None, ..position }, known.compacted))
             }
         }
@@ -349,17 +350,17 @@ impl Watches {
             self.asked_again = true;
             return;
         }
-        let Ok(now) = self.space.now(Consistency::Local).await else { return };
+        let Ok(now) = self.namespace.now(Consistency::Local).await else { return };
         let first = self.running.values().map(|running| running.first).max().unwrap_or_default();
         let watches = self.running.values().map(|running| (running.report.clone(), running.known.clone()));
-        let report = report(self.space.clone(), self.sender.clone(), watches.collect(), now, first);
+        let report = report(self.namespace.clone(), self.sender.clone(), watches.collect(), now, first);
         self.report = Some(Report { task: tokio::spawn(report), waits: first > now.revision });
     }
 }
 
 /// Sends a report of progress when all watches have reached the present revision, and `first`.
 async fn report(
-    space: EtcdNamespace,
+    namespace: EtcdNamespace,
     sender: Sender,
     mut watches: Vec<(Arc<Notify>, watch::Receiver<u64>)>,
     mut now: ReadPoint,
@@ -368,7 +369,7 @@ async fn report(
     let reached = async {
         while now.revision < first {
             sleep(PROGRESS_LOOK).await;
-            now = space.now(Consistency::Local).await.unwrap_or(now);
+            now = namespace.now(Consistency::Local).await.unwrap_or(now);
         }
         watches.iter().for_each(|(report, _)| report.notify_one());
         // A watch that has ended knows everything that it will.
@@ -381,14 +382,14 @@ async fn report(
         () = reached => {}
         () = sender.closed() => return,
     }
-    let header = space.header(now);
+    let header = namespace.header(now);
     sender.send(Ok(WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() })).await.ok();
 }
 
 /// Returns the end of a watch whose changes are no longer there. The client then reads the present state. `first` is the
 /// first revision from which a watch can begin, if it is known.
-async fn compacted(space: &EtcdNamespace, watch_id: i64, first: Option<u64>) -> WatchResponse {
-    let now = space.now(Consistency::Local).await.ok();
+async fn compacted(namespace: &EtcdNamespace, watch_id: i64, first: Option<u64>) -> WatchResponse {
+    let now = namespace.now(Consistency::Local).await.ok();
     // Some clients continue from this revision without reading, so it must not be later than necessary.
     let oldest = now.map(|now| match now.mode {
         Mode::Strong if now.compacted > 0 => now.compacted,
@@ -396,7 +397,7 @@ async fn compacted(space: &EtcdNamespace, watch_id: i64, first: Option<u64>) -> 
         Mode::Eventual => now.revision + 1,
     });
     let compact_revision = number(first.or(oldest).unwrap_or(1).max(1));
-    WatchResponse { compact_revision, ..canceled(space.header_at(now), watch_id) }
+    WatchResponse { compact_revision, ..canceled(namespace.header_at(now), watch_id) }
 }
 
 fn canceled(header: Option<ResponseHeader>, watch_id: i64) -> WatchResponse {
@@ -408,7 +409,7 @@ struct Follower {
     id: i64,
     request: WatchCreateRequest,
     range: KeyRange,
-    space: EtcdNamespace,
+    namespace: EtcdNamespace,
     _permit: Permit,
     sender: Sender,
     requires_leader: bool,
@@ -443,17 +444,17 @@ impl Follower {
                 Ok(page) => {
                     answered = Instant::now();
                     let size = size(&page);
-                    let room = share.take().map(|share: Share| share.shrink(size));
-                    let room = room.or_else(|| self.sender.room.try_take(size));
-                    if room.is_none() && !page.events.is_empty() {
+                    let budget = share.take().map(|share: Share| share.shrink(size));
+                    let budget = budget.or_else(|| self.sender.budget.try_take(size));
+                    if budget.is_none() && !page.events.is_empty() {
                         // The client does not read its answers. The members have the changes, so forget them here.
                         drop(page);
-                        share = Some(self.sender.room.take().await);
+                        share = Some(self.sender.budget.take().await);
                         answered = Instant::now();
                         continue;
                     }
                     let asked = std::mem::replace(&mut hold_ms, usual) == 0;
-                    self.take(page, room, asked).await
+                    self.take(page, budget, asked).await
                 }
                 Err(Error::Compacted { first, .. }) => self.compacted(first).await,
                 Err(cause) if matches!(cause.class(), Class::Retry | Class::Unknown) => {
@@ -470,7 +471,7 @@ impl Follower {
                         Code::PermissionDenied => error::cancel_reason(&status),
                         _ => status.message().to_owned(),
                     };
-                    let header = self.space.header_at(self.space.now(Consistency::Local).await.ok());
+                    let header = self.namespace.header_at(self.namespace.now(Consistency::Local).await.ok());
                     self.send(WatchResponse { cancel_reason, ..canceled(header, self.id) }).await.ok();
                     return;
                 }
@@ -489,7 +490,7 @@ impl Follower {
             bytes: limits::SCAN_BYTES,
             hold_ms,
         };
-        match self.space.ask(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
+        match self.namespace.ask(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
             Outcome::Watched(page) => Ok(*page),
             other => Err(unexpected_answer(&other)),
         }
@@ -501,13 +502,13 @@ impl Follower {
 
     /// Ends the watch, because some changes are no longer there.
     async fn compacted(&self, first: Option<u64>) -> Result<(), Gone> {
-        self.send(compacted(&self.space, self.id, first).await).await?;
+        self.send(compacted(&self.namespace, self.id, first).await).await?;
         Err(Gone)
     }
 
     /// Sends the changes of an answer. `asked` says that the client wants to know its progress.
-    async fn take(&mut self, page: WatchPage, room: Option<Share>, asked: bool) -> Result<(), Gone> {
-        let now = self.space.read_point_of(&page.next);
+    async fn take(&mut self, page: WatchPage, budget: Option<Share>, asked: bool) -> Result<(), Gone> {
+        let now = self.namespace.read_point_of(&page.next);
         if (now.mode, now.epoch) != (self.mode, self.epoch) {
             // The revisions of two epochs cannot be compared, and changes between them have none.
             return self.compacted(None).await;
@@ -527,9 +528,9 @@ impl Follower {
             }
         }
         if !stamps.is_empty() && !duet_proto::WayInBug::EventBeforeCopies.is_planted() {
-            Box::pin(self.space.spread(self.epoch, stamps)).await;
+            Box::pin(self.namespace.barrier(self.epoch, stamps)).await;
         }
-        let header = self.space.header(now);
+        let header = self.namespace.header(now);
         let response = |events, fragment| WatchResponse {
             header,
             watch_id: self.id,
@@ -544,7 +545,7 @@ impl Follower {
                     self.send(response(std::mem::replace(&mut events, rest), true)).await?;
                 }
             }
-            self.sender.send_large(response(events, false), room).await?;
+            self.sender.send_large(response(events, false), budget).await?;
         } else if self.request.progress_notify && !asked && now.revision >= self.first {
             self.send(response(events, false)).await?;
         }
@@ -557,7 +558,7 @@ impl Follower {
         let KeyChange { key, stamp, value, attributes, previous, previous_attributes, revision, .. } = change;
         // In an eventual namespace, the client continues after the time at which this node has sent the change.
         let revision = if self.mode == Mode::Strong { revision } else { now.revision };
-        let translate = |value, known| self.space.key_value(key.clone(), value, stamp, known, self.mode).ok();
+        let translate = |value, known| self.namespace.key_value(key.clone(), value, stamp, known, self.mode).ok();
         // The members may still have values from before the compacted revision. Kubernetes expects that none is told.
         let previous = previous.filter(|_| self.mode == Mode::Eventual || revision > self.compacted);
         let prev_kv = previous.and_then(|previous| translate(previous, previous_attributes));

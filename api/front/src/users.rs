@@ -224,7 +224,7 @@ fn password<'a>(policy: &'a dyn Policy, namespace: &NamespaceName, user: &str) -
     [policy.rights_table_of(namespace), policy.cluster()]
         .into_iter()
         .flatten()
-        .find_map(|realm| realm.users.get(user)?.password.as_ref())
+        .find_map(|table| table.users.get(user)?.password.as_ref())
 }
 
 /// The users of a service, with their latest passwords.

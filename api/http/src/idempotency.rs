@@ -12,7 +12,7 @@
 
 use axum::http::{HeaderName, HeaderValue};
 use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId};
-use duet_proto::{Op, Outcome, SessionId, Try, TypedAction, WayInBug, frame};
+use duet_proto::{Op, Outcome, SessionId, TypedAction, WayInBug, WriteId, frame};
 use duet_routing::{Position, Routed};
 use sha2::{Digest, Sha256};
 
@@ -32,7 +32,7 @@ pub(crate) fn position_header(Position { id, mode, epoch, index }: Position) -> 
 }
 
 /// Returns the namespace and the number in `Duet-Attempt`, still without a session.
-pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, Try)>, Problem> {
+pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, WriteId)>, Problem> {
     let wrong = || Problem::invalid("the header Duet-Attempt must have two numbers and a Duet-Position, or 0.0.0");
     call.header(&ATTEMPT)?.map(|text| parse(&text).ok_or_else(wrong)).transpose()
 }
@@ -54,7 +54,7 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
         let session = SessionId(hash(&[b"key", user, &call.users.authenticator.secret()]));
         return once(namespace, session, hash(&[key, &frame::encode(&op)]) as u64, op).await;
     };
-    let number = Try { session: SessionId(hash(&[b"attempt", user, key])), ..number };
+    let number = WriteId { session: SessionId(hash(&[b"attempt", user, key])), ..number };
     if position(namespace).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
@@ -77,7 +77,7 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
         };
         match namespace
             .routing()
-            .run_numbered(op.clone(), Try { session, sequence, answered_below: 0, seen, epoch })
+            .run_numbered(op.clone(), WriteId { session, sequence, answered_below: 0, seen, epoch })
             .await
         {
             Err(ClientError::Cluster(Error::EpochChanged { mode: mode @ Mode::Eventual, .. }))
@@ -112,11 +112,11 @@ async fn position(namespace: &Namespace) -> Result<Position, Problem> {
 }
 
 /// Reads `SEQUENCE OLDEST ID.EPOCH.INDEX`.
-fn parse(text: &str) -> Option<(NamespaceId, Try)> {
+fn parse(text: &str) -> Option<(NamespaceId, WriteId)> {
     let numbers: Vec<u64> = text.splitn(5, [' ', '.']).map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let [sequence, answered_below, id, epoch, seen] = numbers[..] else { return None };
     let epoch = Epoch(epoch.try_into().ok()?).max(Epoch::FIRST);
-    Some((NamespaceId(id), Try { session: SessionId::default(), sequence, answered_below, seen, epoch }))
+    Some((NamespaceId(id), WriteId { session: SessionId::default(), sequence, answered_below, seen, epoch }))
 }
 
 fn hash(parts: &[&[u8]]) -> u128 {

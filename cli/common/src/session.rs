@@ -29,11 +29,11 @@ pub struct Session {
 struct Document {
     /// Tokens of another cluster are ignored.
     cluster: Option<ClusterName>,
-    namespaces: BTreeMap<NamespaceName, Kept>,
+    namespaces: BTreeMap<NamespaceName, SavedSession>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct SavedSession {
     /// A namespace that is deleted and created again gets another id.
     id: NamespaceId,
     tokens: Vec<Token>,
@@ -61,7 +61,7 @@ impl Session {
         if let Some((cluster, Some(id))) = place(client, &self.namespace) {
             let tokens = client.namespace(self.namespace.as_str())?.tokens();
             document.cluster = Some(cluster);
-            document.namespaces.insert(self.namespace.clone(), Kept { id, tokens });
+            document.namespaces.insert(self.namespace.clone(), SavedSession { id, tokens });
         }
         let text = serde_json::to_vec(&document).map_err(|e| Failure::failed(e.to_string()))?;
         let written =

@@ -32,7 +32,7 @@ const LINE_BYTES: u64 = 32 << 20;
 
 /// Takes the lines of a log in order.
 struct Reader<'a> {
-    verb: &'a Audit,
+    args: &'a Audit,
     printer: Printer,
     first: Option<u64>,
     end: Chain,
@@ -43,8 +43,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn new(verb: &Audit, printer: Printer) -> Reader<'_> {
-        Reader { verb, printer, first: None, end: Chain::default(), broken: None, closed: false }
+    fn new(args: &Audit, printer: Printer) -> Reader<'_> {
+        Reader { args, printer, first: None, end: Chain::default(), broken: None, closed: false }
     }
 
     /// Takes a line. `place` names it in messages.
@@ -52,10 +52,10 @@ impl Reader<'_> {
         let Some((before, event)) = Chain::before(line).zip(serde_json::from_slice::<AuditEvent>(line).ok()) else {
             let why = format!("{} is not an entry of an audit log", place());
             self.broken.get_or_insert(why.clone());
-            return if self.verb.verify { Ok(()) } else { Err(Failure::failed(why)) };
+            return if self.args.verify { Ok(()) } else { Err(Failure::failed(why)) };
         };
         let number = before.number + 1;
-        if self.verb.from.is_some_and(|from| number < from) {
+        if self.args.from.is_some_and(|from| number < from) {
             return Ok(());
         }
         if (self.first.is_some() || number == 1) && before != self.end {
@@ -66,14 +66,14 @@ impl Reader<'_> {
                 ),
                 false => format!("entry {number} follows entry {}", self.end.number),
             };
-            if !self.verb.verify {
+            if !self.args.verify {
                 say(format!("warning: {why}"));
             }
             self.broken.get_or_insert(why);
         }
         self.first = self.first.or(Some(number));
         self.end = Chain::after(number, line);
-        let Audit { namespace, user, verify, all, .. } = self.verb;
+        let Audit { namespace, user, verify, all, .. } = self.args;
         if !verify
             && (*all || user.is_some() || self.printer.json() || !is_step_of_node(&event))
             && (namespace.is_none() || *namespace == event.namespace)
@@ -86,7 +86,7 @@ impl Reader<'_> {
     }
 
     fn finish(self) -> Result<Exit, Failure> {
-        if !self.verb.verify {
+        if !self.args.verify {
             return Ok(Exit::Done);
         }
         let first = self.first;
@@ -139,31 +139,31 @@ fn render(number: u64, event: &AuditEvent) -> String {
 }
 
 /// Runs the command for the log in the catalog.
-pub(super) async fn of_cluster(client: &Client, verb: &Audit, printer: Printer) -> Result<Exit, Failure> {
+pub(super) async fn of_cluster(client: &Client, args: &Audit, printer: Printer) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let mut reader = Reader::new(verb, printer);
+    let mut reader = Reader::new(args, printer);
     let end = admin.audit_end().await?;
-    let is_whole = verb.verify || verb.namespace.is_some() || verb.user.is_some();
-    let mut next = verb.from.unwrap_or(if is_whole { 0 } else { end.number.saturating_sub(LAST - 1) }).max(1);
-    while !reader.closed && (verb.follow || next <= end.number) {
+    let is_whole = args.verify || args.namespace.is_some() || args.user.is_some();
+    let mut next = args.from.unwrap_or(if is_whole { 0 } else { end.number.saturating_sub(LAST - 1) }).max(1);
+    while !reader.closed && (args.follow || next <= end.number) {
         let lines = match admin.audit(next).await {
-            Err(error) if verb.follow && error.class() == Class::Retry => Vec::new(),
+            Err(error) if args.follow && error.class() == Class::Retry => Vec::new(),
             lines => lines?,
         };
-        if lines.is_empty() && !verb.follow {
+        if lines.is_empty() && !args.follow {
             break;
         }
         if lines.is_empty() {
             sleep(LOOK).await;
         }
         for line in lines {
-            if verb.follow || next <= end.number {
+            if args.follow || next <= end.number {
                 reader.take(&line, || format!("entry {next}"))?;
                 next = next.max(reader.end.number) + 1;
             }
         }
     }
-    if reader.end != end && verb.from.is_none_or(|from| from <= end.number) {
+    if reader.end != end && args.from.is_none_or(|from| from <= end.number) {
         reader.broken.get_or_insert(format!(
             "the log does not end with the hash that the catalog has for entry {}",
             end.number
@@ -173,10 +173,10 @@ pub(super) async fn of_cluster(client: &Client, verb: &Audit, printer: Printer) 
 }
 
 /// Runs the command for files.
-pub(super) async fn of_files(verb: &Audit, printer: Printer) -> Result<Exit, Failure> {
-    let mut reader = Reader::new(verb, printer);
-    for (at, path) in verb.files.iter().enumerate() {
-        read_file(&mut reader, path, verb.follow && at + 1 == verb.files.len()).await?;
+pub(super) async fn of_files(args: &Audit, printer: Printer) -> Result<Exit, Failure> {
+    let mut reader = Reader::new(args, printer);
+    for (at, path) in args.files.iter().enumerate() {
+        read_file(&mut reader, path, args.follow && at + 1 == args.files.len()).await?;
     }
     reader.finish()
 }

@@ -24,15 +24,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 3;
 
 /// Runs `duet balance`.
-pub(super) async fn run(client: &Client, verb: &args::Balance, printer: Printer) -> Result<Exit, Failure> {
-    if verb.hold || verb.resume {
-        client.admin().hold_balance(verb.hold).await?;
+pub(super) async fn run(client: &Client, args: &args::Balance, printer: Printer) -> Result<Exit, Failure> {
+    if args.hold || args.resume {
+        client.admin().hold_balance(args.hold).await?;
     }
-    let balance = if verb.wait { wait(client, |_| {}).await? } else { client.admin().balance().await? };
+    let balance = if args.wait { wait(client, |_| {}).await? } else { client.admin().balance().await? };
     printer.answer(&balance, || render(&balance))?;
-    let is_stuck = balance.outage.is_some() || !balance.blocked.is_empty() || verb.wait && !is_idle(&balance);
+    let is_stuck = balance.outage.is_some() || !balance.blocked.is_empty() || args.wait && !is_idle(&balance);
     // A script must not take a hold for failed because of the outage that it is for.
-    Ok(if is_stuck && (verb.wait || !(verb.hold || verb.resume)) { Exit::Unhealthy } else { Exit::Done })
+    Ok(if is_stuck && (args.wait || !(args.hold || args.resume)) { Exit::Unhealthy } else { Exit::Done })
 }
 
 /// Shows the progress of the moves that `select` keeps, until they have ended or cannot begin.
@@ -69,29 +69,29 @@ struct Placed {
 }
 
 /// Runs `duet ns place`.
-pub(super) async fn place(client: &Client, verb: &Place, printer: Printer) -> Result<(), Failure> {
+pub(super) async fn place(client: &Client, args: &Place, printer: Printer) -> Result<(), Failure> {
     let admin = client.admin();
-    if let Some(zone) = &verb.leader_zone {
+    if let Some(zone) = &args.leader_zone {
         check_zone(client, zone).await?;
     }
-    let names = match &verb.name {
+    let names = match &args.name {
         Some(name) => vec![name.clone()],
         None => {
             admin.namespaces().await?.into_iter().map(|info| info.name).filter(|name| !name.is_system()).collect()
         }
     };
     let mut change = SettingsChange::default();
-    if verb.leader_zone.is_some() || verb.any_zone {
-        change = change.leader_zone(verb.leader_zone.clone());
+    if args.leader_zone.is_some() || args.any_zone {
+        change = change.leader_zone(args.leader_zone.clone());
     }
-    if verb.automatic || verb.fixed {
-        change = change.automatic(verb.automatic);
+    if args.automatic || args.fixed {
+        change = change.automatic(args.automatic);
     }
 
     let mut placed = Vec::new();
     for name in names {
         let rules = admin.change_settings(name.as_str(), change.clone()).await?.placement;
-        if let Some(zone) = verb.leader_zone.as_ref().filter(|_| !rules.automatic) {
+        if let Some(zone) = args.leader_zone.as_ref().filter(|_| !rules.automatic) {
             let members = admin.namespace(name.as_str()).await?.members;
             if !client
                 .nodes()

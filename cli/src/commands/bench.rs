@@ -27,43 +27,43 @@ struct Document {
 }
 
 /// Runs the command.
-pub(crate) async fn run(client: &Client, verb: &Bench, globals: &Globals, printer: Printer) -> Result<Exit, Failure> {
+pub(crate) async fn run(client: &Client, args: &Bench, globals: &Globals, printer: Printer) -> Result<Exit, Failure> {
     // Catch signals before the namespace is created, so that it is always deleted.
     let mut stop = Stop::new()?;
-    let made = prepare(client, verb).await?;
+    let made = prepare(client, args).await?;
     let result = tokio::select! {
         result = async {
-            let writes = verb.workload.writes() || verb.workload.needs_keys() && !verb.filled;
-            if writes && !made && !verb.yes {
-                spare(client, verb).await?;
+            let writes = args.workload.writes() || args.workload.needs_keys() && !args.filled;
+            if writes && !made && !args.yes {
+                spare(client, args).await?;
             }
-            measure(client, verb, globals).await
+            measure(client, args, globals).await
         } => result,
         () = stop.asked() => Err(Failure::failed("interrupted")),
     };
     let deleted = match made {
-        true => client.admin().delete_namespace(verb.namespace.as_str()).await,
+        true => client.admin().delete_namespace(args.namespace.as_str()).await,
         false => Ok(()),
     };
-    let document = Document { namespace: verb.namespace.to_string(), report: result? };
+    let document = Document { namespace: args.namespace.to_string(), report: result? };
     printer.answer(&document, || document.render())?;
     deleted?;
     Ok(document.exit())
 }
 
 /// Creates the namespace if it does not exist. Returns whether it did.
-async fn prepare(client: &Client, verb: &Bench) -> Result<bool, Failure> {
-    let new = NewNamespace { mode: verb.mode, ..NewNamespace::strong() };
-    let created = client.admin().create_namespace(verb.namespace.as_str(), new).await;
+async fn prepare(client: &Client, args: &Bench) -> Result<bool, Failure> {
+    let new = NewNamespace { mode: args.mode, ..NewNamespace::strong() };
+    let created = client.admin().create_namespace(args.namespace.as_str(), new).await;
     let Err(refused) = created else { return Ok(true) };
     match refused.cluster() {
         Some(Error::NamespaceExists { .. }) => Ok(false),
         Some(Error::Unauthorized { .. }) => {
             // Without the role admin, only a read shows whether the namespace exists.
-            let read = open(client, &verb.namespace, true)?.get(duet_bench::key(0)).await;
+            let read = open(client, &args.namespace, true)?.get(duet_bench::key(0)).await;
             match read.as_ref().map_err(|error| error.cluster()) {
                 Err(Some(Error::NamespaceNotFound { .. })) => {
-                    Err(Failure::from(refused).context(format!("cannot create namespace {}", verb.namespace)))
+                    Err(Failure::from(refused).context(format!("cannot create namespace {}", args.namespace)))
                 }
                 _ => Ok(false),
             }
@@ -73,15 +73,15 @@ async fn prepare(client: &Client, verb: &Bench) -> Result<bool, Failure> {
 }
 
 /// Asks for confirmation before test data is written into a namespace with other data.
-async fn spare(client: &Client, verb: &Bench) -> Result<(), Failure> {
-    match first_key(client, &verb.namespace).await? {
+async fn spare(client: &Client, args: &Bench) -> Result<(), Failure> {
+    match first_key(client, &args.namespace).await? {
         Some(key) if !duet_bench::is_key(&key) => {
             let what = format!(
                 "{} already contains data. The benchmark writes up to {} into it and does not delete them.",
-                verb.namespace,
-                counted(verb.keys, "test record")
+                args.namespace,
+                counted(args.keys, "test record")
             );
-            let name = verb.namespace.clone();
+            let name = args.namespace.clone();
             // On a thread of its own, so that Ctrl-C works while it waits for the answer.
             spawn_blocking(move || confirm(&name, &what)).await.map_err(|error| Failure::failed(error.to_string()))?
         }
@@ -89,14 +89,14 @@ async fn spare(client: &Client, verb: &Bench) -> Result<(), Failure> {
     }
 }
 
-async fn measure(client: &Client, verb: &Bench, globals: &Globals) -> Result<Report, Failure> {
-    let mut targets = vec![Duet(open(client, &verb.namespace, verb.local)?)];
-    for _ in 1..verb.connections {
-        targets.push(Duet(open(&connect(globals).await?, &verb.namespace, verb.local)?));
+async fn measure(client: &Client, args: &Bench, globals: &Globals) -> Result<Report, Failure> {
+    let mut targets = vec![Duet(open(client, &args.namespace, args.local)?)];
+    for _ in 1..args.connections {
+        targets.push(Duet(open(&connect(globals).await?, &args.namespace, args.local)?));
     }
-    let load = verb.load();
-    if verb.workload.needs_keys() && !verb.filled {
-        say(format!("writing {} keys …", count(verb.keys)));
+    let load = args.load();
+    if args.workload.needs_keys() && !args.filled {
+        say(format!("writing {} keys …", count(args.keys)));
         duet_bench::fill(&load, &targets).await.map_err(load_failure)?;
     }
     let bar = Bar::new(&load);

@@ -7,16 +7,16 @@ use duet_proto::{Change, Expect};
 use crate::args::Cas;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Cas, printer: Printer) -> Result<(), Failure> {
-    let namespace = open(client, &verb.namespace, false)?;
-    let key = verb.escapes.bytes(&verb.key)?;
-    let expect = match verb.expect {
+pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result<(), Failure> {
+    let namespace = open(client, &args.namespace, false)?;
+    let key = args.escapes.bytes(&args.key)?;
+    let expect = match args.expect {
         Some(stamp) => Expect::Stamp(stamp),
-        None if verb.absent => Expect::Absent,
+        None if args.absent => Expect::Absent,
         None => Expect::Present,
     };
-    let change = match &verb.value {
-        Some(text) => Change::Put(value(text, verb.escapes).await?),
+    let change = match &args.value {
+        Some(text) => Change::Put(value(text, args.escapes).await?),
         None => Change::Delete,
     };
     let stamp = namespace.cas(key.clone(), expect, change).await?;

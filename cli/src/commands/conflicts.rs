@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use crate::args::Conflicts;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> Result<(), Failure> {
-    let name = &verb.namespace;
-    let namespace = client.namespace(verb.namespace.as_str())?;
-    let conflicts = namespace.conflicts(verb.range.resolve()?);
-    if verb.follow {
+pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> Result<(), Failure> {
+    let name = &args.namespace;
+    let namespace = client.namespace(args.namespace.as_str())?;
+    let conflicts = namespace.conflicts(args.range.resolve()?);
+    if args.follow {
         return follow(conflicts.follow(), printer).await;
     }
     let listed = conflicts.all().await?;
@@ -28,12 +28,12 @@ pub(super) async fn run(client: &Client, verb: &Conflicts, printer: Printer) -> 
         let found = listed.iter().find(|conflict| conflict.id == id);
         found.ok_or_else(|| Failure::not_found(format!("namespace {name} lists no conflict {id}")))
     };
-    if let Some(id) = verb.put_back {
-        let expect = verb.expect.map(Expect::Stamp).or(verb.absent.then_some(Expect::Absent));
+    if let Some(id) = args.put_back {
+        let expect = args.expect.map(Expect::Stamp).or(args.absent.then_some(Expect::Absent));
         return put_back(&namespace, find(id)?, expect, printer).await;
     }
-    if verb.dismiss_all || verb.dismiss.is_some() {
-        let chosen = verb.dismiss.map(find).transpose()?.map_or(&listed[..], std::slice::from_ref);
+    if args.dismiss_all || args.dismiss.is_some() {
+        let chosen = args.dismiss.map(find).transpose()?.map_or(&listed[..], std::slice::from_ref);
         for conflict in chosen {
             namespace.dismiss(conflict).await?;
         }

@@ -14,9 +14,9 @@ use serde_json::json;
 use crate::args;
 
 /// Runs the command.
-pub(super) fn run(verb: args::Context, globals: &Globals, printer: Printer) -> Result<(), Failure> {
+pub(super) fn run(args: args::Context, globals: &Globals, printer: Printer) -> Result<(), Failure> {
     let contexts = Contexts::of_user()?;
-    let name = match verb {
+    let name = match args {
         args::Context::List => return list(&contexts, printer),
         args::Context::Add { name, replace } => {
             if !replace && contexts.names()?.contains(&name) {

@@ -32,20 +32,20 @@ struct Deleted {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Del, printer: Printer) -> Result<(), Failure> {
-    if verb.keys.is_empty() { range(client, verb, printer).await } else { single(client, verb, printer).await }
+pub(super) async fn run(client: &Client, args: &Del, printer: Printer) -> Result<(), Failure> {
+    if args.keys.is_empty() { range(client, args, printer).await } else { single(client, args, printer).await }
 }
 
-async fn single(client: &Client, verb: &Del, printer: Printer) -> Result<(), Failure> {
-    let namespace = verb.writing.open(client, &verb.namespace)?;
-    let keys: Vec<Bytes> = verb.keys.iter().map(|key| verb.range.escapes.bytes(key)).collect::<Result<_, _>>()?;
-    if verb.dry_run {
+async fn single(client: &Client, args: &Del, printer: Printer) -> Result<(), Failure> {
+    let namespace = args.writing.open(client, &args.namespace)?;
+    let keys: Vec<Bytes> = args.keys.iter().map(|key| args.range.escapes.bytes(key)).collect::<Result<_, _>>()?;
+    if args.dry_run {
         return printer.bytes(keys.iter().map(|key| escape(key) + "\n").collect::<String>().as_bytes());
     }
     let distinct = BTreeSet::from_iter(&keys).len() as u64;
     let mut rows: Vec<Option<Row>> = keys.iter().map(|_| None).collect();
     let answered = |number: usize, key: Bytes, stamp| rows[number] = Some(Row::new(key, None, Some(stamp)));
-    delete(&namespace, stream::iter(keys.into_iter().map(Ok)), verb.concurrency, answered).await?;
+    delete(&namespace, stream::iter(keys.into_iter().map(Ok)), args.concurrency, answered).await?;
     // The answer to a delete does not say whether the key existed. Scripts expect no output.
     let text = || {
         if on_terminal() { format!("{} deleted or already absent", counted(distinct, "key")) } else { String::new() }
@@ -53,18 +53,18 @@ async fn single(client: &Client, verb: &Del, printer: Printer) -> Result<(), Fai
     printer.answer(&serde_json::json!({ "deleted": rows }), text)
 }
 
-async fn range(client: &Client, verb: &Del, printer: Printer) -> Result<(), Failure> {
-    let range = verb.range.resolve()?;
+async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Failure> {
+    let range = args.range.resolve()?;
     // A variable that is not set makes an empty prefix.
-    if range.start.is_empty() && range.end.is_none() && !verb.yes && !verb.dry_run {
-        confirm(&verb.namespace, &format!("This deletes all keys in {}.", verb.namespace))?;
+    if range.start.is_empty() && range.end.is_none() && !args.yes && !args.dry_run {
+        confirm(&args.namespace, &format!("This deletes all keys in {}.", args.namespace))?;
     }
     let started = Instant::now();
-    let listing = Listing::new(&open(client, &verb.namespace, verb.dry_run)?, range, limits::SCAN_ENTRIES, true);
+    let listing = Listing::new(&open(client, &args.namespace, args.dry_run)?, range, limits::SCAN_ENTRIES, true);
     let next = async |mut listing: Listing| Ok::<_, Failure>(listing.next().await?.map(|row| (row.key.0, listing)));
     let mut keys = std::pin::pin!(stream::try_unfold(listing, next));
     let mut number = 0;
-    if verb.dry_run {
+    if args.dry_run {
         while let Some(key) = keys.try_next().await? {
             number += 1;
             if !printer.json() && !printer.more((escape(&key) + "\n").as_bytes())? {
@@ -73,8 +73,8 @@ async fn range(client: &Client, verb: &Del, printer: Printer) -> Result<(), Fail
         }
     } else {
         let bar = bar(None);
-        let namespace = verb.writing.open(client, &verb.namespace)?;
-        let result = delete(&namespace, keys, verb.concurrency, |_, _, _| {
+        let namespace = args.writing.open(client, &args.namespace)?;
+        let result = delete(&namespace, keys, args.concurrency, |_, _, _| {
             number += 1;
             bar.set_message(counted(number, "key"));
         });
@@ -82,14 +82,14 @@ async fn range(client: &Client, verb: &Del, printer: Printer) -> Result<(), Fail
         bar.finish_and_clear();
     }
     let seconds = started.elapsed().as_secs_f64();
-    let text = if verb.dry_run {
-        say(format!("{} would be deleted from {}; nothing was deleted", counted(number, "key"), verb.namespace));
+    let text = if args.dry_run {
+        say(format!("{} would be deleted from {}; nothing was deleted", counted(number, "key"), args.namespace));
         String::new()
     } else {
         let rate = count((number as f64 / seconds.max(1e-9)) as u64);
         format!("{} deleted in {seconds:.1} s, {rate} a second", counted(number, "key"))
     };
-    printer.answer(&Deleted { keys: number, dry_run: verb.dry_run, seconds }, || text)
+    printer.answer(&Deleted { keys: number, dry_run: args.dry_run, seconds }, || text)
 }
 
 /// Deletes keys side by side. `answered` gets the position, the key and the version of each one.

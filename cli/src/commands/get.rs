@@ -17,10 +17,10 @@ use super::typed::list;
 use crate::args::Get;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result<(), Failure> {
-    let namespace = verb.reading.open(client, &verb.namespace)?;
-    let key = verb.escapes.bytes(&verb.key)?;
-    if verb.details {
+pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result<(), Failure> {
+    let namespace = args.reading.open(client, &args.namespace)?;
+    let key = args.escapes.bytes(&args.key)?;
+    if args.details {
         return details(&namespace, key, printer).await;
     }
     let found = namespace.get(key.clone()).await?;
@@ -43,14 +43,14 @@ pub(super) async fn run(client: &Client, verb: &Get, printer: Printer) -> Result
     }
     let stamp = row.version.unwrap_or_default();
     let Text(value) = row.value.or(row.counter).unwrap_or_default();
-    let mut bytes = if verb.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };
-    if !verb.raw && io::stdout().is_terminal() && moves_cursor(&value) {
+    let mut bytes = if args.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };
+    if !args.raw && io::stdout().is_terminal() && moves_cursor(&value) {
         say("the value has control characters, so it is shown with escapes; --raw prints it unchanged");
         bytes.extend(escape(&value).bytes());
     } else {
         bytes.extend_from_slice(&value);
     }
-    if !verb.raw {
+    if !args.raw {
         bytes.push(b'\n');
     }
     printer.bytes(&bytes)

@@ -23,19 +23,19 @@ use crate::args;
 const TOKEN: &str = "DUET_LOCK_TOKEN";
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &args::Lock, printer: Printer) -> Result<Exit, Failure> {
+pub(super) async fn run(client: &Client, args: &args::Lock, printer: Printer) -> Result<Exit, Failure> {
     let mut stop = Stop::new()?;
-    let owner = verb.value.clone().unwrap_or_else(this_process);
-    let lock = open(client, &verb.namespace, false)?.lock(verb.name.clone()).value(owner).lease_time(verb.lease);
+    let owner = args.value.clone().unwrap_or_else(this_process);
+    let lock = open(client, &args.namespace, false)?.lock(args.name.clone()).value(owner).lease_time(args.lease);
     let mut interrupted = false;
-    let lock = if verb.no_wait {
+    let lock = if args.no_wait {
         lock.try_acquire().await?
     } else {
         let given_up = async {
             tokio::select! {
                 biased;
                 () = stop.asked() => interrupted = true,
-                () = wait_at_most(verb.wait) => {}
+                () = wait_at_most(args.wait) => {}
             }
         };
         lock.acquire_unless(given_up).await?
@@ -44,12 +44,12 @@ pub(super) async fn run(client: &Client, verb: &args::Lock, printer: Printer) ->
         return Err(Failure::failed("interrupted before the lock was free"));
     }
     let Some(lock) = lock else {
-        let holder = open(client, &verb.namespace, false)?.lock_holder(verb.name.clone()).await?;
+        let holder = open(client, &args.namespace, false)?.lock_holder(args.name.clone()).await?;
         let holder =
             holder.map_or_else(String::new, |holder| format!(" by {}", duet_report::text::escape(&holder.value)));
-        return Err(Failure::not_found(format!("the lock {} is held{holder}", verb.name)));
+        return Err(Failure::not_found(format!("the lock {} is held{holder}", args.name)));
     };
-    if verb.command.is_empty() {
+    if args.command.is_empty() {
         printer.answer(&serde_json::json!({ "token": lock.token() }), || lock.token().to_string())?;
         tokio::select! {
             biased;
@@ -64,15 +64,15 @@ pub(super) async fn run(client: &Client, verb: &args::Lock, printer: Printer) ->
         lock.release().await?;
         return Err(Failure::failed("interrupted before the command was started"));
     }
-    run_command(verb, lock, &mut stop, printer).await
+    run_command(args, lock, &mut stop, printer).await
 }
 
 /// Runs the command while this process has the lock. Nothing of it runs on when another process can
 /// get the lock.
-async fn run_command(verb: &args::Lock, lock: Lock, stop: &mut Stop, printer: Printer) -> Result<Exit, Failure> {
+async fn run_command(args: &args::Lock, lock: Lock, stop: &mut Stop, printer: Printer) -> Result<Exit, Failure> {
     // The command has the last quarter of the lease to end.
-    let grace = verb.lease / 4;
-    let mut job = Job::start(&verb.command, (TOKEN, lock.token().to_string()), grace, printer)?;
+    let grace = args.lease / 4;
+    let mut job = Job::start(&args.command, (TOKEN, lock.token().to_string()), grace, printer)?;
     let mut asked = false;
     let mut too_late = false;
     let status = loop {

@@ -14,12 +14,12 @@ mod node;
 mod ns;
 mod pki;
 mod put;
+mod quotas;
 mod recover;
 mod rights;
 mod scan;
 mod status;
 mod switch;
-mod terms;
 mod timestamp;
 mod top;
 mod txn;
@@ -51,7 +51,7 @@ use crate::args::Command;
 /// All that the command can end with.
 pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -> Result<Exit, Failure> {
     match command {
-        Command::Context(verb) => return context::run(verb, globals, printer).map(|()| Exit::Done),
+        Command::Context(args) => return context::run(args, globals, printer).map(|()| Exit::Done),
         Command::Version => {
             let document = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "build": env!("DUET_BUILD") });
             return printer.answer(&document, || concat!("duet ", env!("DUET_BUILD")).into()).map(|()| Exit::Done);
@@ -65,7 +65,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
         Command::Import(import) if import.dry_run => {
             return import::dry_run(&import, printer).await.map(|()| Exit::Done);
         }
-        Command::Audit(verb) if !verb.files.is_empty() => return audit::of_files(&verb, printer).await,
+        Command::Audit(args) if !args.files.is_empty() => return audit::of_files(&args, printer).await,
         Command::Snapshot(Snapshot::Verify { file }) => return snapshot::verify(&file, printer).map(|()| Exit::Done),
         Command::Top(options) => top::fits(&options, printer)?,
         _ => {}
@@ -94,40 +94,40 @@ pub(crate) async fn with_cluster(
     printer: Printer,
 ) -> Result<Exit, Failure> {
     let done = match command {
-        Command::Get(verb) => get::run(client, &verb, printer).await,
-        Command::Put(verb) => put::run(client, &verb, printer).await,
-        Command::Del(verb) => del::run(client, &verb, printer).await,
-        Command::Scan(verb) => scan::run(client, &verb, printer).await,
-        Command::Add(verb) => typed::add(client, &verb, printer).await,
-        Command::Set(verb) => typed::set(client, &verb, printer).await,
-        Command::Map(verb) => typed::map(client, &verb, printer).await,
-        Command::Expire(verb) => typed::expire(client, &verb, printer).await,
-        Command::Cas(verb) => cas::run(client, &verb, printer).await,
-        Command::Import(verb) => import::run(client, &verb, printer).await,
-        Command::Export(verb) => export::run(client, &verb, printer).await,
-        Command::Backup(verb) => backup::run(client, &verb, printer).await,
-        Command::Restore(verb) => restore::run(client, &verb, printer).await,
-        Command::Snapshot(verb) => Box::pin(snapshot::run(client, &verb, printer)).await,
-        Command::Recover(verb) => Box::pin(recover::run(client, &verb, printer)).await,
-        Command::Node(verb) => return node::run(client, verb, printer).await,
-        Command::Balance(verb) => return balance::run(client, &verb, printer).await,
-        Command::Grant(verb) => rights::grant(client, *verb, printer).await,
-        Command::Revoke(verb) => rights::revoke(client, verb, printer).await,
+        Command::Get(args) => get::run(client, &args, printer).await,
+        Command::Put(args) => put::run(client, &args, printer).await,
+        Command::Del(args) => del::run(client, &args, printer).await,
+        Command::Scan(args) => scan::run(client, &args, printer).await,
+        Command::Add(args) => typed::add(client, &args, printer).await,
+        Command::Set(args) => typed::set(client, &args, printer).await,
+        Command::Map(args) => typed::map(client, &args, printer).await,
+        Command::Expire(args) => typed::expire(client, &args, printer).await,
+        Command::Cas(args) => cas::run(client, &args, printer).await,
+        Command::Import(args) => import::run(client, &args, printer).await,
+        Command::Export(args) => export::run(client, &args, printer).await,
+        Command::Backup(args) => backup::run(client, &args, printer).await,
+        Command::Restore(args) => restore::run(client, &args, printer).await,
+        Command::Snapshot(args) => Box::pin(snapshot::run(client, &args, printer)).await,
+        Command::Recover(args) => Box::pin(recover::run(client, &args, printer)).await,
+        Command::Node(args) => return node::run(client, args, printer).await,
+        Command::Balance(args) => return balance::run(client, &args, printer).await,
+        Command::Grant(args) => rights::grant(client, *args, printer).await,
+        Command::Revoke(args) => rights::revoke(client, args, printer).await,
         Command::Whoami => rights::whoami(client, printer).await,
-        Command::User(verb) => rights::user(client, verb, printer).await,
-        Command::Role(verb) => rights::role(client, verb, printer).await,
-        Command::Audit(verb) => return audit::of_cluster(client, &verb, printer).await,
-        Command::Timestamp(verb) => timestamp::run(client, &verb, printer).await,
-        Command::Conflicts(verb) => conflicts::run(client, &verb, printer).await,
-        Command::Watch(verb) => watch::run(client, &verb, printer).await,
-        Command::Lock(verb) => return lock::run(client, &verb, printer).await,
-        Command::Txn(verb) => return txn::run(client, &verb, printer).await,
-        Command::Ns(verb) => return ns::run(client, verb, printer).await,
-        Command::Status(verb) => return status::run(client, verb, printer).await,
-        Command::Upgrade(verb) => return upgrade::run(client, &verb, globals.timeout, printer).await,
-        Command::Top(verb) => return top::run(client, &verb, printer).await,
-        Command::Web(verb) => web::run(client, &verb, printer).await,
-        Command::Bench(verb) => return bench::run(client, &verb, globals, printer).await,
+        Command::User(args) => rights::user(client, args, printer).await,
+        Command::Role(args) => rights::role(client, args, printer).await,
+        Command::Audit(args) => return audit::of_cluster(client, &args, printer).await,
+        Command::Timestamp(args) => timestamp::run(client, &args, printer).await,
+        Command::Conflicts(args) => conflicts::run(client, &args, printer).await,
+        Command::Watch(args) => watch::run(client, &args, printer).await,
+        Command::Lock(args) => return lock::run(client, &args, printer).await,
+        Command::Txn(args) => return txn::run(client, &args, printer).await,
+        Command::Ns(args) => return ns::run(client, args, printer).await,
+        Command::Status(args) => return status::run(client, args, printer).await,
+        Command::Upgrade(args) => return upgrade::run(client, &args, globals.timeout, printer).await,
+        Command::Top(args) => return top::run(client, &args, printer).await,
+        Command::Web(args) => web::run(client, &args, printer).await,
+        Command::Bench(args) => return bench::run(client, &args, globals, printer).await,
         // `run` has handled them.
         Command::Pki(_)
         | Command::Context(_)

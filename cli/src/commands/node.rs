@@ -23,8 +23,8 @@ use crate::args::Node;
 const NOTICE_TIME: Duration = Duration::from_secs(15);
 
 /// Runs the command.
-pub(crate) async fn run(client: &Client, verb: Node, printer: Printer) -> Result<Exit, Failure> {
-    let done = match verb {
+pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result<Exit, Failure> {
+    let done = match args {
         Node::List => {
             let topology = client.topology().await?;
             let list = &topology.nodes;

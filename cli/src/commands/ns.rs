@@ -26,16 +26,16 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     args::{History, Ns},
-    commands::{switch, terms, verify},
+    commands::{quotas, switch, verify},
 };
 
 /// The number of late writes that are listed for each member.
 const LATE: u32 = 1000;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<Exit, Failure> {
+pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let done = match verb {
+    let done = match args {
         Ns::Create { name, mode, replicas, members, copies, history } => {
             super::balance::warn_of_drains(client, &members).await;
             let new = NewNamespace { mode, replicas, members, copies };
@@ -61,12 +61,12 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
             };
             printer.answer(&json!({ "namespace": name, "history": history }), || text)
         }
-        Ns::Place(verb) => super::balance::place(client, &verb, printer).await,
+        Ns::Place(args) => super::balance::place(client, &args, printer).await,
         Ns::Pin { name } => pin(client, &name, true, printer).await,
         Ns::Unpin { name } => pin(client, &name, false, printer).await,
-        Ns::Quota(verb) => terms::quota(client, &verb, printer).await,
-        Ns::DefaultQuota(verb) => terms::default_quota(client, &verb, printer).await,
-        Ns::Record(verb) => terms::record(client, &verb, printer).await,
+        Ns::Quota(args) => quotas::quota(client, &args, printer).await,
+        Ns::DefaultQuota(args) => quotas::default_quota(client, &args, printer).await,
+        Ns::Record(args) => quotas::record(client, &args, printer).await,
         Ns::List => {
             let mut list = match admin.namespaces().await.map_err(Failure::from) {
                 Err(failure) if failure.exit == Exit::Unhealthy && !printer.json() => {
@@ -85,8 +85,8 @@ pub(super) async fn run(client: &Client, verb: Ns, printer: Printer) -> Result<E
             })
         }
         Ns::Show { name, late } => return show(client, &name, late, printer).await,
-        Ns::Switch(verb) => return switch::run(client, &verb, printer).await,
-        Ns::Verify(verb) => return verify::run(client, &verb, printer).await,
+        Ns::Switch(args) => return switch::run(client, &args, printer).await,
+        Ns::Verify(args) => return verify::run(client, &args, printer).await,
         Ns::Forget { name, node, yes } => return switch::forget(client, &name, node, yes, printer).await,
         Ns::Members { name, members } => {
             super::balance::warn_of_drains(client, &members).await;

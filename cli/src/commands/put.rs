@@ -6,12 +6,12 @@ use duet_client::Client;
 use crate::args::Put;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Put, printer: Printer) -> Result<(), Failure> {
-    let namespace = verb.writing.open(client, &verb.namespace)?;
-    let key = verb.escapes.bytes(&verb.key)?;
-    let value = value(&verb.value, verb.escapes).await?;
-    let stamp = match verb.ttl {
-        ttl if verb.counter => {
+pub(super) async fn run(client: &Client, args: &Put, printer: Printer) -> Result<(), Failure> {
+    let namespace = args.writing.open(client, &args.namespace)?;
+    let key = args.escapes.bytes(&args.key)?;
+    let value = value(&args.value, args.escapes).await?;
+    let stamp = match args.ttl {
+        ttl if args.counter => {
             let number = str::from_utf8(value.trim_ascii()).ok().and_then(|text| text.parse().ok());
             let number = number.ok_or_else(|| Failure::usage("a counter must be a whole number of up to 64 bits"))?;
             let mut batch = namespace.batch().set_counter(key.clone(), number);

@@ -26,20 +26,20 @@ use crate::{
 pub(super) const COST: u32 = 10;
 
 /// Runs `duet grant`.
-pub(super) async fn grant(client: &Client, verb: args::Grant, printer: Printer) -> Result<(), Failure> {
-    let namespaces = match (verb.other, verb.namespaces) {
+pub(super) async fn grant(client: &Client, args: args::Grant, printer: Printer) -> Result<(), Failure> {
+    let namespaces = match (args.other, args.namespaces) {
         (Some(OfGrants::List { namespace }), _) => return listing::list(client, namespace.as_ref(), printer).await,
-        (Some(OfGrants::Revoke(verb)), _) => return revoke(client, verb, printer).await,
+        (Some(OfGrants::Revoke(args)), _) => return revoke(client, args, printer).await,
         (Some(OfGrants::Whoami), _) => return whoami(client, printer).await,
         (None, namespaces) => namespaces,
     };
-    let (Some(to), Some(namespaces)) = (grantee(verb.to, verb.role), namespaces.clone()) else {
+    let (Some(to), Some(namespaces)) = (grantee(args.to, args.role), namespaces.clone()) else {
         let name = namespaces.map(|pattern| {
             pattern.name().ok_or_else(|| Failure::usage("name one namespace, or none for the whole cluster"))
         });
-        return close(client, name.transpose()?.as_ref(), verb.closed, verb.yes, printer).await;
+        return close(client, name.transpose()?.as_ref(), args.closed, args.yes, printer).await;
     };
-    let grant = verb.rights.grant(namespaces)?;
+    let grant = args.rights.grant(namespaces)?;
     if grant.rights.is_empty() {
         return Err(Failure::usage("name the permissions: --read, --write or --admin"));
     }
@@ -55,9 +55,9 @@ pub(super) async fn grant(client: &Client, verb: args::Grant, printer: Printer) 
 }
 
 /// Runs `duet revoke`.
-pub(super) async fn revoke(client: &Client, verb: Revoke, printer: Printer) -> Result<(), Failure> {
-    let from = grantee(verb.from, verb.role).ok_or_else(|| Failure::usage("name a user with --from, or a role"))?;
-    let mut grant = verb.rights.grant(verb.namespaces)?;
+pub(super) async fn revoke(client: &Client, args: Revoke, printer: Printer) -> Result<(), Failure> {
+    let from = grantee(args.from, args.role).ok_or_else(|| Failure::usage("name a user with --from, or a role"))?;
+    let mut grant = args.rights.grant(args.namespaces)?;
     if grant.rights.is_empty() {
         grant.rights = Right::ALL.into();
     }
@@ -155,8 +155,8 @@ fn loser(Ungranted { user, address, needed }: &Ungranted) -> Vec<String> {
 }
 
 /// Runs `duet user`.
-pub(super) async fn user(client: &Client, verb: User, printer: Printer) -> Result<(), Failure> {
-    let (user, change) = match &verb {
+pub(super) async fn user(client: &Client, args: User, printer: Printer) -> Result<(), Failure> {
+    let (user, change) = match &args {
         User::Add { user, password } => (user, RightsChange::AddUser(user.name.clone(), hash(*password)?)),
         User::List(scope) => return names::users(client, scope.namespace.as_ref(), printer).await,
         User::Show(user) => return effective::show(client, user, printer).await,
@@ -166,15 +166,15 @@ pub(super) async fn user(client: &Client, verb: User, printer: Printer) -> Resul
         User::Take { user, role } => (user, RightsChange::TakeRole { user: user.name.clone(), role: role.clone() }),
     };
     apply(client, "user", user, change, printer).await?;
-    if let User::Delete(user) = &verb {
+    if let User::Delete(user) = &args {
         effective::after_delete(client, user).await;
     }
     Ok(())
 }
 
 /// Runs `duet role`.
-pub(super) async fn role(client: &Client, verb: UserRole, printer: Printer) -> Result<(), Failure> {
-    match &verb {
+pub(super) async fn role(client: &Client, args: UserRole, printer: Printer) -> Result<(), Failure> {
+    match &args {
         UserRole::List(scope) => names::roles(client, scope.namespace.as_ref(), printer).await,
         UserRole::Add(role) => apply(client, "role", role, RightsChange::AddRole(role.name.clone()), printer).await,
         UserRole::Delete(role) => {

@@ -15,14 +15,14 @@ use duet_report::text::escape;
 use crate::args::Scan;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Result<(), Failure> {
-    let namespace = verb.reading.open(client, &verb.namespace)?;
-    let wanted = if verb.count || verb.reverse { u64::MAX } else { verb.limit.saturating_add(1) };
+pub(super) async fn run(client: &Client, args: &Scan, printer: Printer) -> Result<(), Failure> {
+    let namespace = args.reading.open(client, &args.namespace)?;
+    let wanted = if args.count || args.reverse { u64::MAX } else { args.limit.saturating_add(1) };
     let page = u32::try_from(wanted).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
-    let mut entries = Listing::new(&namespace, verb.range.resolve()?, page, verb.keys_only || verb.count);
-    if verb.count {
+    let mut entries = Listing::new(&namespace, args.range.resolve()?, page, args.keys_only || args.count);
+    if args.count {
         let mut count = 0_u64;
-        while next(&mut entries, verb).await?.is_some() {
+        while next(&mut entries, args).await?.is_some() {
             count += 1;
         }
         tell_age(&namespace, printer);
@@ -30,18 +30,18 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
     }
     // Members only scan forwards. One row beyond the limit tells that there are more.
     let mut last = VecDeque::new();
-    while verb.reverse
-        && let Some(row) = next(&mut entries, verb).await?
+    while args.reverse
+        && let Some(row) = next(&mut entries, args).await?
     {
-        last.truncate(usize::try_from(verb.limit).unwrap_or(usize::MAX));
+        last.truncate(usize::try_from(args.limit).unwrap_or(usize::MAX));
         last.push_front(row);
     }
     let mut rows = Vec::new();
     let mut shown = 0;
     let mut more = false;
     let mut lines = String::new();
-    while let Some(row) = if verb.reverse { last.pop_front() } else { next(&mut entries, verb).await? } {
-        if shown == verb.limit {
+    while let Some(row) = if args.reverse { last.pop_front() } else { next(&mut entries, args).await? } {
+        if shown == args.limit {
             more = true;
             break;
         }
@@ -51,7 +51,7 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
             continue;
         }
         lines += &escape(&row.key.0);
-        if !verb.keys_only {
+        if !args.keys_only {
             lines.push('\t');
             lines += &row.cells().next().or_else(|| row.kind.map(|kind| format!("({kind})"))).unwrap_or_default();
         }
@@ -69,16 +69,16 @@ pub(super) async fn run(client: &Client, verb: &Scan, printer: Printer) -> Resul
     }
     printer.bytes(lines.as_bytes())?;
     if more {
-        say(format!("there are more keys; only the first {} are shown (--limit)", verb.limit));
+        say(format!("there are more keys; only the first {} are shown (--limit)", args.limit));
     }
     Ok(())
 }
 
 /// Returns the next row, and tells the user if the mode has changed before it.
-async fn next(entries: &mut Listing, verb: &Scan) -> Result<Option<Row>, Failure> {
+async fn next(entries: &mut Listing, args: &Scan) -> Result<Option<Row>, Failure> {
     let row = entries.next().await?;
     if let Some(crossed) = entries.plain.crossed() {
-        say(crossing(&verb.namespace, &crossed));
+        say(crossing(&args.namespace, &crossed));
     }
     Ok(row)
 }

@@ -14,8 +14,8 @@ struct Timestamps {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Timestamp, printer: Printer) -> Result<(), Failure> {
-    let numbers = client.timestamps(verb.count).await?;
+pub(super) async fn run(client: &Client, args: &Timestamp, printer: Printer) -> Result<(), Failure> {
+    let numbers = client.timestamps(args.count).await?;
     let timestamps = Timestamps { timestamps: numbers.map(|number| number.to_string()).collect() };
     printer.answer(&timestamps, || timestamps.timestamps.join("\n"))
 }

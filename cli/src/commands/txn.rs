@@ -22,15 +22,15 @@ use self::document::Transaction;
 use crate::args::Txn;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Txn, printer: Printer) -> Result<Exit, Failure> {
-    let text = if verb.file == Path::new("-") {
+pub(super) async fn run(client: &Client, args: &Txn, printer: Printer) -> Result<Exit, Failure> {
+    let text = if args.file == Path::new("-") {
         standard_input().await?
     } else {
-        std::fs::read(&verb.file).map_err(about(&verb.file))?
+        std::fs::read(&args.file).map_err(about(&args.file))?
     };
     let txn =
         Transaction::parse(&text).map_err(|why| Failure::usage(format!("the transaction is not valid: {why}")))?;
-    let (held, stamp, found) = commit(&open(client, &verb.namespace, false)?, &txn).await?;
+    let (held, stamp, found) = commit(&open(client, &args.namespace, false)?, &txn).await?;
     let reads = txn.reads.into_iter().zip(found).map(|(name, found)| {
         let (stamp, value) = found.unzip();
         match name {

@@ -29,40 +29,40 @@ struct Value<'a> {
 }
 
 /// Runs `duet add`.
-pub(super) async fn add(client: &Client, verb: &Add, printer: Printer) -> Result<(), Failure> {
-    let value = Value::new(verb.writing.open(client, &verb.of.namespace)?, &verb.of, printer)?;
-    value.add(Element::counter(value.key.clone()), &verb.addition).await
+pub(super) async fn add(client: &Client, args: &Add, printer: Printer) -> Result<(), Failure> {
+    let value = Value::new(args.writing.open(client, &args.of.namespace)?, &args.of, printer)?;
+    value.add(Element::counter(value.key.clone()), &args.addition).await
 }
 
 /// Runs `duet expire`.
-pub(super) async fn expire(client: &Client, verb: &Expire, printer: Printer) -> Result<(), Failure> {
-    let Value { namespace, key, .. } = Value::new(verb.writing.open(client, &verb.of.namespace)?, &verb.of, printer)?;
-    if !namespace.expire(key.clone(), verb.time).await? {
+pub(super) async fn expire(client: &Client, args: &Expire, printer: Printer) -> Result<(), Failure> {
+    let Value { namespace, key, .. } = Value::new(args.writing.open(client, &args.of.namespace)?, &args.of, printer)?;
+    if !namespace.expire(key.clone(), args.time).await? {
         return Err(Failure::not_found(format!(
             "the key {} does not exist in namespace {}",
             escape(&key),
-            verb.of.namespace
+            args.of.namespace
         )));
     }
     printer.answer(&Row::new(key, None, None), String::new)
 }
 
 /// Runs `duet set`.
-pub(super) async fn set(client: &Client, verb: &Set, printer: Printer) -> Result<(), Failure> {
-    let namespace = match verb {
+pub(super) async fn set(client: &Client, args: &Set, printer: Printer) -> Result<(), Failure> {
+    let namespace = match args {
         Set::Has { of, reading, .. } | Set::Size { of, reading } | Set::List { of, reading, .. } => {
             reading.open(client, &of.namespace)?
         }
         Set::Add { of, writing, .. } | Set::Remove { of, writing, .. } => writing.open(client, &of.namespace)?,
     };
-    let done = run_set(Value::new(namespace.clone(), verb.target(), printer)?, verb, printer).await;
+    let done = run_set(Value::new(namespace.clone(), args.target(), printer)?, args, printer).await;
     tell_age(&namespace, printer);
     done
 }
 
-async fn run_set(value: Value<'_>, verb: &Set, printer: Printer) -> Result<(), Failure> {
+async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), Failure> {
     let set = value.namespace.set(value.key.clone());
-    match verb {
+    match args {
         Set::Add { members, ends, new, .. } => {
             let mut version = None;
             let mut absent = 0;
@@ -107,21 +107,21 @@ async fn run_set(value: Value<'_>, verb: &Set, printer: Printer) -> Result<(), F
 }
 
 /// Runs `duet map`.
-pub(super) async fn map(client: &Client, verb: &Map, printer: Printer) -> Result<(), Failure> {
-    let namespace = match verb {
+pub(super) async fn map(client: &Client, args: &Map, printer: Printer) -> Result<(), Failure> {
+    let namespace = match args {
         Map::Get { of, reading, .. } | Map::Size { of, reading } => reading.open(client, &of.namespace)?,
         Map::Set { of, writing, .. } | Map::Add { of, writing, .. } | Map::Remove { of, writing, .. } => {
             writing.open(client, &of.namespace)?
         }
     };
-    let done = run_map(Value::new(namespace.clone(), verb.target(), printer)?, verb, printer).await;
+    let done = run_map(Value::new(namespace.clone(), args.target(), printer)?, args, printer).await;
     tell_age(&namespace, printer);
     done
 }
 
-async fn run_map(value: Value<'_>, verb: &Map, printer: Printer) -> Result<(), Failure> {
+async fn run_map(value: Value<'_>, args: &Map, printer: Printer) -> Result<(), Failure> {
     let map = value.namespace.map(value.key.clone());
-    match verb {
+    match args {
         Map::Set { of, field, value: text, ends, .. } => {
             let field = value.element(Kind::Map, field)?;
             let text = prompt::value(text, of.escapes).await?;

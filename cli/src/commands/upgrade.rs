@@ -18,19 +18,19 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Runs the command.
 pub(super) async fn run(
     client: &Client,
-    verb: &Upgrade,
+    args: &Upgrade,
     timeout: Duration,
     printer: Printer,
 ) -> Result<Exit, Failure> {
-    let mut plan = Plan::new(match (verb.hold, verb.raise) {
+    let mut plan = Plan::new(match (args.hold, args.raise) {
         (false, false) => client.upgrade().await?,
         (hold, _) => client.admin().hold_level(hold).await?,
     });
     let until = Instant::now() + timeout;
-    while verb.raise && !plan.is_final() && Instant::now() < until {
+    while args.raise && !plan.is_final() && Instant::now() < until {
         sleep(LOOK).await;
         plan = Plan::new(client.upgrade().await?);
     }
     printer.answer(&plan, || plan.render())?;
-    Ok(if verb.raise && plan.next.is_some() { Exit::Unhealthy } else { Exit::Done })
+    Ok(if args.raise && plan.next.is_some() { Exit::Unhealthy } else { Exit::Done })
 }

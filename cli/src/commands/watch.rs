@@ -84,24 +84,24 @@ impl EventJson {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Watch, printer: Printer) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, args: &Watch, printer: Printer) -> Result<(), Failure> {
     let mut stop = Stop::new()?;
-    let prefix = verb.prefix.as_ref().map(|prefix| verb.escapes.bytes(prefix)).transpose()?;
+    let prefix = args.prefix.as_ref().map(|prefix| args.escapes.bytes(prefix)).transpose()?;
     let range = prefix.map_or_else(KeyRange::all, KeyRange::prefix);
-    let mut watch = open(client, &verb.namespace, false)?.watch(range).restarting();
-    let saved = match &verb.from {
+    let mut watch = open(client, &args.namespace, false)?.watch(range).restarting();
+    let saved = match &args.from {
         Some(cursor) => Some(cursor.clone()),
-        None => verb.state.as_deref().map(saved).transpose()?.flatten(),
+        None => args.state.as_deref().map(saved).transpose()?.flatten(),
     };
     if let Some(cursor) = saved {
         watch = watch.after(cursor);
-    } else if verb.snapshot {
+    } else if args.snapshot {
         watch = watch.with_present();
     }
-    if verb.previous {
+    if args.previous {
         watch = watch.with_previous();
     }
-    if verb.progress {
+    if args.progress {
         watch = watch.with_progress();
     }
     let mut changes = match watch.clone().with_types().start().await {
@@ -110,11 +110,11 @@ pub(super) async fn run(client: &Client, verb: &Watch, printer: Printer) -> Resu
     };
     // A run that is stopped before the first event has a position, too.
     let mut kept = changes.cursor();
-    if let (Some(file), Some(cursor)) = (&verb.state, &kept) {
+    if let (Some(file), Some(cursor)) = (&args.state, &kept) {
         save(file, cursor)?;
     }
     let mut printed = 0;
-    while verb.events.is_none_or(|events| printed < events) {
+    while args.events.is_none_or(|events| printed < events) {
         let event = tokio::select! {
             biased;
             () = stop.asked() => break,
@@ -136,7 +136,7 @@ pub(super) async fn run(client: &Client, verb: &Watch, printer: Printer) -> Resu
             return Ok(());
         }
         printed += 1;
-        if let (Some(file), Some(cursor)) = (&verb.state, &line.cursor) {
+        if let (Some(file), Some(cursor)) = (&args.state, &line.cursor) {
             save(file, cursor)?;
         }
         kept = cursor;

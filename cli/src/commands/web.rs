@@ -18,12 +18,12 @@ use crate::args::Web;
 const PORT: u16 = 7480;
 
 /// Runs the command until a signal ends it.
-pub(super) async fn run(client: &Client, verb: &Web, printer: Printer) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, args: &Web, printer: Printer) -> Result<(), Failure> {
     let mut stop = Stop::new()?;
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    let port = verb.port.unwrap_or(PORT);
+    let port = args.port.unwrap_or(PORT);
     let listener = match bind(port).await {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse && verb.port.is_none() => bind(0).await,
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse && args.port.is_none() => bind(0).await,
         bound => bound,
     };
     let listener =

@@ -45,14 +45,14 @@ const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct List {
     pub(super) cluster: ClusterName,
-    pub(super) namespaces: Vec<Kept>,
+    pub(super) namespaces: Vec<BackedUpNamespace>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) default_quotas: Vec<DefaultQuota>,
 }
 
 /// A namespace in a backup. Its records are in `NAME.jsonl`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct BackedUpNamespace {
     pub(super) name: NamespaceName,
     pub(super) mode: Mode,
     /// The number of its members.
@@ -86,10 +86,10 @@ pub(super) struct Kept {
 }
 
 /// Runs the command.
-pub async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(), Failure> {
+pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(), Failure> {
     let topology = client.topology().await?;
     // A node that is cut off would tell old namespaces, permissions and quotas.
-    let node = match verb.local {
+    let node = match args.local {
         true => timeout(LOCAL_PATIENCE, current_node(client)).await.ok().and_then(Result::ok),
         false => Some(current_node(client).await?),
     };
@@ -99,11 +99,11 @@ pub async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(),
         say("warning: no node reaches a majority, so the backup may lack namespaces and writes");
         topology.namespaces.clone()
     };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&verb.dir).map_err(about(&verb.dir))?;
-    if fs::read_dir(&verb.dir).map_err(about(&verb.dir))?.next().is_some() {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.dir).map_err(about(&args.dir))?;
+    if fs::read_dir(&args.dir).map_err(about(&args.dir))?.next().is_some() {
         return Err(Failure::failed(format!(
             "the directory {} is not empty; choose another one for the backup",
-            verb.dir.display()
+            args.dir.display()
         )));
     }
     let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
@@ -113,28 +113,34 @@ pub async fn run(client: &Client, verb: &Backup, printer: Printer) -> Result<(),
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
-    let tables = keep_rights(client, node, &verb.dir.join(RIGHTS)).await?;
-    let usage = setting(verb, &NamespaceName::system(), "quotas", from_nodes(node, client.usage(None))).await?;
-    let admin = client.admin().timeout(patience(client, verb));
+    let tables = keep_rights(client, node, &args.dir.join(RIGHTS)).await?;
+    let usage = setting(args, &NamespaceName::system(), "quotas", from_nodes(node, client.usage(None))).await?;
+    let admin = client.admin().timeout(patience(client, args));
     let storage =
-        setting(verb, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
-    list.default_quotas = setting(verb, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
+        setting(args, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
+    list.default_quotas = setting(args, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
     for info in &all {
         let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
-        let safeguards = setting(verb, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
+        let safeguards = setting(args, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
         if safeguards.restoring {
             say(format!("{} is left out, because it is being restored and may lack records", info.name));
             continue;
         }
         let closed = is_closed(&tables, &info.name);
         let pinned = safeguards.pinned;
-        list.namespaces.push(Kept { terms, disk_quota, closed, pinned, ..keep(client, verb, info, node).await? });
+        list.namespaces.push(BackedUpNamespace {
+            terms,
+            disk_quota,
+            closed,
+            pinned,
+            ..keep(client, args, info, node).await?
+        });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
-    replace(&verb.dir.join(LIST), &text)?;
+    replace(&args.dir.join(LIST), &text)?;
     if let Some(doubt) = list.doubt() {
-        return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", verb.dir.display())));
+        return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", args.dir.display())));
     }
     printer.answer(&list, || list.render())
 }
@@ -186,17 +192,17 @@ fn create_private(path: &Path) -> Result<fs::File, Failure> {
 
 async fn keep(
     client: &Client,
-    verb: &Backup,
+    args: &Backup,
     info: &NamespaceInfo,
     current: Option<NodeId>,
-) -> Result<Kept, Failure> {
+) -> Result<BackedUpNamespace, Failure> {
     let export = Export {
         namespace: info.name.clone(),
-        file: file_of(&verb.dir, &info.name),
+        file: file_of(&args.dir, &info.name),
         format: Some(ExportFormat::Jsonl),
         range: Range::default(),
         resume: false,
-        local: verb.local || WayInBug::BackupsReadLocally.is_planted(),
+        local: args.local || WayInBug::BackupsReadLocally.is_planted(),
     };
     create_private(&export.file)?;
     let (done, incomplete) =
@@ -204,18 +210,18 @@ async fn keep(
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let admin = client.admin();
     let namespace = open(client, &info.name, false)?;
-    let admin = admin.timeout(patience(client, verb));
-    let namespace = namespace.timeout(patience(client, verb));
-    let history = setting(verb, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
-    let placement = setting(verb, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
+    let admin = admin.timeout(patience(client, args));
+    let namespace = namespace.timeout(patience(client, args));
+    let history = setting(args, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
+    let placement = setting(args, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
     let revision = match info.mode {
-        Mode::Strong => setting(verb, &info.name, "revision", revision(&namespace)).await?,
+        Mode::Strong => setting(args, &info.name, "revision", revision(&namespace)).await?,
         Mode::Eventual => None,
     };
     let name = info.name.clone();
     let mode = info.mode;
     let copies = info.copies;
-    Ok(Kept {
+    Ok(BackedUpNamespace {
         name,
         mode,
         members,
@@ -298,13 +304,13 @@ async fn export_with_quorum(
 }
 
 /// Returns the timeout for the settings of a namespace.
-fn patience(client: &Client, verb: &Backup) -> Duration {
-    if verb.local { LOCAL_PATIENCE } else { client.options().timeout }
+fn patience(client: &Client, args: &Backup) -> Duration {
+    if args.local { LOCAL_PATIENCE } else { client.options().timeout }
 }
 
 /// Returns a setting of a namespace, or its default if the cluster does not tell it.
 async fn setting<T: Default>(
-    verb: &Backup,
+    args: &Backup,
     name: &NamespaceName,
     what: &str,
     answer: impl Future<Output = Result<T, ClientError>>,
@@ -314,7 +320,7 @@ async fn setting<T: Default>(
         Err(error) if is_unsupported(&error) => Ok(T::default()),
         // Without a majority, or without the right to see the settings, the records matter more.
         Err(error)
-            if verb.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>
+            if args.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>
         {
             say(format!("{name}: the backup lacks the {what} ({error})"));
             Ok(T::default())
@@ -336,7 +342,7 @@ impl List {
     }
 
     pub(super) fn render(&self) -> String {
-        let row = |kept: &Kept| vec![kept.name.to_string(), kept.mode.to_string(), count(kept.records)];
+        let row = |kept: &BackedUpNamespace| vec![kept.name.to_string(), kept.mode.to_string(), count(kept.records)];
         table(&["NAMESPACE", "MODE", ">RECORDS"], self.namespaces.iter().map(row))
     }
 }

@@ -113,13 +113,13 @@ pub(crate) struct Exported {
 }
 
 /// Runs `duet export`.
-pub async fn run(client: &Client, verb: &Export, printer: Printer) -> Result<(), Failure> {
-    let done = match export_file(open(client, &verb.namespace, verb.local)?, verb).await {
+pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(), Failure> {
+    let done = match export_file(open(client, &args.namespace, args.local)?, args).await {
         Err(failure) if failure.code == READER_LEFT => return Ok(()),
         done => done?,
     };
     let text = format!("{} ({}) in {:.1} s", counted(done.records, "record"), size(done.bytes), done.seconds);
-    if verb.file == Path::new("-") {
+    if args.file == Path::new("-") {
         say(text);
         return Ok(());
     }
@@ -127,21 +127,21 @@ pub async fn run(client: &Client, verb: &Export, printer: Printer) -> Result<(),
 }
 
 /// Exports to a file, with progress on standard error.
-pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<Exported, Failure> {
-    let format = verb.format.map_or_else(|| ExportFormat::of(&verb.file), Ok)?;
-    let range = verb.range.resolve()?;
-    let to_stdout = verb.file == Path::new("-");
-    if verb.resume && (to_stdout || is_gzip(&verb.file) || format == ExportFormat::Csv) {
+pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<Exported, Failure> {
+    let format = args.format.map_or_else(|| ExportFormat::of(&args.file), Ok)?;
+    let range = args.range.resolve()?;
+    let to_stdout = args.file == Path::new("-");
+    if args.resume && (to_stdout || is_gzip(&args.file) || format == ExportFormat::Csv) {
         return Err(Failure::usage(
             "--resume works with jsonl and tsv files only, not with standard output, CSV or compressed files",
         ));
     }
     let mut options = fs::File::options();
-    options.read(true).write(true).create(true).truncate(!verb.resume);
+    options.read(true).write(true).create(true).truncate(!args.resume);
     let mut file = None;
     let mut after = None;
-    if verb.resume {
-        let mut begun = options.open(&verb.file).map_err(about(&verb.file))?;
+    if args.resume {
+        let mut begun = options.open(&args.file).map_err(about(&args.file))?;
         after = last_name(&mut begun, format)?;
         file = Some(begun);
     }
@@ -150,7 +150,7 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     {
         return Err(needs_json(&item.element));
     }
-    let mut records = Records::new(namespace, range, after, !verb.local).await;
+    let mut records = Records::new(namespace, range, after, !args.local).await;
     let started = Instant::now();
     let mut done = Exported::default();
     let mut formulas = 0;
@@ -160,16 +160,16 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     // would otherwise destroy an earlier export. The records do not go through a second file,
     // because --resume continues an incomplete one.
     if file.is_none() && !to_stdout {
-        file = Some(options.open(&verb.file).map_err(about(&verb.file))?);
+        file = Some(options.open(&args.file).map_err(about(&args.file))?);
     }
     let out: Box<dyn Write> = match &file {
         Some(file) => Box::new(file.try_clone()?),
         None => Box::new(io::stdout()),
     };
-    let mut to = Out::new(out, is_gzip(&verb.file));
+    let mut to = Out::new(out, is_gzip(&args.file));
     let unwritten = |error: io::Error| match error.kind() {
         io::ErrorKind::BrokenPipe if to_stdout => Failure { code: READER_LEFT, ..error.into() },
-        _ => about(&verb.file)(error),
+        _ => about(&args.file)(error),
     };
     to.write_all(format.heading().as_bytes()).map_err(unwritten)?;
     while let Some(record) = next {
@@ -198,14 +198,14 @@ pub(crate) async fn export_file(namespace: Namespace, verb: &Export) -> Result<E
     if let Some(file) = file
         && file.metadata()?.is_file()
     {
-        file.sync_all().map_err(about(&verb.file))?;
+        file.sync_all().map_err(about(&args.file))?;
     }
     bar.finish_and_clear();
     done.leased = records.leased;
     if done.leased > 0 {
         say(format!(
             "{}: {} with a lease left out, because only its holder can keep it",
-            verb.namespace,
+            args.namespace,
             counted(done.leased, "value")
         ));
     }

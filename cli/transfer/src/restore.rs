@@ -13,7 +13,7 @@ use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy,
 use tokio::time::sleep;
 
 use super::{
-    backup::{Kept, LIST, List, RIGHTS, file_of, is_closed},
+    backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
     continuity::{Access, START_TIME, continue_revisions, has_safeguards, is_unsupported, once_supported},
     import::{Trust, import_file},
 };
@@ -25,33 +25,33 @@ const QUOTA_SPREADS: Duration = Duration::from_secs(1);
 /// A restore that is under way.
 struct Restorer<'a> {
     client: &'a Client,
-    verb: &'a Restore,
+    args: &'a Restore,
     tables: Vec<NamedRightsTable>,
     /// Whether this client can hold other clients back, and raise revisions.
     has_safeguards: bool,
 }
 
 /// Runs the command.
-pub async fn run(client: &Client, verb: &Restore, printer: Printer) -> Result<(), Failure> {
-    let mut list = read_list(&verb.dir)?;
+pub async fn run(client: &Client, args: &Restore, printer: Printer) -> Result<(), Failure> {
+    let mut list = read_list(&args.dir)?;
     if let Some(doubt) = list.doubt() {
         say(format!("warning: {doubt}"));
     }
-    if let Some(name) = verb.namespaces.iter().find(|name| list.namespaces.iter().all(|kept| kept.name != **name)) {
+    if let Some(name) = args.namespaces.iter().find(|name| list.namespaces.iter().all(|kept| kept.name != **name)) {
         return Err(Failure::not_found(format!(
             "the backup in {} does not contain a namespace {name}",
-            verb.dir.display()
+            args.dir.display()
         )));
     }
-    list.namespaces.retain(|kept| verb.namespaces.is_empty() || verb.namespaces.contains(&kept.name));
-    let tables = read_rights(&verb.dir)?;
+    list.namespaces.retain(|kept| args.namespaces.is_empty() || args.namespaces.contains(&kept.name));
+    let tables = read_rights(&args.dir)?;
     let has_safeguards = has_safeguards(client).await? && client.whoami().await?.certificate == Role::Admin;
     if !has_safeguards {
         say("warning: without feature level 4 and the role admin, clients see a part of the records, \
              and revisions may fall");
     }
-    let restorer = Restorer { client, verb, tables, has_safeguards };
-    if verb.namespaces.is_empty() {
+    let restorer = Restorer { client, args, tables, has_safeguards };
+    if args.namespaces.is_empty() {
         restorer.access(None, false).restore(client, false).await?;
     } else if restorer.access(None, false).table.is_some_and(|table| !table.users.is_empty()) {
         say("the users and grants of the whole cluster are left out; only a restore without names brings them back");
@@ -59,7 +59,7 @@ pub async fn run(client: &Client, verb: &Restore, printer: Printer) -> Result<()
     for kept in &list.namespaces {
         restorer.namespace(kept).await.map_err(|failure| failure.context(&kept.name))?;
     }
-    if verb.namespaces.is_empty() && !list.default_quotas.is_empty() {
+    if args.namespaces.is_empty() && !list.default_quotas.is_empty() {
         restorer.default_quotas(&list.default_quotas).await?;
     }
     printer.answer(&list, || list.render())
@@ -111,14 +111,14 @@ impl Restorer<'_> {
         Access { name, table, closed }
     }
 
-    async fn namespace(&self, kept: &Kept) -> Result<(), Failure> {
+    async fn namespace(&self, kept: &BackedUpNamespace) -> Result<(), Failure> {
         let client = self.client;
         let admin = self.client.admin();
         let name = &kept.name;
         let is_created = self.create(kept).await?;
         let is_empty = is_created || first_key(client, name).await?.is_none();
         let was_interrupted = self.has_safeguards && !is_created && admin.safeguards(name.as_str()).await?.restoring;
-        if !self.verb.yes && !is_empty && !was_interrupted {
+        if !self.args.yes && !is_empty && !was_interrupted {
             let records = counted(kept.records, "record");
             let what = format!(
                 "{name} already contains data. Restoring writes {records} into it and replaces the values of equal \
@@ -166,7 +166,10 @@ impl Restorer<'_> {
     }
 
     /// Restores the quota of a namespace's disk space, unless it has one.
-    async fn disk_quota(&self, Kept { name, disk_quota, .. }: &Kept) -> Result<(), ClientError> {
+    async fn disk_quota(
+        &self,
+        BackedUpNamespace { name, disk_quota, .. }: &BackedUpNamespace,
+    ) -> Result<(), ClientError> {
         if disk_quota.is_none() {
             return Ok(());
         }
@@ -193,7 +196,7 @@ impl Restorer<'_> {
     }
 
     /// Creates a namespace that serves no client yet. Returns `false` if it exists.
-    async fn create(&self, kept: &Kept) -> Result<bool, ClientError> {
+    async fn create(&self, kept: &BackedUpNamespace) -> Result<bool, ClientError> {
         let admin = self.client.admin();
         let name = kept.name.as_str();
         if self.has_safeguards {
@@ -214,7 +217,7 @@ impl Restorer<'_> {
     }
 
     /// Writes the records, and then sets the quota, because a namespace may have been over it.
-    async fn records_and_terms(&self, kept: &Kept) -> Result<(), Failure> {
+    async fn records_and_terms(&self, kept: &BackedUpNamespace) -> Result<(), Failure> {
         let admin = self.client.admin();
         let name = kept.name.as_str();
         let written = self.records(kept).await;
@@ -235,9 +238,9 @@ impl Restorer<'_> {
         }
     }
 
-    async fn records(&self, kept: &Kept) -> Result<(), Failure> {
-        let file = file_of(&self.verb.dir, &kept.name);
-        let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, self.verb.concurrency);
+    async fn records(&self, kept: &BackedUpNamespace) -> Result<(), Failure> {
+        let file = file_of(&self.args.dir, &kept.name);
+        let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, self.args.concurrency);
         let done = import_file(self.client, &import, Trust::Own).await?;
         if done.records == kept.records {
             return Ok(());
@@ -250,7 +253,7 @@ impl Restorer<'_> {
 }
 
 /// Creates a namespace with as many members as it had, or on all nodes of a smaller cluster.
-async fn create(client: &Client, kept: &Kept) -> Result<(), ClientError> {
+async fn create(client: &Client, kept: &BackedUpNamespace) -> Result<(), ClientError> {
     let new =
         |members| NewNamespace { mode: kept.mode, replicas: Some(members), members: Vec::new(), copies: kept.copies };
     // The nodes of a new cluster may still be starting, and the request waits for them.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, NamespaceId, NodeId, Op, Outcome, Place,
-    RequestOptions, Response, Try, TypedAction, WatchStart,
+    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, NamespaceId, NodeId, Op, Outcome,
+    RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
 };
 use tokio::{
     sync::SemaphorePermit,
@@ -110,7 +110,11 @@ pub(crate) async fn run(
 }
 
 /// Runs a write with a number that the caller has chosen.
-pub(crate) async fn run_numbered(namespace: &NamespaceHandle, op: Op, number: Try) -> Result<Answer, ClientError> {
+pub(crate) async fn run_numbered(
+    namespace: &NamespaceHandle,
+    op: Op,
+    number: WriteId,
+) -> Result<Answer, ClientError> {
     let cluster = &*namespace.cluster;
     op.validate(cluster.options.value_bytes)?;
     let mut policy = RequestPolicy { write: true, ..namespace.policy(Duration::ZERO) };
@@ -149,7 +153,7 @@ fn policy_for<'a>(namespace: &'a NamespaceHandle, op: &Op) -> RequestPolicy<'a> 
 
     if let Some(WatchStart::After(cursor)) = op.watch().map(|watch| &watch.start) {
         policy.favourite = cursor.local.map(|place| place.node);
-        policy.home = policy.favourite.filter(|_| matches!(cursor.place, Place::Frontier(_)));
+        policy.home = policy.favourite.filter(|_| matches!(cursor.place, WatchPosition::Frontier(_)));
     }
     if op.is_write() {
         // A second copy of an addition would count again.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
     Age, Answer, Epoch, Error, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, Op, Query, RequestOptions,
-    Response, Token, Try,
+    Response, Token, WriteId,
 };
 use parking_lot::Mutex;
 
@@ -80,7 +80,7 @@ impl NamespaceHandle {
     /// # Errors
     /// After `EpochChanged`, no copy with this number has run or will run. After `SessionExpired`, this copy has not run.
     /// In both cases, [`NamespaceHandle::position`] then has a newer position.
-    pub async fn run_numbered(&self, op: Op, number: Try) -> Result<Answer, ClientError> {
+    pub async fn run_numbered(&self, op: Op, number: WriteId) -> Result<Answer, ClientError> {
         data::run_numbered(self, op, number).await
     }
 

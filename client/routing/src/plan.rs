@@ -1,7 +1,7 @@
 //! The plan of a request: the epoch for which it is meant, and the number of a write in that epoch.
 
 use bytes::Bytes;
-use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, Try};
+use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, WriteId};
 
 use crate::state::SharedNamespace;
 
@@ -22,7 +22,7 @@ pub(crate) struct RequestPlan<'a> {
 
 /// The number of a write. Dropping it tells the session that the write has ended.
 #[derive(Debug)]
-struct SequenceGuard<'a>(&'a SharedNamespace, Try);
+struct SequenceGuard<'a>(&'a SharedNamespace, WriteId);
 
 impl Drop for SequenceGuard<'_> {
     fn drop(&mut self) {
@@ -47,7 +47,7 @@ impl<'a> RequestPlan<'a> {
     /// Plans a write for the epoch of a number.
     pub(crate) fn numbered(
         namespace: &'a SharedNamespace,
-        number: Try,
+        number: WriteId,
         request: &mut DataRequest,
     ) -> RequestPlan<'a> {
         let plan = RequestPlan::new(namespace, None, true, request);

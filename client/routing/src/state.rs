@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Try};
+use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, WriteId};
 use parking_lot::Mutex;
 
 use crate::{seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
@@ -129,9 +129,9 @@ pub(crate) struct NamespaceState {
 
 impl NamespaceState {
     /// Returns a new number for a write, which makes its retries safe.
-    pub(crate) fn number_write(&mut self, session: SessionId) -> Try {
+    pub(crate) fn number_write(&mut self, session: SessionId) -> WriteId {
         let sequence = self.sequences.begin();
-        Try {
+        WriteId {
             session,
             sequence,
             answered_below: self.sequences.answered_below(),

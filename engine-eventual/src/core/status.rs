@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use duet_proto::{ClockFault, Digest, EventualCounters, Hlc, NodeId, Place, Token};
+use duet_proto::{ClockFault, Digest, EventualCounters, Hlc, NodeId, Token, WatchPosition};
 use duet_store::{Standing, StoreError, Table, View};
 
 use super::{Replica, expire};
@@ -96,10 +96,13 @@ impl Replica {
 
     /// Returns the durable position for watchers, or `None` before the first copy is complete.
     #[must_use]
-    pub fn place(&self) -> Option<Place> {
+    pub fn place(&self) -> Option<WatchPosition> {
         let whole = self.state.synced.copy_state == CopyState::Whole;
         whole.then(|| {
-            Place::Frontier(Token { epoch: self.state.epoch, seen: self.state.synced.frontier.iter().collect() })
+            WatchPosition::Frontier(Token {
+                epoch: self.state.epoch,
+                seen: self.state.synced.frontier.iter().collect(),
+            })
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duet_proto::{EpochId, Level, NamespaceId, Place, portion::Portion};
+use duet_proto::{EpochId, Level, NamespaceId, WatchPosition, portion::Portion};
 use duet_store::{Batch, Feed};
 use raft::{
     RawNode, StateRole,
@@ -300,7 +300,7 @@ pub(super) fn publish(machine: &mut Machine, feed: &Feed) {
     machine.publish_amount(feed);
     for Changeset { revision, updates } in machine.take_changesets() {
         if revision > 0 {
-            feed.publish(Place::Revision { epoch, revision }, updates);
+            feed.publish(WatchPosition::Revision { epoch, revision }, updates);
         }
     }
     if let Some(place) = machine.place() {

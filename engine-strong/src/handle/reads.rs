@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
-    Cursor, Epoch, EpochId, Error, ItemPage, ItemScan, KeyRange, NamespaceId, Outcome, Record, ScanLimit, Try,
+    Cursor, Epoch, EpochId, Error, ItemPage, ItemScan, KeyRange, NamespaceId, Outcome, Record, ScanLimit, WriteId,
 };
 use duet_store::{Family, ReadError, StoreError, View, layout, scan_page};
 use duet_typed::{Fault, Stored};
@@ -222,7 +222,7 @@ impl Handle {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn recall(&self, namespace: NamespaceId, epoch: Epoch, attempt: &Try) -> Result<Recall, StoreError> {
+    pub fn recall(&self, namespace: NamespaceId, epoch: Epoch, attempt: &WriteId) -> Result<Recall, StoreError> {
         let snapshot = self.store.snapshot();
         let view: &dyn View = &*snapshot;
         let Some(state) = get::<State>(view, &state_key(namespace))? else { return Ok(Recall::Unknown) };

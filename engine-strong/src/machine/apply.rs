@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_proto::{
     BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Token,
-    Try, portion::Portion, receipt, row,
+    WriteId, portion::Portion, receipt, row,
 };
 use duet_store::{Batch, Family, StoreError, Table, Update, View, conflicts};
 use duet_typed::{Context, Editor, Stored};
@@ -562,7 +562,7 @@ impl ApplyRun<'_> {
         self.table.replace(&mut self.state.summary, key, old.as_ref(), new);
     }
 
-    fn remember(&mut self, attempt: &Try, answer: Result<Outcome, Error>) {
+    fn remember(&mut self, attempt: &WriteId, answer: Result<Outcome, Error>) {
         let position = self.state.applied;
         let (remembered, forgotten) =
             self.sessions.remember(attempt, position, answer, self.bounds, &mut self.state.floor);
@@ -570,7 +570,7 @@ impl ApplyRun<'_> {
         self.changes.answers.entry(position).or_default().push(remembered);
     }
 
-    fn recall(&self, position: Position, attempt: &Try) -> Result<Result<Outcome, Error>, MachineError> {
+    fn recall(&self, position: Position, attempt: &WriteId) -> Result<Result<Outcome, Error>, MachineError> {
         let answer = match self.changes.answers.get(&position) {
             Some(row) => sessions::answer_in(row, attempt).cloned(),
             None => sessions::recall(self.view, self.group.namespace, position, attempt)?,

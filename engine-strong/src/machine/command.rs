@@ -22,7 +22,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Token, Try};
+use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Token, WriteId};
 use serde::{Deserialize, Serialize};
 
 /// The version of entries that the first release can read.
@@ -153,7 +153,7 @@ pub struct Write {
     /// The proposer's clock, which the stamp reaches at least.
     pub proposed: Hlc,
     /// The client's number for the write, which makes a retry safe.
-    pub attempt: Option<Try>,
+    pub attempt: Option<WriteId>,
     /// The write. The proposer has validated it.
     pub op: Op,
 }
@@ -286,7 +286,7 @@ mod tests {
         Command::Write(Write {
             request: RequestId { node: NodeId(3), boot: Boot(u64::MAX), counter: u64::MAX },
             proposed: Hlc::MAX,
-            attempt: Some(Try { session, sequence: 9, answered_below: 8, seen: 7, epoch: Epoch::FIRST }),
+            attempt: Some(WriteId { session, sequence: 9, answered_below: 8, seen: 7, epoch: Epoch::FIRST }),
             op: Op::Write { mutation: Mutation::put(key, value) },
         })
     }

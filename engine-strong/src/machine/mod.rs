@@ -34,7 +34,8 @@ pub(crate) mod tests;
 mod timeline;
 
 use duet_proto::{
-    Epoch, Error, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Place, RecordError, Stamp, Summary,
+    Epoch, Error, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, RecordError, Stamp, Summary,
+    WatchPosition,
 };
 use duet_store::{Batch, Family, StoreError, Table, View};
 use duet_typed::Fault;
@@ -382,8 +383,8 @@ impl Machine {
 
     /// Returns the position for watchers, if the namespace counts revisions.
     #[must_use]
-    pub fn place(&self) -> Option<Place> {
-        self.timeline.map(|timeline| Place::Revision { epoch: self.group.epoch, revision: timeline.revision })
+    pub fn place(&self) -> Option<WatchPosition> {
+        self.timeline.map(|timeline| WatchPosition::Revision { epoch: self.group.epoch, revision: timeline.revision })
     }
 
     /// Returns a time before which [`Command::Expire`] has nothing to do, in milliseconds since 1970.

@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
-use duet_proto::{ActionResult, BatchResult, Error, NamespaceId, Outcome, SessionId, Try, TxnResult, limits};
+use duet_proto::{ActionResult, BatchResult, Error, NamespaceId, Outcome, SessionId, TxnResult, WriteId, limits};
 use duet_store::{StoreError, View, layout};
 use serde::{Deserialize, Serialize};
 
@@ -136,7 +136,7 @@ impl Sessions {
     }
 
     /// Decides about a write.
-    pub(crate) fn check(&self, attempt: &Try, floor: Position) -> Verdict {
+    pub(crate) fn check(&self, attempt: &WriteId, floor: Position) -> Verdict {
         if attempt.answered_below > attempt.sequence {
             let why = "the request claims an answer to a write that was not sent yet".into();
             return Verdict::Refused(Error::InvalidRequest { why });
@@ -162,7 +162,7 @@ impl Sessions {
     /// row, and the positions whose rows must be deleted.
     pub(crate) fn remember(
         &mut self,
-        attempt: &Try,
+        attempt: &WriteId,
         position: Position,
         answer: Result<Outcome, Error>,
         bounds: Bounds,
@@ -259,7 +259,7 @@ pub(crate) fn decode(key: &Bytes, value: &Bytes) -> Result<(Position, Vec<Rememb
 }
 
 /// Returns the answer to a write from the row of its entry.
-pub(crate) fn answer_in<'a>(row: &'a [Remembered], attempt: &Try) -> Option<&'a Result<Outcome, Error>> {
+pub(crate) fn answer_in<'a>(row: &'a [Remembered], attempt: &WriteId) -> Option<&'a Result<Outcome, Error>> {
     row.iter().find(|r| (r.session, r.sequence) == (attempt.session, attempt.sequence)).map(|r| &r.answer)
 }
 
@@ -268,7 +268,7 @@ pub(crate) fn recall(
     view: &dyn View,
     namespace: NamespaceId,
     position: Position,
-    attempt: &Try,
+    attempt: &WriteId,
 ) -> Result<Option<Result<Outcome, Error>>, StoreError> {
     let key = rows::answer_key(namespace, &position.to_bytes());
     let row = rows::get::<Vec<Remembered>>(view, &key)?;

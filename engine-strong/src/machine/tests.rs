@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Boot, Change, Compare, Cursor, Digest, Entry, Expect, Hlc, KeyRange, Mode, Mutation, Op, Record, Resource,
-    ScanLimit, SessionId, Summary, Try, TxnResult, limits,
+    ScanLimit, SessionId, Summary, TxnResult, WriteId, limits,
 };
 use duet_store::{Store, layout, memory::MemoryStore};
 use proptest::prelude::*;
@@ -120,7 +120,7 @@ pub(crate) fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
 struct Model {
     data: BTreeMap<Bytes, (Stamp, Bytes)>,
     last: Hlc,
-    rows: Vec<(u64, Try, u64, Result<Outcome, Error>)>,
+    rows: Vec<(u64, WriteId, u64, Result<Outcome, Error>)>,
     floor: u64,
     ran: BTreeSet<(SessionId, u64)>,
 }
@@ -128,7 +128,7 @@ struct Model {
 impl Model {
     fn begin(&mut self, index: u64) {
         self.floor = self.floor.max((index + 1).saturating_sub(POSITIONS));
-        let weight = |rows: &[(u64, Try, u64, Result<Outcome, Error>)], floor: u64| {
+        let weight = |rows: &[(u64, WriteId, u64, Result<Outcome, Error>)], floor: u64| {
             rows.iter().filter(|(at, ..)| *at >= floor).map(|(.., answer)| sessions::weight(answer)).sum::<usize>()
         };
         while weight(&self.rows, self.floor) > ANSWERS {
@@ -144,7 +144,7 @@ impl Model {
 
     fn write(&mut self, index: u64, write: &Write) -> Result<Outcome, Error> {
         let Some(attempt) = write.attempt else { return self.run(write) };
-        let mine = |t: &Try| t.session == attempt.session;
+        let mine = |t: &WriteId| t.session == attempt.session;
         if let Some((.., answer)) = self.rows.iter().find(|(_, t, ..)| mine(t) && t.sequence == attempt.sequence) {
             return answer.clone();
         }
@@ -280,7 +280,7 @@ fn build(steps: &[Step]) -> (Vec<Committed>, Vec<Result<Outcome, Error>>, Model)
             Step::Write { session, op, raise, lag, proposed, .. } => {
                 let attempt = session.map(|session| {
                     let sequence = sequences.entry(session).and_modify(|s| *s += 1).or_insert(1);
-                    Try {
+                    WriteId {
                         session: SessionId(u128::from(session)),
                         sequence: *sequence,
                         answered_below: if *raise { *sequence } else { 0 },

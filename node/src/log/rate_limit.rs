@@ -22,10 +22,10 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Counts lines by their place in the code. Debug lines are not limited, because they are only
 /// written on request.
 #[derive(Clone, Default)]
-pub(super) struct RateLimit(Arc<Mutex<HashMap<Identifier, Place>>>);
+pub(super) struct RateLimit(Arc<Mutex<HashMap<Identifier, CallSite>>>);
 
 /// One place in the code.
-struct Place {
+struct CallSite {
     at: &'static Metadata<'static>,
     since: Instant,
     lines: u64,
@@ -38,7 +38,7 @@ impl RateLimit {
             return true;
         }
         let mut places = self.0.lock();
-        let place = places.entry(at.callsite()).or_insert(Place { at, since: now, lines: 0, left_out: 0 });
+        let place = places.entry(at.callsite()).or_insert(CallSite { at, since: now, lines: 0, left_out: 0 });
         if now.saturating_duration_since(place.since) >= WINDOW {
             place.since = now;
             place.lines = 0;

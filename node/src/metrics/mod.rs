@@ -38,7 +38,7 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge, info::Info},
     registry::Registry,
 };
-use requests::Asked;
+use requests::OpenRequest;
 pub(crate) use requests::Requests;
 use switch::Switches;
 pub(crate) use teams::Teams;
@@ -143,7 +143,7 @@ pub(crate) struct Metrics {
 pub(crate) struct CountedRequest<'a> {
     requests: &'a Requests,
     under_way: &'a Gauge,
-    asked: Asked,
+    asked: OpenRequest,
     arrived: Instant,
 }
 

@@ -101,7 +101,7 @@ impl Kind {
 }
 
 /// A request under way: where it will be counted.
-pub(crate) struct Asked {
+pub(crate) struct OpenRequest {
     kind: Kind,
     namespace: Option<Arc<Namespace>>,
 }
@@ -174,16 +174,16 @@ impl Figures {
 
 impl Requests {
     /// A request has come. One to a namespace is counted there too if that `exists`, for which is asked once.
-    pub(crate) fn asked(&self, request: &Request, exists: impl FnOnce(&NamespaceName) -> bool) -> Asked {
+    pub(crate) fn asked(&self, request: &Request, exists: impl FnOnce(&NamespaceName) -> bool) -> OpenRequest {
         // The node holds a watch until there is a change, which says nothing about its speed.
         let data = request.data().filter(|data| data.op.watch().is_none());
         let namespace = data.and_then(|data| self.namespace(&data.namespace, exists));
-        Asked { kind: Kind::of(request), namespace }
+        OpenRequest { kind: Kind::of(request), namespace }
     }
 
     /// Counts a request that cannot be read.
     pub(crate) fn malformed(&self, error: &Error) {
-        self.answered(&Asked { kind: Kind::Malformed, namespace: None }, Some(error), Duration::ZERO);
+        self.answered(&OpenRequest { kind: Kind::Malformed, namespace: None }, Some(error), Duration::ZERO);
     }
 
     fn namespace(&self, name: &NamespaceName, exists: impl FnOnce(&NamespaceName) -> bool) -> Option<Arc<Namespace>> {
@@ -197,7 +197,7 @@ impl Requests {
     }
 
     /// A request has been answered.
-    pub(crate) fn answered(&self, asked: &Asked, error: Option<&Error>, took: Duration) {
+    pub(crate) fn answered(&self, asked: &OpenRequest, error: Option<&Error>, took: Duration) {
         self.inner.kinds[asked.kind as usize].count(error, took);
         if let Some(namespace) = &asked.namespace {
             let figures = match asked.kind {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{ReplyFormat, RequestFrame};
 use crate::{
     Admin, Consistency, DataRequest, Epoch, Error, Meta, NamespaceName, Op, Query, Request, RequestOptions, Response,
-    Token, Try, bounded::list, frame, op::MANY,
+    Token, WriteId, bounded::list, frame, op::MANY,
 };
 
 /// A request without its options. A sender lends the fields.
@@ -23,7 +23,7 @@ enum Body<'a> {
         namespace: Cow<'a, NamespaceName>,
         epoch: Epoch,
         op: Cow<'a, Op>,
-        attempt: Option<Try>,
+        attempt: Option<WriteId>,
         #[serde(deserialize_with = "tokens")]
         tokens: Cow<'a, [Token]>,
         consistency: Consistency,

@@ -200,7 +200,7 @@ impl ClientContext {
             _ if requester.rules_cluster() => Ok(()),
             AdminNeed::Nothing => Ok(()),
             AdminNeed::SomeGrant
-                if self.is_granted() || gate.policy().cluster().is_some_and(|realm| realm.closed) =>
+                if self.is_granted() || gate.policy().cluster().is_some_and(|table| table.closed) =>
             {
                 Ok(())
             }

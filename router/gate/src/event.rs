@@ -210,8 +210,8 @@ fn describe_change(change: &RightsChange) -> (&'static str, String) {
         RightsChange::TakeRole { user, role } => ("take role", format!("{role} from {user}")),
         RightsChange::Grant { to, grant, .. } => ("grant", of(to, grant)),
         RightsChange::Revoke { from, grant, .. } => ("revoke", of(from, grant)),
-        RightsChange::Replace(realm) => {
-            ("replace rights", format!("{} users, {} roles", realm.users.len(), realm.roles.len()))
+        RightsChange::Replace(table) => {
+            ("replace rights", format!("{} users, {} roles", table.users.len(), table.roles.len()))
         }
     }
 }

@@ -37,23 +37,23 @@ pub fn shown(policy: &dyn Policy, requester: &Requester, only: Option<&Namespace
             part(cluster, me, |grant, own| grant.namespaces.matches(name) && (own || administers(&grant.range)))
         }
     };
-    let realms = only.map_or_else(
+    let tables = only.map_or_else(
         || policy.rights_tables(),
         |name| vec![(name, policy.rights_table_of(name).unwrap_or(&nothing))],
     );
-    let own = realms.into_iter().filter_map(|(name, realm)| {
+    let own = tables.into_iter().filter_map(|(name, table)| {
         let administers = administered(name);
-        let me = users(who, Some(cluster), Some(realm))[1];
-        let realm = match administers(&needs::ALL) {
-            true if rules => realm.clone(),
+        let me = users(who, Some(cluster), Some(table))[1];
+        let table = match administers(&needs::ALL) {
+            true if rules => table.clone(),
             true => RightsTable {
-                users: realm.users.iter().map(|(name, user)| (name.clone(), hidden(user))).collect(),
-                ..realm.clone()
+                users: table.users.iter().map(|(name, user)| (name.clone(), hidden(user))).collect(),
+                ..table.clone()
             },
-            false => Some(part(realm, me, |grant, own| own || administers(&grant.range)))
+            false => Some(part(table, me, |grant, own| own || administers(&grant.range)))
                 .filter(|part| !part.users.is_empty())?,
         };
-        Some(NamedRightsTable { namespace: Some(name.clone()), realm })
+        Some(NamedRightsTable { namespace: Some(name.clone()), realm: table })
     });
     [NamedRightsTable { namespace: None, realm: shared }].into_iter().chain(own).collect()
 }
@@ -71,16 +71,16 @@ pub fn exported(policy: &dyn Policy, requester: &Requester, name: &NamespaceName
 }
 
 /// Returns the chosen grants with their roles and users. `chosen` learns whether a grant is one of `me`.
-fn part(realm: &RightsTable, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> RightsTable {
-    let mut part = RightsTable { closed: realm.closed, revision: realm.revision, ..RightsTable::default() };
-    for (role, grants) in &realm.roles {
+fn part(table: &RightsTable, me: Option<&User>, chosen: impl Fn(&Grant, bool) -> bool) -> RightsTable {
+    let mut part = RightsTable { closed: table.closed, revision: table.revision, ..RightsTable::default() };
+    for (role, grants) in &table.roles {
         let own = me.is_some_and(|me| me.roles.contains(role));
         let found: Vec<Grant> = grants.iter().filter(|grant| chosen(grant, own)).cloned().collect();
         if !found.is_empty() || own && grants.is_empty() {
             part.roles.insert(role.clone(), found);
         }
     }
-    for (name, user) in &realm.users {
+    for (name, user) in &table.users {
         let is_me = me.is_some_and(|me| std::ptr::eq(me, user));
         let is_seen = |role: &&String| {
             part.roles.get(*role).is_some_and(|grants| is_me || grants.iter().any(|grant| chosen(grant, false)))
@@ -103,19 +103,19 @@ fn hidden(user: &User) -> User {
 pub fn whoami(policy: &dyn Policy, requester: &Requester) -> Whoami {
     let who = &requester.who;
     let cluster = policy.cluster();
-    let of = |realm: &RightsTable, user: &User| -> Vec<Grant> {
-        user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten().cloned().collect()
+    let of = |table: &RightsTable, user: &User| -> Vec<Grant> {
+        user.roles.iter().filter_map(|role| table.roles.get(role)).flatten().cloned().collect()
     };
-    let mut grants = cluster.zip(users(who, cluster, None)[0]).map_or(Vec::new(), |(realm, user)| of(realm, user));
-    for (name, realm) in policy.rights_tables() {
-        let Some(user) = users(who, cluster, Some(realm))[1] else { continue };
+    let mut grants = cluster.zip(users(who, cluster, None)[0]).map_or(Vec::new(), |(table, user)| of(table, user));
+    for (name, table) in policy.rights_tables() {
+        let Some(user) = users(who, cluster, Some(table))[1] else { continue };
         let root = || Grant { namespaces: name.into(), range: KeyRange::all(), rights: [Right::Admin].into() };
-        grants.extend(user.roles.contains(RightsTable::ROOT).then(root).into_iter().chain(of(realm, user)));
+        grants.extend(user.roles.contains(RightsTable::ROOT).then(root).into_iter().chain(of(table, user)));
     }
     Whoami {
         user: requester.user().map_or_else(|| requester.to_string(), ToOwned::to_owned),
         certificate: if requester.rules_cluster() { Role::Admin } else { Role::Client },
-        closed: cluster.is_some_and(|realm| realm.closed),
+        closed: cluster.is_some_and(|table| table.closed),
         grants,
     }
 }

@@ -52,7 +52,7 @@ pub trait Policy: Send + Sync + 'static {
 
     /// Returns whether clients have only granted rights in a namespace.
     fn is_closed(&self, name: &NamespaceName) -> bool {
-        self.cluster().into_iter().chain(self.rights_table_of(name)).any(|realm| realm.closed)
+        self.cluster().into_iter().chain(self.rights_table_of(name)).any(|table| table.closed)
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn users<'a>(
         Who::Guest(Guest { user: Some((name, proof)), .. }) => (name, *proof),
         Who::Guest(_) | Who::Node(_) => return [None; 2],
     };
-    let [shared, local] = [cluster, own].map(|realm| realm?.users.get(name));
+    let [shared, local] = [cluster, own].map(|table| table?.users.get(name));
     let is_proved =
         |user: &User| user.password.as_ref().is_some_and(|hash| proof == Proof::Password(hash.fingerprint()));
     match proof {
@@ -59,13 +59,13 @@ impl Privileges {
             }
             _ => {}
         }
-        let realms = [policy.cluster(), policy.rights_table_of(name)];
-        let [shared, local] = users(who, realms[0], realms[1]);
+        let tables = [policy.cluster(), policy.rights_table_of(name)];
+        let [shared, local] = users(who, tables[0], tables[1]);
         if local.is_some_and(|user| user.roles.contains(RightsTable::ROOT)) {
             privileges.add([Right::Admin], &needs::ALL);
         }
-        for (realm, user) in realms.into_iter().zip([shared, local]).filter_map(|(realm, user)| realm.zip(user)) {
-            let grants = user.roles.iter().filter_map(|role| realm.roles.get(role)).flatten();
+        for (table, user) in tables.into_iter().zip([shared, local]).filter_map(|(table, user)| table.zip(user)) {
+            let grants = user.roles.iter().filter_map(|role| table.roles.get(role)).flatten();
             for grant in grants.filter(|grant| grant.namespaces.matches(name)) {
                 privileges.add(grant.rights.iter().copied(), &grant.range);
             }

@@ -17,15 +17,15 @@ const FIRST_LEVELS: Duration = Duration::from_secs(3);
 
 /// Plans a change and executes it. If the view was behind, plans again. `id` is the only namespace that it may change.
 pub(super) async fn change(
-    inner: &RouterState,
+    router: &RouterState,
     requester: &Requester,
     admin: &Admin,
     mut id: Option<NamespaceId>,
     deadline: Instant,
 ) -> Result<Goal, Error> {
-    planted_bug!(inner, ChangesByName, id = None);
-    await_own_work(inner, admin, deadline).await;
-    let turn = inner.catalog.turn_of(requester);
+    planted_bug!(router, ChangesByName, id = None);
+    await_own_work(router, admin, deadline).await;
+    let turn = router.catalog.turn_of(requester);
     let _turn = timeout_at(deadline, turn).await.map_err(|_| Error::Overloaded {
         why: "too many changes of the catalog are waiting; try again later".into(),
     })?;
@@ -33,18 +33,18 @@ pub(super) async fn change(
     // request.
     let mut fresh = false;
     loop {
-        let view = inner.view();
+        let view = router.view();
         let mut planned = match admin.namespace() {
             Some(name) if id.is_some() && view.id(name) != id => Err(Error::NamespaceNotFound { name: name.clone() }),
-            _ => plan::plan(&view, admin, inner.clock.now_ms(), &monitor::away(inner, &view)),
+            _ => plan::plan(&view, admin, router.clock.now_ms(), &monitor::away(router, &view)),
         };
         if let Admin::RemoveNode { node } = admin {
-            planted_bug!(inner, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
+            planted_bug!(router, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
         }
         match planned {
             Ok(plan) => {
-                let done = match audit::transaction(inner, &plan, Some((requester, admin))) {
-                    Some(op) => inner.catalog.commit(op, deadline).await?,
+                let done = match audit::transaction(router, &plan, Some((requester, admin))) {
+                    Some(op) => router.catalog.commit(op, deadline).await?,
                     None => fresh,
                 };
                 if done && plan.goal != Goal::Again {
@@ -54,40 +54,40 @@ pub(super) async fn change(
             Err(error) if fresh => return Err(error),
             Err(_) => {}
         }
-        inner.catalog.refresh(deadline).await?;
+        router.catalog.refresh(deadline).await?;
         fresh = true;
     }
 }
 
 /// Lets a request wait for work that the cluster does by itself, for at most half of its time.
-async fn await_own_work(inner: &RouterState, admin: &Admin, deadline: Instant) {
+async fn await_own_work(router: &RouterState, admin: &Admin, deadline: Instant) {
     let (now, half) = (Instant::now(), deadline.saturating_duration_since(Instant::now()) / 2);
     match admin {
         // Otherwise the first namespace of a new cluster could have fixed members, and ignore zones.
         Admin::CreateNamespace { members, .. }
-            if members.is_empty() && inner.config.build.supports(Level::PLACEMENT) =>
+            if members.is_empty() && router.config.build.supports(Level::PLACEMENT) =>
         {
             let is_settled = |view: &View| {
                 view.namespaces.len() > 1
                     || view.cluster_level().held
                     || view.cluster_level().level >= Level::PLACEMENT
             };
-            inner.catalog.view.until(now + half.min(FIRST_LEVELS + 10 * inner.catalog.margin()), is_settled).await;
+            router.catalog.view.until(now + half.min(FIRST_LEVELS + 10 * router.catalog.margin()), is_settled).await;
         }
         Admin::SwitchMode { name, .. } => {
             let is_moved = |view: &View| {
                 let Some(entry) = view.namespace(name) else { return false };
                 view.settings_of(entry.record.id).automatic && phase(&entry.record) == Phase::Moving
             };
-            inner.catalog.view.until(now + half, |view| !is_moved(view)).await;
+            router.catalog.view.until(now + half, |view| !is_moved(view)).await;
         }
         _ => {}
     }
 }
 
 /// Waits for the goal of a change and returns the answer.
-pub(super) async fn await_goal(inner: &RouterState, goal: Goal, deadline: Instant) -> Result<Response, Error> {
-    let view = inner.view();
+pub(super) async fn await_goal(router: &RouterState, goal: Goal, deadline: Instant) -> Result<Response, Error> {
+    let view = router.view();
     match goal {
         Goal::Done | Goal::Again => Ok(Response::Done),
         Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
@@ -103,21 +103,21 @@ pub(super) async fn await_goal(inner: &RouterState, goal: Goal, deadline: Instan
             .namespace(&name)
             .map(|entry| Response::Placement(view.settings_of(entry.record.id).placement()))
             .ok_or(Error::NamespaceNotFound { name }),
-        Goal::Removed(node) => voters::await_removal(inner, node, deadline).await.map(|()| Response::Done),
+        Goal::Removed(node) => voters::await_removal(router, node, deadline).await.map(|()| Response::Done),
         Goal::Node(node) => {
             let found = view.node_infos().into_iter().find(|info| info.id == node);
             found.map(Response::Node).ok_or(Error::NodeNotFound { node })
         }
         Goal::Namespace(name) => match view.namespace(&name) {
             Some(entry) => {
-                let group = inner.strong.leader(entry.record.id, entry.record.epoch);
+                let group = router.strong.leader(entry.record.id, entry.record.epoch);
                 let leader = group.and_then(|(leader, _)| leader);
                 Ok(Response::Namespace(namespace_info(&name, &entry.record, leader)))
             }
             None => Err(Error::NamespaceNotFound { name }),
         },
         Goal::Gone(name, id) => {
-            let gone = inner.catalog.view.until(deadline, |view| !view.by_id.contains_key(&id)).await;
+            let gone = router.catalog.view.until(deadline, |view| !view.by_id.contains_key(&id)).await;
             gone.map(|()| Response::Done).ok_or_else(|| Error::OutcomeUnknown {
                 why: format!(
                     "{name} is being deleted and cannot be restored, but some members have not confirmed it yet"

@@ -124,14 +124,14 @@ impl Roll {
 
 /// Waits until this node may have a replica of the catalog, and returns at once if it has one. If
 /// this node has founded the cluster, returns the founders.
-pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
-    let me = inner.config.me;
-    let start = inner.config.started();
-    let before = inner.config.start.founders.clone();
-    if before.is_some() || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
+pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
+    let me = router.config.me;
+    let start = router.config.started();
+    let before = router.config.start.founders.clone();
+    if before.is_some() || router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
         return Ok(before);
     }
-    let mut roll = Roll::new(inner.config.founder_ids(), me, start.disk);
+    let mut roll = Roll::new(router.config.founder_ids(), me, start.disk);
     let waits_for =
         if roll.founders.contains(&me) { "all founders to start" } else { "an admin to run `duet node add`" };
     tracing::info!(
@@ -148,10 +148,10 @@ pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Opt
             due = Instant::now() + SOON;
         }
         if roll.is_complete(me) && (!alone || began.elapsed() >= SOLE_FOUNDER_WAIT) {
-            return store_founders(inner, roll.blank).await;
+            return store_founders(router, roll.blank).await;
         }
         let Ok(received) = timeout_at(due, link.incoming.recv()).await else { continue };
-        let Some((from, message)) = received else { return Err(disconnected(inner)) };
+        let Some((from, message)) = received else { return Err(disconnected(router)) };
         match frame::decode(&message) {
             Ok(Message::May { start, blank }) => {
                 if roll.hear(from, start.disk, blank) {
@@ -160,10 +160,10 @@ pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Opt
                 }
             }
             Ok(Message::Found(founders)) if founders.get(&me) == Some(&start.disk) => {
-                return store_founders(inner, founders).await;
+                return store_founders(router, founders).await;
             }
             Ok(Message::Join(to)) if to == start => return Ok(None),
-            Ok(Message::Never(to, why)) if to == start => return Err(refuse(inner, why).await),
+            Ok(Message::Never(to, why)) if to == start => return Err(refuse(router, why).await),
             Ok(_) => {}
             Err(error) => tracing::debug!(%from, %error, "cannot read a message from a peer"),
         }
@@ -171,17 +171,17 @@ pub(crate) async fn wait(inner: &RouterState, link: &mut PeerLink) -> Result<Opt
 }
 
 /// Stores the list of founders before this node founds the cluster.
-async fn store_founders(inner: &RouterState, founders: Founders) -> Result<Option<Founders>, Error> {
-    let kept = async { inner.committer.submit(founders_batch(&founders)?).await };
-    kept.await.map_err(|error| inner.fatal(&error.into()))?;
+async fn store_founders(router: &RouterState, founders: Founders) -> Result<Option<Founders>, Error> {
+    let kept = async { router.committer.submit(founders_batch(&founders)?).await };
+    kept.await.map_err(|error| router.fatal(&error.into()))?;
     tracing::info!(?founders, "all founders have started; creating the cluster");
     Ok(Some(founders))
 }
 
 /// Answers the questions of other nodes, and asks whether this node still belongs to the cluster.
 /// Runs until the router ends.
-pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
-    let start = inner.config.started();
+pub(crate) async fn answer(router: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
+    let start = router.config.started();
     let mut due = Instant::now();
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
@@ -193,36 +193,36 @@ pub(crate) async fn answer(inner: &RouterState, founders: &Founders, mut link: P
             Some(()) = open_calls.next() => continue,
             message = link.incoming.recv() => match message {
                 Some(message) => message,
-                None => return disconnected(inner),
+                None => return disconnected(router),
             },
             () = sleep_until(due) => {
                 due = Instant::now() + LATER;
-                if has_no_leader(inner) {
+                if has_no_leader(router) {
                     let _ = link.out.try_send((None, frame::encode(&Message::Still(start.clone()))));
                 }
                 continue;
             }
         };
         let answer = match frame::decode(&message) {
-            Ok(Message::May { start, .. }) => match admit(inner, founders, from, start) {
+            Ok(Message::May { start, .. }) => match admit(router, founders, from, start) {
                 Ok(answer) => answer,
                 Err(Some(plan)) if registering.is_empty() => {
-                    registering.push(async move { execute(inner, &plan).await });
+                    registering.push(async move { execute(router, &plan).await });
                     continue;
                 }
                 Err(_) => continue,
             },
-            Ok(Message::Still(start)) => match plan::register(&inner.view(), from, &start, &[]) {
+            Ok(Message::Still(start)) => match plan::register(&router.view(), from, &start, &[]) {
                 Registration::Refused(why) => Message::Gone(start, why),
                 _ => continue,
             },
-            Ok(Message::Gone(to, why)) if to == start => return refuse(inner, why).await,
+            Ok(Message::Gone(to, why)) if to == start => return refuse(router, why).await,
             Ok(Message::Call(message)) if open_calls.len() < limits::IN_FLIGHT => {
-                open_calls.push(calls::receive(inner, from, message));
+                open_calls.push(calls::receive(router, from, message));
                 continue;
             }
             Ok(Message::Report(report)) => {
-                inner.replicas.direct_reports.note(from, *report);
+                router.replicas.direct_reports.note(from, *report);
                 continue;
             }
 
@@ -245,8 +245,8 @@ pub(super) fn encode_call(message: calls::Message) -> Bytes {
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as
 /// the error.
-fn admit(inner: &RouterState, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
-    let view = inner.view();
+fn admit(router: &RouterState, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
+    let view = router.view();
     match (plan::register(&view, from, &start, &[]), founders.get(&from)) {
         (Registration::Refused(why), _) => Ok(Message::Never(start, why)),
         // A founder registers itself once it has the catalog. If it is registered and blank, its
@@ -260,12 +260,12 @@ fn admit(inner: &RouterState, founders: &Founders, from: NodeId, start: Started)
 }
 
 /// Returns whether this node knows no leader of the catalog's group, or is not a member of it.
-fn has_no_leader(inner: &RouterState) -> bool {
-    let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
-    let me = inner.config.me;
+fn has_no_leader(router: &RouterState) -> bool {
+    let group = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
+    let me = router.config.me;
     group.is_none_or(|group| group.leader.is_none() || !(group.voters.contains(&me) || group.learners.contains(&me)))
 }
 
-fn disconnected(inner: &RouterState) -> Error {
-    Error::Unavailable { node: inner.config.me, why: "the connections to the other nodes have ended".into() }
+fn disconnected(router: &RouterState) -> Error {
+    Error::Unavailable { node: router.config.me, why: "the connections to the other nodes have ended".into() }
 }

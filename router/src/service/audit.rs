@@ -23,20 +23,20 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) const ENTRIES_AT_ONCE: usize = 256;
 
 /// Executes a plan of the reconciler. Returns false if the view was behind.
-pub(super) async fn execute(inner: &RouterState, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
-    match transaction(inner, plan, None) {
-        Some(op) => inner.catalog.commit(op, deadline).await,
+pub(super) async fn execute(router: &RouterState, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
+    match transaction(router, plan, None) {
+        Some(op) => router.catalog.commit(op, deadline).await,
         None => Ok(true),
     }
 }
 
 /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
 /// client. Without one, this node takes a step of its own.
-pub(super) fn transaction(inner: &RouterState, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
+pub(super) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
     let op = plan.transaction()?;
-    let view = inner.view();
+    let view = router.view();
     planted_bug!(
-        inner,
+        router,
         ChangesWithoutEntry,
         if asked.is_some() {
             return Some(op);
@@ -46,7 +46,7 @@ pub(super) fn transaction(inner: &RouterState, plan: &Plan, asked: Option<(&Requ
     if !exists(&view) {
         return Some(op);
     }
-    let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(inner, &view, plan)]) };
+    let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(router, &view, plan)]) };
 
     // The deletion of a cluster's user also changes the rights tables of namespaces.
     let changed = plan.keys().find_map(|key| match Key::decode(key)? {
@@ -54,18 +54,18 @@ pub(super) fn transaction(inner: &RouterState, plan: &Plan, asked: Option<(&Requ
         _ => None,
     });
     let name = admin.namespace().or(changed);
-    let event = |(action, detail)| AuditEvent { detail, ..inner.gate().event(requester, name, action) };
+    let event = |(action, detail)| AuditEvent { detail, ..router.gate().event(requester, name, action) };
     with_entries(plan, actions(&view, admin).into_iter().map(event).collect())
 }
 
-fn own_step(inner: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
+fn own_step(router: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
     let (name, action) = match plan.keys().next().and_then(|key| Key::decode(key)) {
         Some(Key::Namespace(name)) => (Some(name), "report replica"),
         Some(Key::Revision(id)) => (view.by_id.get(&id).cloned(), "report replica"),
         Some(Key::Level) => (None, "advance level"),
         _ => (None, "register node"),
     };
-    inner.gate().event(&Requester::node(inner.config.me), name.as_ref(), action)
+    router.gate().event(&Requester::node(router.config.me), name.as_ref(), action)
 }
 
 /// Returns whether the feature level of the cluster has an audit log.
@@ -75,33 +75,33 @@ pub(super) fn exists(view: &View) -> bool {
 
 /// Returns the entry for a decision of this node.
 pub(super) fn own_event(
-    inner: &RouterState,
+    router: &RouterState,
     name: Option<&NamespaceName>,
     action: &str,
     detail: String,
 ) -> AuditEvent {
-    AuditEvent { detail: Some(detail), ..inner.gate().event(&Requester::node(inner.config.me), name, action) }
+    AuditEvent { detail: Some(detail), ..router.gate().event(&Requester::node(router.config.me), name, action) }
 }
 
 /// Executes a plan together with its entry. Returns whether it has changed the catalog.
-pub(super) async fn execute_as(inner: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
+pub(super) async fn execute_as(router: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
     let Some(op) = with_entries(plan, vec![event]) else { return Ok(false) };
-    inner.catalog.commit(op, Instant::now() + PLAN_TIMEOUT).await
+    router.catalog.commit(op, Instant::now() + PLAN_TIMEOUT).await
 }
 
 /// Plans a change on the latest catalog and executes it with its entry, until it holds.
 pub(super) async fn change(
-    inner: &RouterState,
+    router: &RouterState,
     event: AuditEvent,
     deadline: Instant,
     mut plan: impl FnMut(&View) -> Result<Plan, Error>,
 ) -> Result<(), Error> {
-    let _turn = inner.catalog.turn().await;
+    let _turn = router.catalog.turn().await;
     loop {
-        inner.catalog.refresh(deadline).await?;
-        let plan = plan(&inner.view())?;
+        router.catalog.refresh(deadline).await?;
+        let plan = plan(&router.view())?;
         let Some(op) = with_entries(&plan, vec![event.clone()]) else { return Ok(()) };
-        if inner.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
+        if router.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
             return Ok(());
         }
     }
@@ -142,12 +142,12 @@ fn with_entries(plan: &Plan, mut events: Vec<AuditEvent>) -> Option<Op> {
 }
 
 /// Appends the refusals of this node's gate to the log. Runs until the router ends.
-pub(super) async fn write_refusals(inner: &RouterState) -> Error {
+pub(super) async fn write_refusals(router: &RouterState) -> Error {
     loop {
-        for events in inner.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
+        for events in router.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
             let op = entries(events);
-            while exists(&inner.view()) {
-                let written = inner.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
+            while exists(&router.view()) {
+                let written = router.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
                 sleep(PAUSE).await;
                 match written {
                     Ok(_) => break,

@@ -87,14 +87,14 @@ impl Calls {
 }
 
 /// Asks a node, which may be this one.
-pub(super) async fn ask(inner: &RouterState, to: NodeId, question: Question, deadline: Instant) -> Option<Reply> {
+pub(super) async fn ask(router: &RouterState, to: NodeId, question: Question, deadline: Instant) -> Option<Reply> {
     let call = async {
-        if to == inner.config.me {
-            return Box::pin(answer(inner, question)).await;
+        if to == router.config.me {
+            return Box::pin(answer(router, question)).await;
         }
-        let calls = &inner.calls;
+        let calls = &router.calls;
         let (reply, answer) = oneshot::channel();
-        let id = (inner.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
+        let id = (router.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
         let _open = OpenCall(calls, (id, to));
         calls.waiting.lock().insert((id, to), reply);
         calls.send(to, Message::Question(Some(id), question)).await;
@@ -104,45 +104,45 @@ pub(super) async fn ask(inner: &RouterState, to: NodeId, question: Question, dea
 }
 
 /// Like [`ask`], without an answer.
-pub(super) async fn notify(inner: &RouterState, to: NodeId, question: Question) {
-    if to == inner.config.me {
-        answer(inner, question).await;
+pub(super) async fn notify(router: &RouterState, to: NodeId, question: Question) {
+    if to == router.config.me {
+        answer(router, question).await;
     } else {
-        inner.calls.send(to, Message::Question(None, question)).await;
+        router.calls.send(to, Message::Question(None, question)).await;
     }
 }
 
 /// Handles a message of another node.
-pub(super) async fn receive(inner: &RouterState, from: NodeId, message: Message) {
+pub(super) async fn receive(router: &RouterState, from: NodeId, message: Message) {
     match message {
         Message::Question(id, question) => {
-            if let (reply, Some(id)) = (answer(inner, question).await, id) {
-                inner.calls.send(from, Message::Answer(id, reply)).await;
+            if let (reply, Some(id)) = (answer(router, question).await, id) {
+                router.calls.send(from, Message::Answer(id, reply)).await;
             }
         }
         Message::Answer(id, reply) => {
-            if let Some((caller, reply)) = inner.calls.waiting.lock().remove(&(id, from)).zip(reply) {
+            if let Some((caller, reply)) = router.calls.waiting.lock().remove(&(id, from)).zip(reply) {
                 let _ = caller.send(reply);
             }
         }
     }
 }
 
-async fn answer(inner: &RouterState, question: Question) -> Option<Reply> {
+async fn answer(router: &RouterState, question: Question) -> Option<Reply> {
     match question {
-        Question::Survey => survey::inventory(inner).await.map(Reply::Inventory),
-        Question::Remains => Some(Reply::Remains(recovery::remains(inner).await.ok()?.into())),
+        Question::Survey => survey::inventory(router).await.map(Reply::Inventory),
+        Question::Remains => Some(Reply::Remains(recovery::remains(router).await.ok()?.into())),
         Question::Transfer(groups) => {
             for (namespace, epoch, to) in groups {
                 // The next survey shows whether it has worked.
-                let _ = inner.strong.transfer(namespace, epoch, to).await;
+                let _ = router.strong.transfer(namespace, epoch, to).await;
             }
             Some(Reply::Done)
         }
         Question::Frontier(namespace, epoch) => {
-            inner.eventual.frontier(EpochId { namespace, epoch }).map(Reply::Frontier)
+            router.eventual.frontier(EpochId { namespace, epoch }).map(Reply::Frontier)
         }
-        Question::OfferConflicts(id, offered) => conflicts::wanted(inner, id, offered).await.map(Reply::Wanted),
-        Question::TakeConflicts(id, entries) => conflicts::take(inner, id, entries).await.map(|()| Reply::Done),
+        Question::OfferConflicts(id, offered) => conflicts::wanted(router, id, offered).await.map(Reply::Wanted),
+        Question::TakeConflicts(id, entries) => conflicts::take(router, id, entries).await.map(|()| Reply::Done),
     }
 }

@@ -67,12 +67,12 @@ impl Captures {
 }
 
 /// Returns the frontier of this node's eventual replica.
-pub(super) fn frontier(inner: &RouterState, name: &NamespaceName) -> Result<Token, Error> {
-    let view = inner.view();
+pub(super) fn frontier(router: &RouterState, name: &NamespaceName) -> Result<Token, Error> {
+    let view = router.view();
     let record = &view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?.record;
     let export =
-        Export::eventual(&inner.strong.store().snapshot(), EpochId { namespace: record.id, epoch: record.epoch })
-            .map_err(|error| error.at(inner.config.me))?;
+        Export::eventual(&router.strong.store().snapshot(), EpochId { namespace: record.id, epoch: record.epoch })
+            .map_err(|error| error.at(router.config.me))?;
     let frontier =
         export.and_then(|export| export.frontier).ok_or_else(|| Error::NotHere { members: view.members(record) })?;
     Ok(Token { epoch: record.epoch, seen: frontier.iter().collect() })
@@ -80,13 +80,13 @@ pub(super) fn frontier(inner: &RouterState, name: &NamespaceName) -> Result<Toke
 
 /// Captures the local replica, once it has the writes that were acknowledged before.
 pub(super) async fn open(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     (history, local): (bool, bool),
     frontiers: &[(NodeId, Token)],
     deadline: Instant,
 ) -> Result<Capture, Error> {
-    if local && let Some(capture) = open_fallback(inner, name).map_err(|error| error.at(inner.config.me))? {
+    if local && let Some(capture) = open_fallback(router, name).map_err(|error| error.at(router.config.me))? {
         return Ok(capture);
     }
     // Before a scan, a strong replica writes all applied entries to the store.
@@ -96,12 +96,12 @@ pub(super) async fn open(
         cursor: None,
     };
     let consistency = if local { Consistency::Local } else { Consistency::Linearizable };
-    let epoch = dispatch::run(inner, &DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
+    let epoch = dispatch::run(router, &DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
         .await?
         .meta
         .epoch;
-    let view = inner.view();
-    let me = inner.config.me;
+    let view = router.view();
+    let me = router.config.me;
     let changing =
         || Error::Changing { namespace: name.clone(), why: "its replica on this node is being replaced".into() };
     let record = &*view.namespace(name).ok_or_else(changing)?.record;
@@ -115,7 +115,7 @@ pub(super) async fn open(
         let seen = Frontier::from_iter(frontiers.iter().flat_map(|(_, frontier)| frontier.iter())).iter().collect();
         // If the time does not suffice, the snapshot says whose writes it may lack.
         let _ = dispatch::await_seen(
-            inner,
+            router,
             record,
             name,
             Some(Token { epoch, seen }),
@@ -124,14 +124,14 @@ pub(super) async fn open(
         )
         .await;
     }
-    let store = inner.strong.store().snapshot();
+    let store = router.strong.store().snapshot();
     let id = EpochId { namespace: record.id, epoch };
     let export = match record.mode {
         Mode::Strong => Image::applied(&*store, id, history).map(|image| Some(Export::strong(&store, id, image?))),
         Mode::Eventual => Export::eventual(&store, id),
     };
     // The next epoch changes the records in place, but only after the view has it.
-    let is_current = inner.view().by_id(record.id).is_some_and(|(_, now)| now.epoch == epoch);
+    let is_current = router.view().by_id(record.id).is_some_and(|(_, now)| now.epoch == epoch);
     let export = export.map_err(|error| error.at(me))?.filter(|_| is_current).ok_or_else(changing)?;
     let is_covered = |node: &NodeId| {
         *node == me
@@ -141,47 +141,47 @@ pub(super) async fn open(
                 .map_or(!local, |own| frontiers.iter().any(|(of, theirs)| of == node && own.covers(theirs)))
     };
     let covers = record.members.iter().copied().filter(is_covered).collect();
-    Ok(capture(inner, &view, (name, record), export, covers))
+    Ok(capture(router, &view, (name, record), export, covers))
 }
 
 /// Captures the fallback copy, if this node has no newer data.
-fn open_fallback(inner: &RouterState, name: &NamespaceName) -> Result<Option<Capture>, StoreError> {
-    let view = inner.view();
+fn open_fallback(router: &RouterState, name: &NamespaceName) -> Result<Option<Capture>, StoreError> {
+    let view = router.view();
     let Some(record) = view.namespace(name).map(|entry| &*entry.record) else { return Ok(None) };
-    if fallbacks::is_complete(inner, record)? {
+    if fallbacks::is_complete(router, record)? {
         return Ok(None);
     }
-    let export = Export::of_fallback(&inner.strong.store().snapshot(), name, record)?;
-    Ok(export.map(|export| capture(inner, &view, (name, record), export, Vec::new())))
+    let export = Export::of_fallback(&router.strong.store().snapshot(), name, record)?;
+    Ok(export.map(|export| capture(router, &view, (name, record), export, Vec::new())))
 }
 
 /// Keeps an export for its reader. It has all writes of the members in `covers`.
 fn capture(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     (name, record): (&NamespaceName, &NamespaceRecord),
     export: Export,
     covers: Vec<NodeId>,
 ) -> Capture {
     Capture {
-        saved: export.describe(view, (name, record), inner.config.me, covers, inner.clock.now_ms()),
-        digest: export.digest.filter(|_| !inner.has_planted(crate::Planted::SnapshotsOfManyMoments)),
+        saved: export.describe(view, (name, record), router.config.me, covers, router.clock.now_ms()),
+        digest: export.digest.filter(|_| !router.has_planted(crate::Planted::SnapshotsOfManyMoments)),
         recoveries: record.extension.recoveries.clone(),
-        cursor: frame::encode(&(inner.config.start.boot, inner.replicas.captures.add(export), Cursor::START)),
+        cursor: frame::encode(&(router.config.start.boot, router.replicas.captures.add(export), Cursor::START)),
     }
 }
 
 /// Returns a block, and the cursor of the next one.
-pub(super) async fn read(inner: &RouterState, cursor: &[u8]) -> Result<(Bytes, Option<Bytes>), Error> {
+pub(super) async fn read(router: &RouterState, cursor: &[u8]) -> Result<(Bytes, Option<Bytes>), Error> {
     let (boot, number, from): (Boot, u64, Cursor) = frame::decode(cursor)?;
     let ended =
         || Error::Compacted { why: "the node no longer keeps the moment of this snapshot".into(), first: None };
     let mut export =
-        inner.replicas.captures.get(number).filter(|_| boot == inner.config.start.boot).ok_or_else(ended)?;
-    planted_bug!(inner, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = inner.strong.store().snapshot());
-    let (block, next) = storage::off_thread(inner, move |_| export.block(&from)).await?;
+        router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
+    planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
+    let (block, next) = storage::off_thread(router, move |_| export.block(&from)).await?;
     if next.is_none() {
-        inner.replicas.captures.open.lock().remove(&number);
+        router.replicas.captures.open.lock().remove(&number);
     }
     Ok((block, next.map(|next| frame::encode(&(boot, number, next)))))
 }

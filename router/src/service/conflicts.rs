@@ -104,28 +104,28 @@ impl Progress {
 }
 
 /// Answers a client's request for the list.
-pub(super) async fn answer(inner: &RouterState, record: &NamespaceRecord, op: &Op) -> Result<Answer, Error> {
+pub(super) async fn answer(router: &RouterState, record: &NamespaceRecord, op: &Op) -> Result<Answer, Error> {
     let outcome = async {
-        let list = update(inner, record.id, Vec::new()).await?;
+        let list = update(router, record.id, Vec::new()).await?;
         if let Op::Conflicts(scan) = op {
-            return page(inner, record.id, &list, scan).map(Some);
+            return page(router, record.id, &list, scan).map(Some);
         }
         // The client has a right to this key only.
         let Op::Dismiss { key, id } = op else { return Ok(None) };
         let Some(head) = list.get(*id).filter(|head| head.key == key || !head.version.is_open) else {
             return Ok(None);
         };
-        update(inner, record.id, vec![Listed::Dismissed(*id, head.version.found_ms)]).await?;
+        update(router, record.id, vec![Listed::Dismissed(*id, head.version.found_ms)]).await?;
         Ok(Some(Outcome::Written(Stamp::default())))
     };
     // Another member may have it, so the client asks them all.
     let unknown = || Error::Compacted { why: "the list has no such conflict".into(), first: None };
-    let outcome = outcome.await.map_err(|error| error.at(inner.config.me))?.ok_or_else(unknown)?;
-    let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let outcome = outcome.await.map_err(|error| error.at(router.config.me))?.ok_or_else(unknown)?;
+    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     Ok(Answer { outcome, meta: Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() } })
 }
 
-fn page(inner: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
+fn page(router: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
     let known = BTreeSet::from_iter(&scan.known);
     let mut conflicts = Vec::new();
     let mut bytes = 0;
@@ -136,7 +136,7 @@ fn page(inner: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) 
         if bytes >= PAGE_BYTES.get() {
             return Ok(Outcome::Conflicts { conflicts, more: true });
         }
-        if let Some(Listed::Open(conflict)) = rows::get(&**inner.strong.store(), id, conflict)? {
+        if let Some(Listed::Open(conflict)) = rows::get(&**router.strong.store(), id, conflict)? {
             bytes += head.bytes;
             conflicts.push(*conflict);
         }
@@ -146,29 +146,29 @@ fn page(inner: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) 
 
 /// Returns the offered entries that this node lacks, if it has the namespace.
 pub(super) async fn wanted(
-    inner: &RouterState,
+    router: &RouterState,
     id: NamespaceId,
     offered: Vec<(ConflictId, Version)>,
 ) -> Option<Vec<ConflictId>> {
-    let list = update_for_peer(inner, id, Vec::new()).await?;
+    let list = update_for_peer(router, id, Vec::new()).await?;
     Some(offered.into_iter().filter(|(id, version)| list.lacks(*id, *version)).map(|(id, _)| id).collect())
 }
 
 /// Stores the entries of another member, if this node has the namespace.
-pub(super) async fn take(inner: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<()> {
-    update_for_peer(inner, id, entries).await.map(drop)
+pub(super) async fn take(router: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<()> {
+    update_for_peer(router, id, entries).await.map(drop)
 }
 
-async fn update_for_peer(inner: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<List> {
-    inner.view().by_id(id).filter(|(_, record)| record.holds(inner.config.me))?;
-    update(inner, id, entries).await.ok()
+async fn update_for_peer(router: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<List> {
+    router.view().by_id(id).filter(|(_, record)| record.holds(router.config.me))?;
+    update(router, id, entries).await.ok()
 }
 
 /// Merges entries and the conflicts that the engines have found into the list, durably. Returns the list.
-async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
-    let shared = inner.requests.conflicts.of(id);
-    let view = inner.view();
-    let store = &**inner.strong.store();
+async fn update(router: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
+    let shared = router.requests.conflicts.of(id);
+    let view = router.view();
+    let store = &**router.strong.store();
     let mut batch = Batch::new();
     let mut guard = shared.list.lock().await;
     if guard.is_none() {
@@ -180,26 +180,26 @@ async fn update(inner: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) 
     // Before that time there are only the store's markers of deleted rows.
     let from_ms = latest_ms.saturating_sub(WRITTEN_WITHIN.as_millis() as u64);
     for conflict in rows::take_found(store, id, from_ms, limits::CONFLICT_BYTES, &mut batch)? {
-        *latest_ms = conflict.found_ms.max(*latest_ms).min(inner.clock.now_ms());
+        *latest_ms = conflict.found_ms.max(*latest_ms).min(router.clock.now_ms());
         entries.push(Listed::Open(conflict.into()));
     }
     let quotas = view.namespace_policy(id).quota.bytes.into_iter().chain(view.settings_of(id).max_disk);
     let room = quotas.map(|quota| quota / QUOTA_DIVISOR).fold(limits::CONFLICT_BYTES as u64, u64::min);
-    let changed = list.merge(entries, room as usize, inner.clock.now_ms());
+    let changed = list.merge(entries, room as usize, router.clock.now_ms());
     changed.iter().for_each(|(conflict, entry)| rows::set(&mut batch, id, *conflict, entry.as_ref()));
     shared.open.store(list.count_open(), Relaxed);
     shared.progress.lock().changes += u64::from(!changed.is_empty());
     if !batch.is_empty() {
-        inner.committer.submit(batch).await?;
+        router.committer.submit(batch).await?;
     }
     Ok(list.clone())
 }
 
 /// Keeps the lists of all members equal. Runs until the router ends.
-pub(super) async fn run(inner: &RouterState) -> Error {
-    for id in inner.eventual.with_stash().unwrap_or_default() {
-        if rows::exist(&**inner.strong.store(), id).unwrap_or(true) {
-            inner.requests.conflicts.expect(id);
+pub(super) async fn run(router: &RouterState) -> Error {
+    for id in router.eventual.with_stash().unwrap_or_default() {
+        if rows::exist(&**router.strong.store(), id).unwrap_or(true) {
+            router.requests.conflicts.expect(id);
         }
     }
     let mut running = FuturesUnordered::new();
@@ -217,39 +217,39 @@ pub(super) async fn run(inner: &RouterState) -> Error {
             }
             () = sleep_until(due) => due = Instant::now() + TICK,
         }
-        inner.eventual.take_conflicted().into_iter().for_each(|id| inner.requests.conflicts.expect(id));
-        for id in inner.requests.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
-            running.push(async move { (id, maintain(inner, id).await) });
+        router.eventual.take_conflicted().into_iter().for_each(|id| router.requests.conflicts.expect(id));
+        for id in router.requests.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
+            running.push(async move { (id, maintain(router, id).await) });
         }
     }
 }
 
 /// Sends a list to the members that may lack it. A former member then deletes its own.
-async fn maintain(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let shared = inner.requests.conflicts.of(id);
-    let view = inner.view();
-    let me = inner.config.me;
+async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
+    let shared = router.requests.conflicts.of(id);
+    let view = router.view();
+    let me = router.config.me;
     let Some((_, record)) = view.by_id(id) else {
-        return if view.is_deleted(id) { remove(inner, id).await } else { Ok(()) };
+        return if view.is_deleted(id) { remove(router, id).await } else { Ok(()) };
     };
     if shared.progress.lock().found.is_some_and(|at| at.elapsed() < WRITTEN_WITHIN) {
-        update(inner, id, Vec::new()).await?;
+        update(router, id, Vec::new()).await?;
     }
     let (change, mut behind) = {
         let mut progress = shared.progress.lock();
         (progress.changes, progress.behind(record))
     };
     if behind.is_empty() {
-        return if record.holds(me) { Ok(()) } else { remove(inner, id).await };
+        return if record.holds(me) { Ok(()) } else { remove(router, id).await };
     }
-    let away = monitor::away(inner, &view);
+    let away = monitor::away(router, &view);
     behind.retain(|node| !away.contains(node));
-    planted_bug!(inner, ConflictsNotSpread, behind.clear());
+    planted_bug!(router, ConflictsNotSpread, behind.clear());
     if !behind.is_empty() {
-        let list = &update(inner, id, Vec::new()).await?;
+        let list = &update(router, id, Vec::new()).await?;
         let shared = &shared;
         let spread = |node| async move {
-            if node == me || send(inner, id, list, node).await.is_some() {
+            if node == me || send(router, id, list, node).await.is_some() {
                 shared.progress.lock().spread.insert(node, (change, Instant::now()));
             }
         };
@@ -258,13 +258,13 @@ async fn maintain(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError
     Ok(())
 }
 
-async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> Option<()> {
+async fn send(router: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> Option<()> {
     let ask = |question, bytes: usize| {
         calls::ask(
-            inner,
+            router,
             to,
             question,
-            Instant::now() + PATIENCE + inner.catalog.margin() + TIME_PER_BYTE * bytes as u32,
+            Instant::now() + PATIENCE + router.catalog.margin() + TIME_PER_BYTE * bytes as u32,
         )
     };
     let offered = Vec::from_iter(list.heads().into_iter().map(|(id, head)| (id, head.version)));
@@ -279,20 +279,20 @@ async fn send(inner: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> 
             && let Some(conflict) = wanted.pop()
         {
             bytes += list.get(conflict)?.bytes;
-            entries.extend(rows::get(&**inner.strong.store(), id, conflict).ok()?);
+            entries.extend(rows::get(&**router.strong.store(), id, conflict).ok()?);
         }
         ask(Question::TakeConflicts(id, entries), bytes).await?;
     }
     Some(())
 }
 
-async fn remove(inner: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let shared = inner.requests.conflicts.of(id);
+async fn remove(router: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
+    let shared = router.requests.conflicts.of(id);
     let mut batch = Batch::new();
     let mut list = shared.list.lock().await;
     rows::clear(&mut batch, id);
-    inner.committer.submit(batch).await?;
+    router.committer.submit(batch).await?;
     *list = None;
-    inner.requests.conflicts.0.lock().remove(&id);
+    router.requests.conflicts.0.lock().remove(&id);
     Ok(())
 }

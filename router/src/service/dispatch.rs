@@ -35,41 +35,42 @@ const CATALOG_WAIT: Duration = Duration::from_millis(300);
 
 /// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
 /// next epoch.
-pub(super) async fn run(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-    match attempt(inner, request, deadline).await {
+pub(super) async fn run(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    match attempt(router, request, deadline).await {
         Err(Error::Changing { .. }) => {}
         answer => return answer,
     }
     let begun = Instant::now();
     // This is rare and contains another attempt. The box keeps the future of all other requests
     // small.
-    let answer = Box::pin(hold(inner, request, deadline)).await;
+    let answer = Box::pin(hold(router, request, deadline)).await;
     if request.op.is_write() {
-        inner.metrics.count(|metrics| metrics.waited(begun.elapsed()));
+        router.metrics.count(|metrics| metrics.waited(begun.elapsed()));
     }
     answer
 }
 
 /// Repeats a request until the change of its namespace is complete.
-async fn hold(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+async fn hold(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
     let begun = Instant::now();
     loop {
         // Subscribe before the attempt, so that no change after it is missed.
-        let view_changed = inner.catalog.view.changed();
-        let replicas_changed = inner.replicas.wakeups.changed();
+        let view_changed = router.catalog.view.changed();
+        let replicas_changed = router.replicas.wakeups.changed();
         tokio::pin!(view_changed, replicas_changed);
         view_changed.as_mut().enable();
         replicas_changed.as_mut().enable();
-        let error = match attempt(inner, request, deadline).await {
+        let error = match attempt(router, request, deadline).await {
             Err(error @ Error::Changing { .. }) => error,
             answer => return answer,
         };
-        let view = inner.view();
+        let view = router.view();
         let record = view.namespace(&request.namespace).map(|entry| &entry.record);
-        if begun.elapsed() >= MISSING_REPLICA_WAIT && record.is_some_and(|record| !has_current_replica(inner, record))
+        if begun.elapsed() >= MISSING_REPLICA_WAIT
+            && record.is_some_and(|record| !has_current_replica(router, record))
         {
             let why = "its replica of the namespace is not ready yet".into();
-            return Err(Error::Unavailable { node: inner.config.me, why });
+            return Err(Error::Unavailable { node: router.config.me, why });
         }
         let change = async {
             tokio::select! {
@@ -86,34 +87,34 @@ async fn hold(inner: &RouterState, request: &DataRequest, deadline: Instant) -> 
 }
 
 /// Sends a request once. After [`Error::Changing`] it is worth another attempt.
-async fn attempt(inner: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-    let (view, record) = find(inner, request, deadline).await?;
+async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    let (view, record) = find(router, request, deadline).await?;
     let name = &request.namespace;
     if let NamespaceState::Deleting { .. } = record.state {
         return Err(Error::NamespaceNotFound { name: name.clone() });
     }
-    if !serves(inner, &record) {
+    if !serves(router, &record) {
         return Err(Error::NotHere { members: view.members(&record) });
     }
-    let token = match check_epoch(inner, &record, request)? {
+    let token = match check_epoch(router, &record, request)? {
         EpochCheck::Serve(token) => token,
         EpochCheck::Ran(answer) => return *answer,
     };
 
     // The router answers these itself. The boxes keep the future of other requests small.
     if let Some(watch) = request.op.watch() {
-        return Box::pin(watch::answer(inner, &record, request, watch, token, deadline)).await;
+        return Box::pin(watch::answer(router, &record, request, watch, token, deadline)).await;
     }
     if let Op::Past { range, limit, revision, count } = &request.op {
-        return Box::pin(past::entries(inner, &record, range, *limit, *revision, *count, deadline)).await;
+        return Box::pin(past::entries(router, &record, range, *limit, *revision, *count, deadline)).await;
     }
     if let Op::Items(scan) = &request.op
         && let Some(revision) = scan.revision
     {
-        return Box::pin(past::items(inner, &record, scan, revision, deadline)).await;
+        return Box::pin(past::items(router, &record, scan, revision, deadline)).await;
     }
     if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
-        return Box::pin(conflicts::answer(inner, &record, &request.op)).await;
+        return Box::pin(conflicts::answer(router, &record, &request.op)).await;
     }
 
     check_copies(&record, request)?;
@@ -121,12 +122,12 @@ async fn attempt(inner: &RouterState, request: &DataRequest, deadline: Instant) 
     if record.mode == Mode::Eventual {
         // Most gets need no turn of the engine's driver.
         let id = EpochId { namespace: record.id, epoch: record.epoch };
-        if !has_freshness && let Some(answer) = inner.eventual.try_get(id, &request.op, token.as_ref()) {
+        if !has_freshness && let Some(answer) = router.eventual.try_get(id, &request.op, token.as_ref()) {
             return Ok(answer);
         }
         // A removal removes what this member has seen. That must include the additions that its session knows.
         if token.is_some() && sessions::removes_elements(request) {
-            Box::pin(await_seen(inner, &record, name, token.clone(), request.consistency, deadline)).await?;
+            Box::pin(await_seen(router, &record, name, token.clone(), request.consistency, deadline)).await?;
         }
     }
 
@@ -135,11 +136,11 @@ async fn attempt(inner: &RouterState, request: &DataRequest, deadline: Instant) 
     if request.op.is_write() {
         let settings = view.settings_of(record.id);
         if let Some(limit) = settings.max_disk {
-            Box::pin(storage::check_disk_quota(inner, &record, limit, request)).await?;
+            Box::pin(storage::check_disk_quota(router, &record, limit, request)).await?;
         }
         let quota = settings.quota();
         if quota.bytes.is_some() || quota.keys.is_some() {
-            _reservation = Box::pin(reservations::reserve(inner, &record, quota, request, deadline)).await?;
+            _reservation = Box::pin(reservations::reserve(router, &record, quota, request, deadline)).await?;
         }
     }
 
@@ -152,14 +153,14 @@ async fn attempt(inner: &RouterState, request: &DataRequest, deadline: Instant) 
         ..*request
     });
     let mut answer = if has_freshness {
-        Box::pin(freshness::read(inner, &record, copy, deadline)).await?
+        Box::pin(freshness::read(router, &record, copy, deadline)).await?
     } else {
-        call_engine(inner, &record, copy, deadline).await?
+        call_engine(router, &record, copy, deadline).await?
     };
 
     // The next epoch uses the same records, so a read may have seen its writes. Only strong replicas
     // need this check, because eventual ones are frozen before the next epoch begins.
-    if !request.op.is_write() && has_next_epoch(inner, &view, &record) {
+    if !request.op.is_write() && has_next_epoch(router, &view, &record) {
         return Err(changing(name, "this node has already ended the epoch"));
     }
     if view.cluster_level().level >= Level::FINAL_DELETES {
@@ -180,7 +181,7 @@ fn check_copies(record: &NamespaceRecord, request: &DataRequest) -> Result<(), E
 
 /// Waits until this member has everything that was acknowledged before the request, or that the session has seen.
 pub(super) async fn await_seen(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     name: &NamespaceName,
     token: Option<Token>,
@@ -189,20 +190,20 @@ pub(super) async fn await_seen(
 ) -> Result<(), Error> {
     let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
     let request = DataRequest { tokens: Vec::from_iter(token), consistency, ..nothing };
-    call_engine(inner, record, request.into(), deadline).await.map(drop)
+    call_engine(router, record, request.into(), deadline).await.map(drop)
 }
 
 /// Sends a request to the local replica of the current epoch. Without the box, each future on the way would store it twice.
 pub(super) async fn call_engine(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     request: Box<DataRequest>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
     let name = request.namespace.clone();
     let answer = match record.mode {
-        Mode::Strong => inner.strong.call(record.id, record.epoch, request, deadline).await,
-        Mode::Eventual => inner.eventual.call(record.id, record.epoch, request, deadline).await,
+        Mode::Strong => router.strong.call(record.id, record.epoch, request, deadline).await,
+        Mode::Eventual => router.eventual.call(record.id, record.epoch, request, deadline).await,
     };
     match answer {
         Err(Error::NotHere { .. }) => Err(changing(&name, "this node is creating its replica")),
@@ -212,17 +213,17 @@ pub(super) async fn call_engine(
 
 /// Returns whether the eventual epoch after a strong one has begun here. The view has then
 /// changed since the request was routed.
-fn has_next_epoch(inner: &RouterState, view: &Arc<View>, record: &NamespaceRecord) -> bool {
-    planted_bug!(inner, ReadsOfNextEpoch, return false);
+fn has_next_epoch(router: &RouterState, view: &Arc<View>, record: &NamespaceRecord) -> bool {
+    planted_bug!(router, ReadsOfNextEpoch, return false);
     let next = EpochId { namespace: record.id, epoch: Epoch(record.epoch.0 + 1) };
-    record.mode == Mode::Strong && !inner.catalog.view.is_current(view) && inner.eventual.replica(next).is_some()
+    record.mode == Mode::Strong && !router.catalog.view.is_current(view) && router.eventual.replica(next).is_some()
 }
 
 /// Returns the entry of a namespace. If the view is behind the request, updates it first. If
 /// the catalog does not know the epoch of the request either, the client means an earlier
 /// namespace of this name.
 async fn find(
-    inner: &RouterState,
+    router: &RouterState,
     request: &DataRequest,
     deadline: Instant,
 ) -> Result<(Arc<View>, Arc<NamespaceRecord>), Error> {
@@ -232,17 +233,17 @@ async fn find(
     let epoch = request.epoch.max(token).max(attempt);
     for fresh in [false, true] {
         if fresh {
-            let known = inner.view().namespace(&request.namespace).is_some();
+            let known = router.view().namespace(&request.namespace).is_some();
             let patience =
-                if known { deadline.min(Instant::now() + CATALOG_WAIT + inner.catalog.margin()) } else { deadline };
-            if let Err(error) = Box::pin(inner.catalog.refresh(patience)).await {
+                if known { deadline.min(Instant::now() + CATALOG_WAIT + router.catalog.margin()) } else { deadline };
+            if let Err(error) = Box::pin(router.catalog.refresh(patience)).await {
                 // The catalog has no quorum, which says nothing about the namespace.
                 let why =
                     format!("it does not know epoch {epoch} of the namespace and cannot read the catalog: {error}");
-                return Err(if known { Error::Unavailable { node: inner.config.me, why } } else { error });
+                return Err(if known { Error::Unavailable { node: router.config.me, why } } else { error });
             }
         }
-        let view = inner.view();
+        let view = router.view();
         match view.namespace(&request.namespace).map(|entry| entry.record.clone()) {
             // Ids only rise.
             Some(record) if id.is_some_and(|id| id < record.id) => {
@@ -260,10 +261,10 @@ async fn find(
 
 /// Returns whether this node serves a namespace. In eventual mode, nodes that receive their
 /// first copy or are leaving have a replica, but only members serve requests.
-pub(super) fn serves(inner: &RouterState, record: &NamespaceRecord) -> bool {
+pub(super) fn serves(router: &RouterState, record: &NamespaceRecord) -> bool {
     match record.mode {
-        Mode::Strong => record.id == NamespaceId::SYSTEM || record.holds(inner.config.me),
-        Mode::Eventual => record.members.contains(&inner.config.me),
+        Mode::Strong => record.id == NamespaceId::SYSTEM || record.holds(router.config.me),
+        Mode::Eventual => record.members.contains(&router.config.me),
     }
 }
 

@@ -3,10 +3,10 @@
 //! A write of an earlier epoch gets [`Error::EpochChanged`], and the client sends it again. The router cannot do
 //! that for the client, because only the client knows whether an earlier copy of the write may have
 //! been executed. There is one exception: the exactly-once table of a strong epoch knows the result
-//! of a numbered write ([`Try`]).
+//! of a numbered write ([`WriteId`]).
 
 use duet_engine_strong::Recall;
-use duet_proto::{Answer, DataRequest, Epoch, Error, Meta, Mode, Token, Try, planted_bug};
+use duet_proto::{Answer, DataRequest, Epoch, Error, Meta, Mode, Token, WriteId, planted_bug};
 
 use super::RouterState;
 use crate::catalog::{NamespaceRecord, plan::other_mode};
@@ -21,13 +21,13 @@ pub(super) enum EpochCheck {
 
 /// Compares a request with the current epoch.
 pub(super) fn check_epoch(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     request: &DataRequest,
 ) -> Result<EpochCheck, Error> {
     let token = current_token(record, &request.tokens)?;
     let mut covered = request.tokens.iter().try_for_each(|token| check_covered(record, token));
-    planted_bug!(inner, TokenOfAnyEpoch, covered = Ok(()));
+    planted_bug!(router, TokenOfAnyEpoch, covered = Ok(()));
     covered?;
     if !request.op.is_write() {
         return Ok(EpochCheck::Serve(token));
@@ -53,13 +53,13 @@ pub(super) fn check_epoch(
             // the new epoch.
             Mode::Strong => {
                 planted_bug!(
-                    inner,
+                    router,
                     EarlierTriesRun,
                     if record.mode == Mode::Strong {
                         return Ok(EpochCheck::Serve(token));
                     }
                 );
-                match recall(inner, record, attempt)? {
+                match recall(router, record, attempt)? {
                     Some(answer) => Ok(EpochCheck::Ran(Box::new(answer))),
                     None => changed(),
                 }
@@ -77,12 +77,12 @@ pub(super) fn check_epoch(
 /// Returns the result of a write that was first sent in an earlier strong epoch, or `None` if
 /// it was not executed and never will be.
 fn recall(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
-    attempt: &Try,
+    attempt: &WriteId,
 ) -> Result<Option<Result<Answer, Error>>, Error> {
     let table = if record.mode == Mode::Strong { record.epoch } else { Epoch(record.epoch.0 - 1) };
-    let recalled = inner.strong.recall(record.id, table, attempt).map_err(|error| error.at(inner.config.me))?;
+    let recalled = router.strong.recall(record.id, table, attempt).map_err(|error| error.at(router.config.me))?;
     match recalled {
         Recall::Ran(result) => {
             let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
@@ -100,7 +100,7 @@ fn recall(
 }
 
 /// Returns the mode of the epoch in which a write was first sent. Modes alternate.
-fn mode_of(record: &NamespaceRecord, attempt: &Try) -> Mode {
+fn mode_of(record: &NamespaceRecord, attempt: &WriteId) -> Mode {
     let apart = record.epoch.0.saturating_sub(attempt.epoch.0);
     if apart.is_multiple_of(2) { record.mode } else { other_mode(record.mode) }
 }

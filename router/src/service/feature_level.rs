@@ -21,50 +21,50 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports this node's build, records a higher level on its disk, and raises the cluster's level if
 /// this node leads the system group. Runs until the router ends.
-pub(super) async fn run(inner: &RouterState) -> Error {
-    if inner.config.build.newest == Level::FIRST {
+pub(super) async fn run(router: &RouterState) -> Error {
+    if router.config.build.newest == Level::FIRST {
         // Builds of the first release know no levels. Simulations contain such nodes.
         return std::future::pending().await;
     }
-    let mut ready = inner.config.start.level;
+    let mut ready = router.config.start.level;
     loop {
-        let changed = inner.catalog.view.changed();
+        let changed = router.catalog.view.changed();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let view = inner.view();
+        let view = router.view();
         let ClusterLevel { level, raising, .. } = view.cluster_level();
         let wanted = raising.unwrap_or(level);
         // Refuse peers that do not support the level before this disk requires it.
-        inner.registration.require(wanted.max(ready));
-        if ready < wanted && inner.config.build.supports(wanted) {
-            if let Err(error) = record_level(inner, wanted).await {
-                return inner.fatal(&error.into());
+        router.registration.require(wanted.max(ready));
+        if ready < wanted && router.config.build.supports(wanted) {
+            if let Err(error) = record_level(router, wanted).await {
+                return router.fatal(&error.into());
             }
             tracing::info!(level = %wanted, "only builds that support this feature level can open the disk from now on");
             ready = wanted;
         }
-        let me = inner.config.me;
-        let process = inner.config.process;
+        let me = router.config.me;
+        let process = router.config.process;
         if let Some(why) = plan::level::refuse_copy(&view, me, process) {
-            return refuse(inner, why).await;
+            return refuse(router, why).await;
         }
-        let record = BuildRecord { process, build: inner.config.build.clone(), ready };
-        let leads = || inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST)?.leader;
+        let record = BuildRecord { process, build: router.config.build.clone(), ready };
+        let leads = || router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST)?.leader;
         let step = match plan::level::report_build(&view, me, &record) {
-            Some(plan) => Some(plan::nodes::with_site(plan, &view, me, &inner.config.site)),
+            Some(plan) => Some(plan::nodes::with_site(plan, &view, me, &router.config.site)),
             // A process with a copy of this disk may have registered its address before it was
             // refused.
-            None if has_other_address(inner, &view) => {
-                match plan::register(&view, me, &inner.config.started(), &[]) {
+            None if has_other_address(router, &view) => {
+                match plan::register(&view, me, &router.config.started(), &[]) {
                     Registration::Due(plan) => Some(plan),
                     _ => None,
                 }
             }
-            None if leads() == Some(me) => plan::level::advance(&view, &inner.config.secret),
+            None if leads() == Some(me) => plan::level::advance(&view, &router.config.secret),
             None => None,
         };
         let pause = match step {
-            Some(plan) if execute(inner, &plan).await => continue,
+            Some(plan) if execute(router, &plan).await => continue,
             Some(_) => LATER,
             None => CHECK_INTERVAL,
         };
@@ -73,12 +73,12 @@ pub(super) async fn run(inner: &RouterState) -> Error {
 }
 
 /// Returns whether the catalog has another address for this start of the node.
-fn has_other_address(inner: &RouterState, view: &View) -> bool {
-    let entry = view.nodes.get(&inner.config.me).map(|entry| &entry.record);
-    entry.is_some_and(|entry| entry.boot == inner.config.start.boot && entry.address != inner.config.address)
+fn has_other_address(router: &RouterState, view: &View) -> bool {
+    let entry = view.nodes.get(&router.config.me).map(|entry| &entry.record);
+    entry.is_some_and(|entry| entry.boot == router.config.start.boot && entry.address != router.config.address)
 }
 
-async fn record_level(inner: &RouterState, level: Level) -> Result<(), StoreError> {
-    let identity = NodeIdentity { cluster: inner.config.cluster.clone(), node: inner.config.me };
-    inner.committer.submit(level_batch(&identity, level, &inner.config.build)?).await
+async fn record_level(router: &RouterState, level: Level) -> Result<(), StoreError> {
+    let identity = NodeIdentity { cluster: router.config.cluster.clone(), node: router.config.me };
+    router.committer.submit(level_batch(&identity, level, &router.config.build)?).await
 }

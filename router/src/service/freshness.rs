@@ -112,18 +112,18 @@ pub(super) fn applies(mode: Mode, request: &DataRequest) -> bool {
 
 /// Answers a read with the freshness that it asks for.
 pub(super) async fn read(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     request: Box<DataRequest>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let tracker = inner.requests.freshness.all.lock().entry(record.id).or_default().clone();
-    let replica = Replica { inner, record, tracker: &tracker };
+    let tracker = router.requests.freshness.all.lock().entry(record.id).or_default().clone();
+    let replica = Replica { router, record, tracker: &tracker };
     match request.options.freshness {
         Freshness::Default => replica.read_locally(request, deadline).await,
         Freshness::Within(mut bound) => {
-            inner.requests.freshness.demand(record.id, &tracker, bound / 4);
-            planted_bug!(inner, BoundIgnored, bound = Duration::MAX);
+            router.requests.freshness.demand(record.id, &tracker, bound / 4);
+            planted_bug!(router, BoundIgnored, bound = Duration::MAX);
             match replica.confirmed_age() <= Age::AtMost(bound) {
                 true => replica.read_locally(request, deadline).await,
                 false => replica.read_current(request, deadline).await,
@@ -134,15 +134,15 @@ pub(super) async fn read(
             let state = *tracker.state.lock();
             if !state.is_failing || state.demand.is_none() {
                 let patience =
-                    (PATIENCE + inner.catalog.margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
+                    (PATIENCE + router.catalog.margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
                 match replica.read_current(request.clone(), Instant::now() + patience).await {
                     Err(error) if lacks_quorum(&error) => {}
                     answer => return answer,
                 }
             }
-            inner.requests.freshness.demand(record.id, &tracker, LONGEST / 4);
+            router.requests.freshness.demand(record.id, &tracker, LONGEST / 4);
             let mut answer = replica.read_locally(request, deadline).await?;
-            planted_bug!(inner, FallbackUnmarked, answer.meta.age = Age::Current);
+            planted_bug!(router, FallbackUnmarked, answer.meta.age = Age::Current);
             Ok(answer)
         }
         _ => replica.read_current(request, deadline).await,
@@ -155,7 +155,7 @@ fn lacks_quorum(error: &Error) -> bool {
 
 /// The replica of a namespace's current epoch on this node.
 struct Replica<'a> {
-    inner: &'a RouterState,
+    router: &'a RouterState,
     record: &'a NamespaceRecord,
     tracker: &'a Tracker,
 }
@@ -168,12 +168,12 @@ impl Replica<'_> {
 
     /// Returns the time since a write that the strong replica has applied. All reads of one millisecond share a read of the store.
     fn age_of_last_write(&self) -> Age {
-        let Replica { inner, record, tracker } = self;
-        let now_ms = self.inner.clock.now_ms();
+        let Replica { router, record, tracker } = self;
+        let now_ms = self.router.clock.now_ms();
         let known =
             tracker.state.lock().last_write.filter(|last| (last.epoch, last.read_ms) == (record.epoch, now_ms));
         let last = known.unwrap_or_else(|| {
-            let state = inner.strong.state(record.id, record.epoch).ok().flatten();
+            let state = router.strong.state(record.id, record.epoch).ok().flatten();
             let time_ms = state.map(|state| state.last.hlc.millis()).filter(|time_ms| *time_ms > 0);
             *tracker.state.lock().last_write.insert(LastWrite { epoch: record.epoch, read_ms: now_ms, time_ms })
         });
@@ -182,7 +182,7 @@ impl Replica<'_> {
             .map_or(Age::Unknown, |ms| Age::AtMost(Duration::from_millis(ms)))
     }
     async fn read_locally(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let Replica { inner, record, .. } = self;
+        let Replica { router, record, .. } = self;
         let mut age = self.confirmed_age();
         let is_bounded = matches!(request.options.freshness, Freshness::Within(_));
         if record.mode == Mode::Strong && !is_bounded && age > Age::AtMost(LONGEST) {
@@ -190,14 +190,14 @@ impl Replica<'_> {
             age = age.min(self.age_of_last_write());
         }
         request.consistency = Consistency::Local;
-        let mut answer = dispatch::call_engine(inner, record, request, deadline).await?;
+        let mut answer = dispatch::call_engine(router, record, request, deadline).await?;
         answer.meta.age = if record.mode == Mode::Strong || is_bounded { age } else { age.min(answer.meta.age) };
         Ok(answer)
     }
 
     /// Reads with a quorum, which confirms the replica.
     async fn read_current(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let Replica { inner, record, tracker } = self;
+        let Replica { router, record, tracker } = self;
         let began = Instant::now();
         let read = async {
             if record.mode == Mode::Eventual {
@@ -206,7 +206,7 @@ impl Replica<'_> {
                 request.tokens = vec![Token { epoch: record.epoch, seen: needed.iter().collect() }];
             }
             request.consistency = Consistency::Linearizable;
-            dispatch::call_engine(inner, record, request, deadline).await
+            dispatch::call_engine(router, record, request, deadline).await
         };
         let mut answer = read.await;
         let mut state = tracker.state.lock();
@@ -220,7 +220,7 @@ impl Replica<'_> {
 
     /// Returns the result of a round that has begun after this call.
     async fn quorum_frontier(&self, name: &NamespaceName, deadline: Instant) -> Result<Frontier, Error> {
-        let Replica { inner, record, tracker } = self;
+        let Replica { router, record, tracker } = self;
         let arrived = Instant::now();
         let earlier = tracker.rounds.load(SeqCst);
         let mut last = timeout_at(deadline, tracker.round.lock()).await.map_err(|_| Error::TimedOut {
@@ -233,8 +233,8 @@ impl Replica<'_> {
             None => {}
         }
         let number = tracker.rounds.fetch_add(1, SeqCst) + 1;
-        let limit = Instant::now() + PATIENCE + inner.catalog.margin();
-        let result = read_quorum::frontier(inner, name, record, limit.min(deadline)).await;
+        let limit = Instant::now() + PATIENCE + router.catalog.margin();
+        let result = read_quorum::frontier(router, name, record, limit.min(deadline)).await;
         // The short deadline of one reader must not fail the others.
         if result.is_ok() || limit <= deadline {
             *last = Some(Round { number, epoch: record.epoch, result: result.clone() });
@@ -244,34 +244,34 @@ impl Replica<'_> {
 }
 
 /// Confirms the replicas whose readers need that. Runs until the router ends.
-pub(super) async fn run(inner: &RouterState) -> Error {
+pub(super) async fn run(router: &RouterState) -> Error {
     let mut running = FuturesUnordered::new();
     loop {
-        for (id, tracker) in std::mem::take(&mut *inner.requests.freshness.demanded.lock()) {
-            running.push(confirm_ahead(inner, id, tracker));
+        for (id, tracker) in std::mem::take(&mut *router.requests.freshness.demanded.lock()) {
+            running.push(confirm_ahead(router, id, tracker));
         }
         tokio::select! {
             biased;
-            () = inner.requests.freshness.wake.notified() => {}
+            () = router.requests.freshness.wake.notified() => {}
             Some(()) = running.next() => {}
         }
     }
 }
 
-async fn confirm_ahead(inner: &RouterState, id: NamespaceId, tracker: Arc<Tracker>) {
+async fn confirm_ahead(router: &RouterState, id: NamespaceId, tracker: Arc<Tracker>) {
     let period = || {
         let demand = &mut tracker.state.lock().demand;
         demand.take_if(|(_, at)| at.elapsed() > DEMAND_LASTS);
         demand.map(|(period, _)| period)
     };
     while let Some(period) = period() {
-        let view = inner.view();
+        let view = router.view();
         let began = Instant::now();
-        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| dispatch::serves(inner, record)) {
+        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| dispatch::serves(router, record)) {
             let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
-            let deadline = began + 2 * (PATIENCE + inner.catalog.margin());
+            let deadline = began + 2 * (PATIENCE + router.catalog.margin());
             // The tracker keeps the result.
-            let _ = Replica { inner, record, tracker: &tracker }.read_current(nothing.into(), deadline).await;
+            let _ = Replica { router, record, tracker: &tracker }.read_current(nothing.into(), deadline).await;
         }
         sleep_until(began + period).await;
     }

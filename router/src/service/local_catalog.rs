@@ -11,7 +11,8 @@ use std::{
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Refresh};
 use duet_proto::{
-    Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, Op, Outcome, Requester, Try, planted_bug,
+    Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, Op, Outcome, Requester, WriteId,
+    planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{
@@ -167,7 +168,7 @@ impl LocalCatalog {
         }
     }
 
-    async fn call(&self, op: Op, attempt: Option<Try>, deadline: Instant) -> Result<Answer, Error> {
+    async fn call(&self, op: Op, attempt: Option<WriteId>, deadline: Instant) -> Result<Answer, Error> {
         let request = DataRequest { attempt, ..DataRequest::new(NamespaceName::system(), op) };
         match self.strong.call(NamespaceId::SYSTEM, Epoch::FIRST, request, deadline).await {
             Err(Error::NotHere { .. }) => {

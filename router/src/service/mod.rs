@@ -89,44 +89,44 @@ pub use self::{
 
 /// Runs the router's tasks. Ends only with an error that an operator must see.
 async fn run(
-    inner: Arc<RouterState>,
+    router: Arc<RouterState>,
     mut link: PeerLink,
     requests: mpsc::UnboundedReceiver<TimestampRequest>,
     mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send,
 ) -> Error {
-    peers(&inner.config.peers(&inner.view()));
-    let founders = match admission::wait(&inner, &mut link).await {
+    peers(&router.config.peers(&router.view()));
+    let founders = match admission::wait(&router, &mut link).await {
         Ok(founders) => founders.unwrap_or_default(),
         Err(error) => return error,
     };
-    if let Err(error) = system_group::create(&inner, &founders).await {
-        return inner.fatal(&error.into());
+    if let Err(error) = system_group::create(&router, &founders).await {
+        return router.fatal(&error.into());
     }
 
     tokio::select! {
         biased;
-        error = system_group::follow(&inner) => error,
-        error = reconcile::run(&inner, peers) => error,
-        error = system_group::register(&inner, &founders) => error,
-        error = admission::answer(&inner, &founders, link) => error,
-        error = feature_level::run(&inner) => error,
-        error = timestamps::serve(&inner, requests) => error,
-        error = audit::write_refusals(&inner) => error,
-        error = monitor::run(&inner) => error,
-        error = voters::run(&inner) => error,
-        error = placement_driver::run(&inner) => error,
-        error = tie_breaker::run(&inner) => error,
-        error = snapshots::clean_up(&inner) => error,
-        error = conflicts::run(&inner) => error,
-        error = freshness::run(&inner) => error,
-        error = count_periods(&inner) => error,
+        error = system_group::follow(&router) => error,
+        error = reconcile::run(&router, peers) => error,
+        error = system_group::register(&router, &founders) => error,
+        error = admission::answer(&router, &founders, link) => error,
+        error = feature_level::run(&router) => error,
+        error = timestamps::serve(&router, requests) => error,
+        error = audit::write_refusals(&router) => error,
+        error = monitor::run(&router) => error,
+        error = voters::run(&router) => error,
+        error = placement_driver::run(&router) => error,
+        error = tie_breaker::run(&router) => error,
+        error = snapshots::clean_up(&router) => error,
+        error = conflicts::run(&router) => error,
+        error = freshness::run(&router) => error,
+        error = count_periods(&router) => error,
     }
 }
 
 /// Lets the gate forget old requests.
-async fn count_periods(inner: &RouterState) -> Error {
+async fn count_periods(router: &RouterState) -> Error {
     loop {
         tokio::time::sleep(duet_gate::RECENT_PERIOD).await;
-        inner.gate().begin_period();
+        router.gate().begin_period();
     }
 }

@@ -74,56 +74,59 @@ impl Monitor {
 }
 
 /// Watches the other nodes, and tells gossip about this one. Runs until the router ends.
-pub(super) async fn run(inner: &RouterState) -> Error {
-    let mut machine = MachineGossip { zone: inner.config.site.zone.clone(), ..MachineGossip::default() };
+pub(super) async fn run(router: &RouterState) -> Error {
+    let mut machine = MachineGossip { zone: router.config.site.zone.clone(), ..MachineGossip::default() };
     let mut next_sample = Instant::now();
     loop {
-        if let Some(sensors) = inner.monitor.sensors.get() {
+        if let Some(sensors) = router.monitor.sensors.get() {
             if next_sample <= Instant::now() {
                 next_sample = Instant::now() + LOAD_SAMPLE;
                 machine.free = sensors.free();
-                machine.load = inner.monitor.sample(sensors.requests());
-                *inner.monitor.machine.lock() = Some(machine.clone());
+                machine.load = router.monitor.sample(sensors.requests());
+                *router.monitor.machine.lock() = Some(machine.clone());
             }
-            let view = inner.view();
-            inner.eventual.set_gossip(inner.config.peers(&view).into_keys().collect(), machine.clone());
-            let silent = nodes(inner, &view).values().filter(|node| node.is_silent()).count();
-            inner.metrics.count(|metrics| metrics.silent_nodes = silent as u64);
+            let view = router.view();
+            router.eventual.set_gossip(router.config.peers(&view).into_keys().collect(), machine.clone());
+            let silent = nodes(router, &view).values().filter(|node| node.is_silent()).count();
+            router.metrics.count(|metrics| metrics.silent_nodes = silent as u64);
         }
         sleep(LATER).await;
     }
 }
 
 /// Returns the nodes of the cluster to which this one has no connection.
-pub(super) fn away(inner: &RouterState, view: &View) -> Vec<NodeId> {
-    let Some(connected) = inner.monitor.sensors.get().map(|sensors| sensors.connected()) else { return Vec::new() };
-    view.active().map(|(node, _)| node).filter(|node| *node != inner.config.me && !connected.contains(node)).collect()
+pub(super) fn away(router: &RouterState, view: &View) -> Vec<NodeId> {
+    let Some(connected) = router.monitor.sensors.get().map(|sensors| sensors.connected()) else { return Vec::new() };
+    view.active()
+        .map(|(node, _)| node)
+        .filter(|node| *node != router.config.me && !connected.contains(node))
+        .collect()
 }
 
 /// Notes which nodes are silent now, and returns all nodes for the planner.
-pub(super) fn nodes(inner: &RouterState, view: &View) -> Nodes {
-    let away = away(inner, view);
+pub(super) fn nodes(router: &RouterState, view: &View) -> Nodes {
+    let away = away(router, view);
     let replicas = view.replicas();
     let now = Instant::now();
-    let mut sightings = inner.monitor.sightings.lock();
+    let mut sightings = router.monitor.sightings.lock();
     sightings.retain(|node, _| view.is_active(*node));
     let mut nodes = Nodes::new();
     for id in view.started() {
-        let (alive, machine) = inner.eventual.heard_of(id);
+        let (alive, machine) = router.eventual.heard_of(id);
         let boot = view.nodes[&id].record.boot;
         let silent = away.contains(&id) && !alive;
         let unchanged = sightings.remove(&id).filter(|last| (last.boot, last.silent) == (boot, silent));
         let sighting = unchanged.unwrap_or(Sighting { boot, silent, since: now, outside_outage: now });
         let health = match silent {
-            true if now - sighting.outside_outage >= inner.config.dead_after => Health::Dead,
+            true if now - sighting.outside_outage >= router.config.dead_after => Health::Dead,
             true => Health::Silent,
-            false if now - sighting.since < STEADY_AFTER.min(inner.config.dead_after / 2) => Health::Unsteady,
+            false if now - sighting.since < STEADY_AFTER.min(router.config.dead_after / 2) => Health::Unsteady,
             false => Health::Live,
         };
         sightings.insert(id, sighting);
         let NodePlacement { mut site, phase } = view.placement_of(id);
         let machine =
-            if id == inner.config.me { inner.monitor.machine.lock().clone() } else { machine.filter(|_| !silent) };
+            if id == router.config.me { router.monitor.machine.lock().clone() } else { machine.filter(|_| !silent) };
         let (free, load) = machine.as_ref().map(|machine| (machine.free, machine.load)).unzip();
         // The catalog keeps the zone of a silent node. It learns a new one only with a quorum.
         site.zone = site.zone.or(machine.and_then(|machine| machine.zone));
@@ -138,9 +141,9 @@ pub(super) fn nodes(inner: &RouterState, view: &View) -> Nodes {
 }
 
 /// Returns the nodes as clients see them.
-pub(super) fn describe(inner: &RouterState, nodes: &Nodes) -> Vec<NodeFacts> {
-    let voters = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).map(|group| group.voters).unwrap_or_default();
-    let sightings = inner.monitor.sightings.lock();
+pub(super) fn describe(router: &RouterState, nodes: &Nodes) -> Vec<NodeFacts> {
+    let voters = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).map(|group| group.voters).unwrap_or_default();
+    let sightings = router.monitor.sightings.lock();
     let facts = |(id, node): (&NodeId, &Node)| NodeFacts {
         id: *id,
         site: node.site.clone(),

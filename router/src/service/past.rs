@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 /// Returns a page of the entries as of a revision.
 pub(super) async fn entries(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     range: &KeyRange,
     limit: ScanLimit,
@@ -31,7 +31,7 @@ pub(super) async fn entries(
     let range = range.clone();
     let is_long = count && range.only_key().is_none();
     let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
-    as_of(inner, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
+    as_of(router, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
         let mut read = ActionResult::read(records, more, limit.keys_only);
         if let ActionResult::Read { total: counted, .. } = &mut read {
             *counted = total;
@@ -43,7 +43,7 @@ pub(super) async fn entries(
 
 /// Returns a page of the elements of typed values as of a revision.
 pub(super) async fn items(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     scan: &ItemScan,
     revision: u64,
@@ -52,12 +52,12 @@ pub(super) async fn items(
     let id = EpochId { namespace: record.id, epoch: record.epoch };
     let scan = scan.clone();
     let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
-    as_of(inner, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
+    as_of(router, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
 }
 
 /// Reads the past, as soon as this member has the revision.
 async fn as_of<T: Send + 'static>(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     revision: u64,
     deadline: Instant,
@@ -72,20 +72,20 @@ async fn as_of<T: Send + 'static>(
     let epoch = record.epoch;
     loop {
         let past = match is_long {
-            true => storage::long_read(inner, id, read.clone()).await?,
-            false => read(&inner.strong).map_err(|error| error.at(inner.config.me))?,
+            true => storage::long_read(router, id, read.clone()).await?,
+            false => read(&router.strong).map_err(|error| error.at(router.config.me))?,
         };
         match past {
             Past::Found(found) => {
-                let leader = inner.strong.leader(id, epoch).and_then(|(leader, _)| leader);
+                let leader = router.strong.leader(id, epoch).and_then(|(leader, _)| leader);
                 return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
             }
-            Past::None if inner.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
+            Past::None if router.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
             // Right after a switch to strong, the leader begins the history.
             Past::Later | Past::None if Instant::now() < deadline => sleep(PAUSE).await,
             Past::Later | Past::None => {
                 let why = format!("it does not have revision {revision} yet");
-                return Err(Error::Unavailable { node: inner.config.me, why });
+                return Err(Error::Unavailable { node: router.config.me, why });
             }
             Past::Compacted(first) => {
                 let why = format!("the first revision is {first}");

@@ -34,18 +34,18 @@ const IDLE_FACTOR: u32 = 10;
 const REST: Duration = Duration::from_secs(20);
 
 /// Runs until the router ends.
-pub(super) async fn run(inner: &RouterState) -> Error {
-    let mut driver = Driver { inner, transfers: BTreeMap::new() };
+pub(super) async fn run(router: &RouterState) -> Error {
+    let mut driver = Driver { router, transfers: BTreeMap::new() };
     loop {
-        let view = inner.view();
-        let is_due = voters::led_group(inner).is_some()
+        let view = router.view();
+        let is_due = voters::led_group(router).is_some()
             && view.cluster_level().level >= Level::PLACEMENT
             && view.unreadable.is_empty()
             && !view.balance_held;
         let round = if is_due {
             driver.round(&view).await
         } else {
-            inner.metrics.count(|metrics| metrics.blocked_moves = 0);
+            router.metrics.count(|metrics| metrics.blocked_moves = 0);
             Ok(false)
         };
         let is_busy = round
@@ -55,13 +55,13 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         sleep(pause).await;
         if !is_busy {
             let has_orders = |now: &View| now.balance_held != view.balance_held || now.placements != view.placements;
-            inner.catalog.view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
+            router.catalog.view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
         }
     }
 }
 
 struct Driver<'a> {
-    inner: &'a RouterState,
+    router: &'a RouterState,
     /// The recent transfers of leadership, with their targets.
     transfers: BTreeMap<NamespaceId, (NodeId, Instant)>,
 }
@@ -69,28 +69,28 @@ struct Driver<'a> {
 impl Driver<'_> {
     /// Begins the moves that are due. Returns whether something moves.
     async fn round(&mut self, view: &View) -> Result<bool, Error> {
-        let inner = self.inner;
-        let mut facts = survey::facts(inner, view).await;
+        let router = self.router;
+        let mut facts = survey::facts(router, view).await;
         self.transfers.retain(|_, (_, at)| at.elapsed() < REST);
         for namespace in &mut facts.namespaces {
             namespace.resting |=
                 self.transfers.get(&namespace.record.id).is_some_and(|(to, _)| namespace.leader != Some(*to));
-            planted_bug!(inner, FixedMembersMove, namespace.rules.automatic = true);
+            planted_bug!(router, FixedMembersMove, namespace.rules.automatic = true);
         }
-        let (facts, moves) = plan_moves(inner, facts, Horizon::Now).await?;
-        inner.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
-        planted_bug!(inner, DeadMembersForgotten, forget_blocked(inner, &moves).await);
+        let (facts, moves) = plan_moves(router, facts, Horizon::Now).await?;
+        router.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
+        planted_bug!(router, DeadMembersForgotten, forget_blocked(router, &moves).await);
         self.transfer(&facts, &moves.leaders).await?;
         for step in &moves.replicas {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
-            let _turn = inner.catalog.turn().await;
-            let Some(plan) = plan::placement::move_replica(&inner.view(), view, name, step.from, step.to) else {
+            let _turn = router.catalog.turn().await;
+            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step.from, step.to) else {
                 continue;
             };
-            if audit::execute_as(inner, &plan, self.event(&facts, step, "move replica")).await? {
+            if audit::execute_as(router, &plan, self.event(&facts, step, "move replica")).await? {
                 tracing::info!(namespace = %name, from = %step.from, to = %step.to, reason = %step.reason, "moving a replica");
-                inner.metrics.count(|metrics| metrics.replica_moves += 1);
+                router.metrics.count(|metrics| metrics.replica_moves += 1);
             }
         }
         let is_copying = facts.namespaces.iter().any(|namespace| namespace.newcomers().next().is_some());
@@ -99,11 +99,11 @@ impl Driver<'_> {
 
     /// Enters transfers into the audit log, and asks the leaders for them.
     async fn transfer(&mut self, facts: &Facts, steps: &[Step]) -> Result<(), Error> {
-        if steps.is_empty() || self.inner.view().balance_held {
+        if steps.is_empty() || self.router.view().balance_held {
             return Ok(());
         }
         let events = Vec::from_iter(steps.iter().map(|step| self.event(facts, step, "move leader")));
-        self.inner.catalog.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
+        self.router.catalog.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
         let mut by_leader: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for step in steps {
             let record = &facts.namespaces[step.namespace].record;
@@ -111,15 +111,15 @@ impl Driver<'_> {
             self.transfers.insert(record.id, (step.to, Instant::now()));
         }
         for (leader, groups) in by_leader {
-            calls::notify(self.inner, leader, Question::Transfer(groups)).await;
+            calls::notify(self.router, leader, Question::Transfer(groups)).await;
         }
-        self.inner.metrics.count(|metrics| metrics.leader_moves += steps.len() as u64);
+        self.router.metrics.count(|metrics| metrics.leader_moves += steps.len() as u64);
         Ok(())
     }
 
     fn event(&self, facts: &Facts, Step { namespace, from, to, reason }: &Step, action: &str) -> AuditEvent {
         audit::own_event(
-            self.inner,
+            self.router,
             Some(&facts.namespaces[*namespace].name),
             action,
             if from.0 == 0 {
@@ -132,8 +132,8 @@ impl Driver<'_> {
 }
 
 /// Runs the planner, beside the threads that serve requests.
-async fn plan_moves(inner: &RouterState, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
-    storage::off_thread(inner, move |_| {
+async fn plan_moves(router: &RouterState, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
+    storage::off_thread(router, move |_| {
         let moves = placement::plan(&facts, horizon);
         Ok((facts, moves))
     })
@@ -141,23 +141,23 @@ async fn plan_moves(inner: &RouterState, facts: Facts, horizon: Horizon) -> Resu
 }
 
 /// Gives up the writes for which moves wait. Only a planted bug does that.
-async fn forget_blocked(inner: &RouterState, moves: &Moves) {
+async fn forget_blocked(router: &RouterState, moves: &Moves) {
     for blocked in &moves.blocked {
         let forget = Admin::Forget { name: blocked.namespace.clone(), node: blocked.node };
-        if let Ok(plan) = plan::plan(&inner.view(), &forget, inner.clock.now_ms(), &[]) {
-            execute(inner, &plan).await;
+        if let Ok(plan) = plan::plan(&router.view(), &forget, router.clock.now_ms(), &[]) {
+            execute(router, &plan).await;
         }
     }
 }
 
 /// Returns the plan and the progress. Any node can compute them.
-pub(super) async fn show(inner: &RouterState, deadline: Instant) -> Result<Balance, Error> {
-    inner.catalog.refresh(deadline).await?;
-    let view = inner.view();
+pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Balance, Error> {
+    router.catalog.refresh(deadline).await?;
+    let view = router.view();
     plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
-    let (facts, moves) = plan_moves(inner, survey::facts(inner, &view).await, Horizon::All).await?;
+    let (facts, moves) = plan_moves(router, survey::facts(router, &view).await, Horizon::All).await?;
     let mut shares = BTreeMap::from_iter(
-        monitor::describe(inner, &facts.nodes)
+        monitor::describe(router, &facts.nodes)
             .into_iter()
             .map(|node| (node.id, NodeShare { node, ..NodeShare::default() })),
     );

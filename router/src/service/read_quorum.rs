@@ -19,14 +19,17 @@ use crate::catalog::NamespaceRecord;
 
 /// Returns a frontier with all writes that were acknowledged before the call.
 pub(super) async fn frontier(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     deadline: Instant,
 ) -> Result<Frontier, Error> {
     let (joined, catalog) =
-        tokio::join!(biased; ask_members(inner, name, record, deadline), inner.catalog.refresh(deadline));
-    if inner.view().by_id(record.id).is_none_or(|(_, now)| (now.epoch, now.version) != (record.epoch, record.version))
+        tokio::join!(biased; ask_members(router, name, record, deadline), router.catalog.refresh(deadline));
+    if router
+        .view()
+        .by_id(record.id)
+        .is_none_or(|(_, now)| (now.epoch, now.version) != (record.epoch, record.version))
     {
         return Err(changing(name, "its mode or its members have just changed"));
     }
@@ -34,13 +37,13 @@ pub(super) async fn frontier(
 }
 
 async fn ask_members(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     deadline: Instant,
 ) -> Result<Frontier, Error> {
     let ask = |node| async move {
-        (node, calls::ask(inner, node, Question::Frontier(record.id, record.epoch), deadline).await)
+        (node, calls::ask(router, node, Question::Frontier(record.id, record.epoch), deadline).await)
     };
     // The frontier of a member does not have its late writes yet.
     let asked = record.involved().into_iter().filter(|node| record.owed.iter().all(|(owed, _)| owed != node));
@@ -49,7 +52,7 @@ async fn ask_members(
     let mut answered = BTreeSet::new();
     let mut slack = 0;
     let mut is_opening = false;
-    planted_bug!(inner, ReadQuorumTooSmall, slack = 1);
+    planted_bug!(router, ReadQuorumTooSmall, slack = 1);
     while let Some((node, reply)) = replies.next().await {
         let Some(Reply::Frontier(frontier)) = reply else {
             is_opening = Instant::now() < deadline;

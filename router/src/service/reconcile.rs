@@ -120,26 +120,26 @@ impl EngineError {
 }
 
 /// Reconciles all namespaces until the router ends.
-pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
+pub(super) async fn run(router: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
     let mut known_peers = None;
-    let groups = inner.strong.groups().into_iter().map(|group| group.id.namespace);
-    let spaces = inner.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
+    let groups = router.strong.groups().into_iter().map(|group| group.id.namespace);
+    let spaces = router.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
     // A deleted namespace may have left only late writes.
-    let late = inner.eventual.with_stash().unwrap_or_default();
-    let fallbacks = Fallback::list(&**inner.strong.store()).unwrap_or_default();
+    let late = router.eventual.with_stash().unwrap_or_default();
+    let fallbacks = Fallback::list(&**router.strong.store()).unwrap_or_default();
     let mut queue = Queue::default();
     groups
         .chain(spaces)
         .chain(late)
         .chain(fallbacks.into_iter().map(|copy| copy.id.namespace))
-        .chain(staging::list(inner).unwrap_or_default())
+        .chain(staging::list(router).unwrap_or_default())
         .for_each(|id| queue.mark(id, Instant::now()));
     let mut steps = FuturesUnordered::new();
     loop {
         let now = Instant::now();
-        inner.replicas.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
-        inner.gate().set_catalog_margin(inner.catalog.margin());
-        let current_peers = inner.config.peers(&inner.view());
+        router.replicas.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
+        router.gate().set_catalog_margin(router.catalog.margin());
+        let current_peers = router.config.peers(&router.view());
         if known_peers.as_ref() != Some(&current_peers) {
             peers(&current_peers);
             known_peers = Some(current_peers);
@@ -148,7 +148,7 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
             && let Some((id, mut track)) = queue.due(now)
         {
             steps.push(async move {
-                let result = reconcile(inner, id, &mut track).await;
+                let result = reconcile(router, id, &mut track).await;
                 (id, track, result)
             });
         }
@@ -157,11 +157,11 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
         let wake = queue.next().filter(|_| has_room).map_or(now + LATER, |at| at.min(now + LATER));
         tokio::select! {
             biased;
-            () = inner.replicas.wakeups.work() => {}
+            () = router.replicas.wakeups.work() => {}
             Some((id, mut track, result)) = steps.next() => {
                 let pace = match result {
                     Ok(pace) => pace,
-                    Err(error) if error.is_fatal() => return inner.fatal(&error),
+                    Err(error) if error.is_fatal() => return router.fatal(&error),
                     Err(error) => {
                         track.log_error(id, &error);
                         Pace::Soon
@@ -175,67 +175,67 @@ pub(super) async fn run(inner: &RouterState, mut peers: impl FnMut(&BTreeMap<Nod
 }
 
 /// Takes the next step for one namespace. Returns when to compare it again.
-async fn reconcile(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    inner.metrics.count(|metrics| metrics.looks += 1);
+async fn reconcile(router: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
+    router.metrics.count(|metrics| metrics.looks += 1);
     if id == NamespaceId::SYSTEM {
-        return Ok(Pace::settled(system_group::campaign_for_catalog(inner, track).await?));
+        return Ok(Pace::settled(system_group::campaign_for_catalog(router, track).await?));
     }
-    let pace = reconcile_replicas(inner, id, track).await;
+    let pace = reconcile_replicas(router, id, track).await;
     // Also after an error, which may have left a part of a fallback copy.
-    let is_released = fallbacks::release(inner, id).await?;
+    let is_released = fallbacks::release(router, id).await?;
     pace.map(|pace| if is_released { pace } else { pace.min(Pace::Later) })
 }
 
-async fn reconcile_replicas(inner: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    let view = inner.view();
-    let me = inner.config.me;
+async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
+    let view = router.view();
+    let me = router.config.me;
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
-            staging::settle(inner, id, None).await?;
-            fallbacks::keep_replaced(inner, &view, id).await?;
-            remove_replicas(inner, id).await?;
-            inner.eventual.purge(id).await?;
+            staging::settle(router, id, None).await?;
+            fallbacks::keep_replaced(router, &view, id).await?;
+            remove_replicas(router, id).await?;
+            router.eventual.purge(id).await?;
         }
         return Ok(Pace::Settled);
     };
     let record = &entry.record;
     if record.extension.restored.is_some() {
         // See `strong_replicas::reconcile`.
-        if inner.registration.is_registered() {
-            staging::settle(inner, id, Some((name, record))).await?;
-        } else if staging::list(inner)?.contains(&id) && !has_current_replica(inner, record) {
+        if router.registration.is_registered() {
+            staging::settle(router, id, Some((name, record))).await?;
+        } else if staging::list(router)?.contains(&id) && !has_current_replica(router, record) {
             return Ok(Pace::Soon);
         }
     }
     if !record.holds(me) {
-        if !may_remove(inner, &view, id).await {
+        if !may_remove(router, &view, id).await {
             return Ok(Pace::Later);
         }
         // After the removal, this node no longer knows the revision.
-        let revision = inner.strong.timeline(id)?.map_or(0, |timeline| timeline.revision);
+        let revision = router.strong.timeline(id)?.map_or(0, |timeline| timeline.revision);
         if let Some(plan) = plan::last_revision(&view, name, entry, revision)
-            && !execute(inner, &plan).await
+            && !execute(router, &plan).await
         {
             return Ok(Pace::AtOnce);
         }
-        remove_replicas(inner, id).await?;
-        return Ok(Pace::settled(report_removal(inner, name, entry).await));
+        remove_replicas(router, id).await?;
+        return Ok(Pace::settled(report_removal(router, name, entry).await));
     }
     track.see(record);
-    let transition = epoch_transition::advance(inner, &view, name, record, track).await?;
-    if transition <= Pace::AtOnce || epoch_transition::is_blocked(inner, record) {
+    let transition = epoch_transition::advance(router, &view, name, record, track).await?;
+    if transition <= Pace::AtOnce || epoch_transition::is_blocked(router, record) {
         return Ok(transition);
     }
     let pace = match record.mode {
-        Mode::Strong => strong_replicas::reconcile(inner, &view, name, entry, track).await?,
-        Mode::Eventual => eventual_replicas::reconcile(inner, name, entry, track).await?,
+        Mode::Strong => strong_replicas::reconcile(router, &view, name, entry, track).await?,
+        Mode::Eventual => eventual_replicas::reconcile(router, name, entry, track).await?,
     };
     Ok(pace.min(transition))
 }
 
 /// Returns whether the replicas of a namespace may be removed. According to `view`, this node is
 /// not a member.
-async fn may_remove(inner: &RouterState, view: &View, id: NamespaceId) -> bool {
+async fn may_remove(router: &RouterState, view: &View, id: NamespaceId) -> bool {
     // An unreadable entry could say that this node is a member.
     if !view.unreadable.is_empty() {
         return false;
@@ -243,38 +243,38 @@ async fn may_remove(inner: &RouterState, view: &View, id: NamespaceId) -> bool {
     // The view may come from an old copy of the disk. By now this node may be a member again, and
     // the others rely on its log and its vote. Only a node that was removed from the cluster never
     // returns, and it would get no newer view.
-    let exists = !inner.strong.groups_of(id).is_empty() || !inner.eventual.replicas_of(id).is_empty();
-    if !exists || !view.is_active(inner.config.me) {
+    let exists = !router.strong.groups_of(id).is_empty() || !router.eventual.replicas_of(id).is_empty();
+    if !exists || !view.is_active(router.config.me) {
         return true;
     }
-    if inner.catalog.refresh(Instant::now() + LATER + inner.catalog.margin()).await.is_err() {
+    if router.catalog.refresh(Instant::now() + LATER + router.catalog.margin()).await.is_err() {
         return false;
     }
-    let view = inner.view();
-    view.unreadable.is_empty() && view.by_id(id).is_none_or(|(_, record)| !record.holds(inner.config.me))
+    let view = router.view();
+    view.unreadable.is_empty() && view.by_id(id).is_none_or(|(_, record)| !record.holds(router.config.me))
 }
 
-async fn remove_replicas(inner: &RouterState, id: NamespaceId) -> Result<(), EngineError> {
-    for group in inner.strong.groups_of(id) {
-        inner.strong.remove(group.id.namespace, group.id.epoch).await?;
+async fn remove_replicas(router: &RouterState, id: NamespaceId) -> Result<(), EngineError> {
+    for group in router.strong.groups_of(id) {
+        router.strong.remove(group.id.namespace, group.id.epoch).await?;
         tracing::info!(namespace = %group.name, id = %group.id, "removed a replica");
     }
-    for replica in inner.eventual.replicas_of(id) {
-        inner.eventual.remove(replica.id).await?;
+    for replica in router.eventual.replicas_of(id) {
+        router.eventual.remove(replica.id).await?;
         tracing::info!(namespace = %replica.name, id = %replica.id, "removed an eventual replica");
     }
-    inner.strong.end_feed(id);
-    inner.requests.meters.forget(id);
-    inner.requests.freshness.forget(id);
+    router.strong.end_feed(id);
+    router.requests.meters.forget(id);
+    router.requests.freshness.forget(id);
     Ok(())
 }
 
 /// Reports the removal if the deletion of the namespace waits for it. Returns whether there is
 /// nothing to report.
-async fn report_removal(inner: &RouterState, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
-    match plan::replica_deleted(&inner.view(), name, entry, inner.config.me) {
+async fn report_removal(router: &RouterState, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
+    match plan::replica_deleted(&router.view(), name, entry, router.config.me) {
         Some(plan) => {
-            execute(inner, &plan).await;
+            execute(router, &plan).await;
             false
         }
         None => true,
@@ -283,8 +283,8 @@ async fn report_removal(inner: &RouterState, name: &NamespaceName, entry: &Entry
 
 /// Executes a plan. Returns false if it failed. The next comparison with the catalog then shows
 /// what to do.
-pub(super) async fn execute(inner: &RouterState, plan: &Plan) -> bool {
-    match audit::execute(inner, plan, Instant::now() + PLAN_TIMEOUT).await {
+pub(super) async fn execute(router: &RouterState, plan: &Plan) -> bool {
+    match audit::execute(router, plan, Instant::now() + PLAN_TIMEOUT).await {
         Ok(held) => held,
         Err(error) => {
             tracing::debug!(%error, "a change of the catalog has failed and will be tried again");

@@ -36,31 +36,31 @@ pub(super) struct Remains {
 }
 
 pub(super) async fn answer(
-    inner: &RouterState,
+    router: &RouterState,
     requester: &Requester,
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<Response, Error> {
-    let view = inner.view();
-    let generation = inner.generations.latest();
+    let view = router.view();
+    let generation = router.generations.latest();
     plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
-    match &approve(inner, &generation, request, deadline).await? {
+    match &approve(router, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
             return Ok(Response::Inventory(
-                inventory(inner).await.map_err(|error| error.at(inner.config.me))?.into(),
+                inventory(router).await.map_err(|error| error.at(router.config.me))?.into(),
             ));
         }
-        RecoveryRequest::Fence(next) => fence(inner, requester, next).await?,
+        RecoveryRequest::Fence(next) => fence(router, requester, next).await?,
         _ if generation.number == 0 => return Err(Error::InvalidRequest { why: "no node was declared lost".into() }),
         RecoveryRequest::Suspend(groups) => {
-            drop(join_all(groups.iter().map(|group| take_step(inner, *group, RecoveryStep::Suspend))).await)
+            drop(join_all(groups.iter().map(|group| take_step(router, *group, RecoveryStep::Suspend))).await)
         }
         RecoveryRequest::Force(groups) => {
             let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
                 let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
-                let mut revision = revision::above(last, inner.clock.now_ms());
-                planted_bug!(inner, RecoveriesKeepRevisions, revision = 0);
-                take_step(inner, *group, RecoveryStep::Force { learners: learners.clone(), revision })
+                let mut revision = revision::above(last, router.clock.now_ms());
+                planted_bug!(router, RecoveriesKeepRevisions, revision = 0);
+                take_step(router, *group, RecoveryStep::Force { learners: learners.clone(), revision })
             }));
             join_all(steps).await;
         }
@@ -70,10 +70,10 @@ pub(super) async fn answer(
             );
             let event = AuditEvent {
                 detail: Some(format!("generation {}, lost nodes {lost:?}", generation.number)),
-                ..inner.gate().event(requester, None, "recover")
+                ..router.gate().event(requester, None, "recover")
             };
-            audit::change(inner, event, deadline, |view| {
-                plan::recovery::repair(view, &generation, copies, inner.clock.now_ms())
+            audit::change(router, event, deadline, |view| {
+                plan::recovery::repair(view, &generation, copies, router.clock.now_ms())
             })
             .await?;
         }
@@ -83,12 +83,12 @@ pub(super) async fn answer(
 
 /// Returns the part of a request that this node finds due itself.
 async fn approve(
-    inner: &RouterState,
+    router: &RouterState,
     generation: &Generation,
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<RecoveryRequest, Error> {
-    let view = inner.view();
+    let view = router.view();
     let can_lose_data = match request {
         RecoveryRequest::Force(_) => true,
         RecoveryRequest::Repair(copies) => !copies.is_empty(),
@@ -100,21 +100,21 @@ async fn approve(
     if !can_lose_data || generation.number == 0 || survivors.iter().any(is_released) {
         return Ok(request.clone());
     }
-    planted_bug!(inner, SurvivorsTrustTheCommand, return Ok(request.clone()));
+    planted_bug!(router, SurvivorsTrustTheCommand, return Ok(request.clone()));
 
     // This node's catalog may lack a survivor, and a survivor may have been removed since.
     let declared =
         generation.survivors.iter().copied().filter(|node| !view.nodes.contains_key(node) || view.is_active(*node));
-    let nodes = BTreeSet::from_iter(declared.chain(survivors).chain([inner.config.me]));
-    let (survey, fallbacks) = survey(inner, &nodes, deadline).await?;
-    let approved = survey.approve(generation, inner.config.me, request);
+    let nodes = BTreeSet::from_iter(declared.chain(survivors).chain([router.config.me]));
+    let (survey, fallbacks) = survey(router, &nodes, deadline).await?;
+    let approved = survey.approve(generation, router.config.me, request);
 
     if let RecoveryRequest::Repair(all) = &approved
         && let Some(orphan) =
             all.iter().find(|copies| copies.whole.is_empty() && fallbacks.contains(&copies.namespace))
     {
         let name = &survey.newest().namespaces[&orphan.namespace].info.name;
-        let version = &inner.config.build.version;
+        let version = &router.config.build.version;
         let why = format!(
             "this step would delete the fallback copy of {name}; recover with duet {version}, which restores it"
         );
@@ -125,17 +125,17 @@ async fn approve(
 
 /// Asks the survivors for their replicas. Also returns the namespaces of which one has a fallback copy.
 async fn survey(
-    inner: &RouterState,
+    router: &RouterState,
     nodes: &BTreeSet<NodeId>,
     deadline: Instant,
 ) -> Result<(Survey, BTreeSet<NamespaceId>), Error> {
-    let replies = join_all(nodes.iter().map(|node| calls::ask(inner, *node, Question::Remains, deadline))).await;
+    let replies = join_all(nodes.iter().map(|node| calls::ask(router, *node, Question::Remains, deadline))).await;
     let mut inventories = BTreeMap::new();
     let mut fallbacks = BTreeSet::new();
     for (node, reply) in nodes.iter().zip(replies) {
         let Some(Reply::Remains(remains)) = reply else {
             let why = format!("it cannot check a step of the recovery, because node {node} does not answer it");
-            return Err(Error::Unavailable { node: inner.config.me, why });
+            return Err(Error::Unavailable { node: router.config.me, why });
         };
         inventories.insert(*node, remains.inventory);
         fallbacks.extend(remains.fallbacks);
@@ -143,13 +143,13 @@ async fn survey(
     Ok((Survey(inventories), fallbacks))
 }
 
-pub(super) async fn remains(inner: &RouterState) -> Result<Remains, StoreError> {
+pub(super) async fn remains(router: &RouterState) -> Result<Remains, StoreError> {
     // A fallback copy is stored before its replica is deleted, so this order misses none.
-    let inventory = inventory(inner).await?;
+    let inventory = inventory(router).await?;
     let mut fallbacks = BTreeSet::new();
-    for (name, entry) in &inner.view().namespaces {
-        if entry.record.holds(inner.config.me)
-            && Fallback::find(&**inner.strong.store(), name, &entry.record)?.is_some()
+    for (name, entry) in &router.view().namespaces {
+        if entry.record.holds(router.config.me)
+            && Fallback::find(&**router.strong.store(), name, &entry.record)?.is_some()
         {
             fallbacks.insert(entry.record.id);
         }
@@ -158,10 +158,10 @@ pub(super) async fn remains(inner: &RouterState) -> Result<Remains, StoreError> 
 }
 
 /// Records a generation on the disk, and then refuses its lost nodes.
-async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
-    let _turn = inner.generations.turn().await;
-    let me = inner.config.me;
-    let known = inner.generations.latest();
+async fn fence(router: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
+    let _turn = router.generations.turn().await;
+    let me = router.config.me;
+    let known = router.generations.latest();
     let refuse = |why: String| Err(Error::InvalidRequest { why });
     if known == *next {
         return Ok(());
@@ -173,41 +173,41 @@ async fn fence(inner: &RouterState, requester: &Requester, next: &Generation) ->
     {
         return refuse(format!("node {me} has taken part in another recovery, with other survivors"));
     }
-    if let Some(node) = connected(inner).into_iter().find(|node| next.is_lost(*node)) {
+    if let Some(node) = connected(router).into_iter().find(|node| next.is_lost(*node)) {
         return refuse(format!("node {node} is not lost: node {me} is connected to it"));
     }
-    async { inner.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
+    async { router.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
     tracing::warn!(
         by = %requester,
         generation = next.number,
         survivors = ?next.survivors,
         "an administrator has declared the other nodes lost"
     );
-    inner.generations.advance(next);
+    router.generations.advance(next);
     Ok(())
 }
 
 /// Takes a step for one replica. The next survey shows whether it has worked.
-async fn take_step(inner: &RouterState, GroupTerm { namespace, epoch, term }: GroupTerm, step: RecoveryStep) {
-    if let Err(error) = inner.strong.recover(EpochId { namespace, epoch }, term, step).await {
+async fn take_step(router: &RouterState, GroupTerm { namespace, epoch, term }: GroupTerm, step: RecoveryStep) {
+    if let Err(error) = router.strong.recover(EpochId { namespace, epoch }, term, step).await {
         tracing::info!(%namespace, %error, "a step of the recovery must be repeated");
     }
 }
 
-fn connected(inner: &RouterState) -> Vec<NodeId> {
-    inner.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
+fn connected(router: &RouterState) -> Vec<NodeId> {
+    router.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
 }
 
-async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
-    let mut logs = inner.strong.logs().await;
-    let view = inner.view();
+async fn inventory(router: &RouterState) -> Result<Inventory, StoreError> {
+    let mut logs = router.strong.logs().await;
+    let view = router.view();
     let mut namespaces = BTreeMap::new();
-    let replaced = replaced_names(inner, &view);
+    let replaced = replaced_names(router, &view);
     for (name, entry) in &view.namespaces {
         let record = &entry.record;
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         let log = logs.remove(&id);
-        let replica = match replica(inner, record, id, log.as_ref().map(|log| log.last))? {
+        let replica = match replica(router, record, id, log.as_ref().map(|log| log.last))? {
             // The recovery must wait for the fallback copy.
             Replica::Empty if replaced.contains(name) => Replica::Missing,
             replica => replica,
@@ -226,42 +226,42 @@ async fn inventory(inner: &RouterState) -> Result<Inventory, StoreError> {
         );
     }
     Ok(Inventory {
-        generation: inner.generations.latest(),
+        generation: router.generations.latest(),
         version: view.version,
         nodes: view.active().map(|(node, entry)| (node, entry.record.boot > Boot(0))).collect(),
         next_node: view.next.as_ref().map(|next| next.record.node).unwrap_or_default(),
-        connected: connected(inner),
+        connected: connected(router),
         namespaces,
     })
 }
 
 /// Returns the names for which this node still has the replica of an earlier namespace.
-fn replaced_names(inner: &RouterState, view: &View) -> BTreeSet<NamespaceName> {
-    let strong = inner.strong.groups().into_iter().map(|group| (group.id, group.name));
-    let eventual = inner.eventual.replicas().into_iter().map(|replica| (replica.id, replica.name));
+fn replaced_names(router: &RouterState, view: &View) -> BTreeSet<NamespaceName> {
+    let strong = router.strong.groups().into_iter().map(|group| (group.id, group.name));
+    let eventual = router.eventual.replicas().into_iter().map(|replica| (replica.id, replica.name));
     strong.chain(eventual).filter(|(id, _)| view.is_deleted(id.namespace)).map(|(_, name)| name).collect()
 }
 
 /// Returns the state of the local replica. `last` is the end of its log.
 fn replica(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     id: EpochId,
     last: Option<u64>,
 ) -> Result<Replica, StoreError> {
-    let has_failed = inner.strong.group(id.namespace, id.epoch).is_some_and(|group| group.failed.is_some())
-        || inner.eventual.replicas_of(id.namespace).iter().any(|replica| replica.failed.is_some());
+    let has_failed = router.strong.group(id.namespace, id.epoch).is_some_and(|group| group.failed.is_some())
+        || router.eventual.replicas_of(id.namespace).iter().any(|replica| replica.failed.is_some());
     Ok(match (record.mode, last) {
         _ if has_failed => Replica::Failed,
         (Mode::Strong, Some(0)) => Replica::Empty,
-        (Mode::Strong, Some(last)) if let Some(applied) = inner.strong.state(id.namespace, id.epoch)? => {
+        (Mode::Strong, Some(last)) if let Some(applied) = router.strong.state(id.namespace, id.epoch)? => {
             // Without a leader, the end of the log is not applied, but a recovery keeps it.
-            let waiting = inner
+            let waiting = router
                 .strong
                 .group(id.namespace, id.epoch)
                 .filter(|group| group.leader.is_none() && last > applied.applied.index);
             let replayed = waiting.and_then(|group| {
-                strong::Image::replayed(&*inner.strong.store().snapshot(), id, &group.name, inner.config.me).ok()?
+                strong::Image::replayed(&*router.strong.store().snapshot(), id, &group.name, router.config.me).ok()?
             });
             let state = replayed.map_or(applied, |image| image.state);
             Replica::Whole {
@@ -270,7 +270,7 @@ fn replica(
                 coverage: record.coverage(Stamp { epoch: id.epoch, ..state.last }, None),
             }
         }
-        (Mode::Eventual, _) if inner.eventual.replica(id).is_some() => Image::read(&**inner.strong.store(), id)?
+        (Mode::Eventual, _) if router.eventual.replica(id).is_some() => Image::read(&**router.strong.store(), id)?
             .map_or(Replica::Empty, |image| Replica::Whole {
                 keys: image.summary.unwrap_or_default().keys,
                 sealed: false,

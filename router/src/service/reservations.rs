@@ -111,36 +111,36 @@ impl Drop for Reserved<'_> {
 }
 
 /// Returns how much data this node has of a namespace.
-pub(super) fn amount(inner: &RouterState, id: NamespaceId) -> Amount {
-    inner.strong.feed(id).amount()
+pub(super) fn amount(router: &RouterState, id: NamespaceId) -> Amount {
+    router.strong.feed(id).amount()
 }
 
 /// Reserves the space of a write until its answer.
 pub(super) async fn reserve<'a>(
-    inner: &'a RouterState,
+    router: &'a RouterState,
     record: &NamespaceRecord,
     quota: Quota,
     request: &DataRequest,
     deadline: Instant,
 ) -> Result<(Reserved<'a>, WriteTurn), Error> {
-    let writes = inner.requests.meters.of(record.id).writes.clone();
+    let writes = router.requests.meters.of(record.id).writes.clone();
     let mut turn = (Some(writes.clone().read_owned().await), None);
     let stored = || {
-        let amount = amount(inner, record.id);
+        let amount = amount(router, record.id);
         // While the replica measures its size, the last known one must do.
-        Amount { bytes: amount.bytes.or_else(|| inner.strong.stored_size(record.id)), ..amount }
+        Amount { bytes: amount.bytes.or_else(|| router.strong.stored_size(record.id)), ..amount }
     };
     let mut replaced = Vec::new();
     let most = growth(&request.op, &mut |read| {
         replaced.push(read);
         None
     });
-    if let Ok(reserved) = inner.requests.reservations.reserve(record.id, quota, most, stored) {
+    if let Ok(reserved) = router.requests.reservations.reserve(record.id, quota, most, stored) {
         planted_bug!(
-            inner,
+            router,
             SpaceNotReserved,
             return Ok((
-                Reserved { reservations: &inner.requests.reservations, id: record.id, growth: Growth::default() },
+                Reserved { reservations: &router.requests.reservations, id: record.id, growth: Growth::default() },
                 turn
             ))
         );
@@ -156,15 +156,15 @@ pub(super) async fn reserve<'a>(
         // A second write of a key must not count the freed space again.
         let is_first = !replaced[..at].contains(read);
         sizes.push(if is_first {
-            size(inner, record, &request.namespace, read.clone(), deadline).await?
+            size(router, record, &request.namespace, read.clone(), deadline).await?
         } else {
             None
         });
     }
     let mut sizes = sizes.into_iter();
     let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-    let hidden = storage::hidden(inner, record).await?;
-    let reserved = inner.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+    let hidden = storage::hidden(router, record).await?;
+    let reserved = router.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
     reserved
         .map(|reserved| (reserved, turn))
         .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
@@ -172,7 +172,7 @@ pub(super) async fn reserve<'a>(
 
 /// Returns the size of a replaced value, if it exists.
 async fn size(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     name: &NamespaceName,
     replaced: Replaced,
@@ -182,9 +182,9 @@ async fn size(
         Replaced::Key(key) => Action::get(key),
         Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
         Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
-        Replaced::Lifetime(key) => return Ok(has_lifetime(inner, record, name, key, deadline).await?.then_some(0)),
+        Replaced::Lifetime(key) => return Ok(has_lifetime(router, record, name, key, deadline).await?.then_some(0)),
     };
-    Ok(match read_latest(inner, record, name, action, deadline).await? {
+    Ok(match read_latest(router, record, name, action, deadline).await? {
         Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
         _ => None,
     })
@@ -192,7 +192,7 @@ async fn size(
 
 /// Returns whether a typed value has a lifetime. Each of its elements tells that.
 async fn has_lifetime(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     name: &NamespaceName,
     key: Bytes,
@@ -200,7 +200,7 @@ async fn has_lifetime(
 ) -> Result<bool, Error> {
     for kind in Kind::ALL {
         let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
-        match read_latest(inner, record, name, Action::Typed(first), deadline).await {
+        match read_latest(router, record, name, Action::Typed(first), deadline).await {
             Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
                 return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
             }
@@ -213,7 +213,7 @@ async fn has_lifetime(
 
 /// Runs one read. It also lets this replica catch up with earlier deletes.
 async fn read_latest(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     name: &NamespaceName,
     read: Action,
@@ -223,7 +223,7 @@ async fn read_latest(
         consistency: Consistency::Linearizable,
         ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
     };
-    Ok(match dispatch::call_engine(inner, record, request.into(), deadline).await?.outcome {
+    Ok(match dispatch::call_engine(router, record, request.into(), deadline).await?.outcome {
         Outcome::Batch(mut result) => result.results.pop(),
         _ => None,
     })

@@ -22,7 +22,7 @@ use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 /// Routes requests and administers the catalog. Clones share one router.
 #[derive(Clone)]
 pub struct Router {
-    pub(crate) inner: Arc<RouterState>,
+    pub(crate) state: Arc<RouterState>,
 }
 
 impl Router {
@@ -47,25 +47,25 @@ impl Router {
         peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
         let (timestamps, requests) = Timestamps::new();
-        let inner = Arc::new(RouterState::new(config, strong, eventual, clock, committer, &link, timestamps));
-        if let Err(error) = inner.catalog.catch_up(u64::MAX) {
+        let state = Arc::new(RouterState::new(config, strong, eventual, clock, committer, &link, timestamps));
+        if let Err(error) = state.catalog.catch_up(u64::MAX) {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
         }
-        let task = super::run(inner.clone(), link, requests, peers);
-        (Router { inner }, task)
+        let task = super::run(state.clone(), link, requests, peers);
+        (Router { state }, task)
     }
 
     /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
     pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
-        sensors.fence(&self.inner.generations.latest());
-        let _ = self.inner.monitor.sensors.set(Box::new(sensors));
+        sensors.fence(&self.state.generations.latest());
+        let _ = self.state.monitor.sensors.set(Box::new(sensors));
     }
 
     /// Returns all nodes that have started, as this one sees them.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeFacts> {
-        monitor::describe(&self.inner, &monitor::nodes(&self.inner, &self.view()))
+        monitor::describe(&self.state, &monitor::nodes(&self.state, &self.view()))
     }
 
     /// Executes an operation on the data of a namespace. [`NamespaceName::SYSTEM`] can be read like
@@ -77,27 +77,27 @@ impl Router {
     /// members if this node is not one. Requests that are too large or change the catalog are
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        request.validate(self.inner.config.value_max)?;
+        request.validate(self.state.config.value_max)?;
         if request.op.version() > 1 {
-            self.inner.catalog.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
+            self.state.catalog.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
         }
         if request.op.version() > 2 {
-            self.inner.catalog.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
+            self.state.catalog.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
         }
         if let Some(feature) = request.feature_of_level_4() {
-            Box::pin(self.inner.catalog.needs(Level::ABORTS, feature, deadline)).await?;
+            Box::pin(self.state.catalog.needs(Level::ABORTS, feature, deadline)).await?;
         }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
-            Box::pin(self.inner.catalog.needs(Level::CLOCKS, &what, deadline)).await?;
+            Box::pin(self.state.catalog.needs(Level::CLOCKS, &what, deadline)).await?;
         }
         if request.op.is_write() {
             plan::protect(&request.namespace)?;
         }
-        if self.inner.config.site.tie_breaker {
-            tie_breaker::redirect(&self.inner, request)?;
+        if self.state.config.site.tie_breaker {
+            tie_breaker::redirect(&self.state, request)?;
         }
-        dispatch::run(&self.inner, request, deadline).await
+        dispatch::run(&self.state, request, deadline).await
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
@@ -126,7 +126,7 @@ impl Router {
         id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        let state = &self.inner;
+        let state = &self.state;
         match &admin {
             Admin::ListNamespaces => {
                 state.catalog.refresh(deadline).await?;
@@ -192,8 +192,8 @@ impl Router {
         id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        let changed = match administration::change(&self.inner, requester, admin, id, deadline).await {
-            Ok(goal) => administration::await_goal(&self.inner, goal, deadline).await,
+        let changed = match administration::change(&self.state, requester, admin, id, deadline).await {
+            Ok(goal) => administration::await_goal(&self.state, goal, deadline).await,
             Err(error) => Err(error),
         };
         match &changed {
@@ -213,25 +213,25 @@ impl Router {
     /// [`Error::NoQuorum`] of the system namespace, [`Error::NeedsUpgrade`] below
     /// [`Level::TIMESTAMPS`], or a count that is zero or above [`limits::TIMESTAMPS`].
     pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
-        super::timestamps::take(&self.inner, count, deadline).await
+        super::timestamps::take(&self.state, count, deadline).await
     }
 
     /// Returns the term of Raft in a strong epoch of a namespace, if this node has a replica.
     #[must_use]
     pub fn term(&self, namespace: NamespaceId, epoch: Epoch) -> Option<u64> {
-        self.inner.strong.leader(namespace, epoch).map(|(_, term)| term)
+        self.state.strong.leader(namespace, epoch).map(|(_, term)| term)
     }
 
     /// Returns `false` if this node has a strong replica of a namespace that has no contact with a leader. Its watches
     /// may then miss changes.
     #[must_use]
     pub fn in_contact(&self, name: &NamespaceName) -> bool {
-        self.inner.view().namespace(name).is_none_or(|entry| super::watch::has_contact(&self.inner, &entry.record))
+        self.state.view().namespace(name).is_none_or(|entry| super::watch::has_contact(&self.state, &entry.record))
     }
 
     async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
         let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        Ok(Response::Recount(Box::new(storage::long_read(&self.inner, id, move |strong| strong.recount(id)).await?)))
+        Ok(Response::Recount(Box::new(storage::long_read(&self.state, id, move |strong| strong.recount(id)).await?)))
     }
 
     /// Returns the disk space of a namespace on this node, or that of all namespaces with a quota.
@@ -239,13 +239,13 @@ impl Router {
     /// # Errors
     /// If the store cannot be read.
     pub async fn storage(&self, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
-        storage::list(&self.inner, &self.view(), only).await
+        storage::list(&self.state, &self.view(), only).await
     }
 
     /// Returns the last known disk space of the namespaces with a quota for it, without waiting for the disk.
     #[must_use]
     pub fn last_storage(&self) -> Vec<Storage> {
-        storage::last_known(&self.inner)
+        storage::last_known(&self.state)
     }
 
     /// Returns the number of listed conflicts of each namespace that this node serves.
@@ -253,15 +253,15 @@ impl Router {
     pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
         let view = self.view();
         let served = view.namespaces.iter().filter(|(_, entry)| {
-            entry.record.id != NamespaceId::SYSTEM && dispatch::serves(&self.inner, &entry.record)
+            entry.record.id != NamespaceId::SYSTEM && dispatch::serves(&self.state, &entry.record)
         });
-        served.map(|(name, entry)| (name.clone(), self.inner.requests.conflicts.count(entry.record.id))).collect()
+        served.map(|(name, entry)| (name.clone(), self.state.requests.conflicts.count(entry.record.id))).collect()
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.
     #[must_use]
     pub fn gate(&self) -> &Arc<Gate> {
-        self.inner.gate()
+        self.state.gate()
     }
 
     /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
@@ -276,8 +276,8 @@ impl Router {
         let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
             namespace: name.clone(),
             terms: view.namespace_policy(record.id),
-            amount: (dispatch::serves(&self.inner, record) && record.holds(self.inner.config.me))
-                .then(|| reservations::amount(&self.inner, record.id)),
+            amount: (dispatch::serves(&self.state, record) && record.holds(self.state.config.me))
+                .then(|| reservations::amount(&self.state, record.id)),
             watches: gate.watches(name),
             unrecorded: gate.fails_to_record(name),
         };
@@ -288,7 +288,7 @@ impl Router {
     /// it is being raised.
     #[must_use]
     pub fn required_level(&self) -> watch::Receiver<Level> {
-        self.inner.registration.required_level()
+        self.state.registration.required_level()
     }
 
     /// Returns the cluster's feature level and the builds of the nodes, as far as this node knows.
@@ -301,7 +301,7 @@ impl Router {
     /// the founders.
     #[must_use]
     pub fn topology(&self) -> Topology {
-        let config = &self.inner.config;
+        let config = &self.state.config;
         let view = self.view();
         let mut nodes = view.node_infos();
         if nodes.is_empty() {
@@ -322,8 +322,8 @@ impl Router {
     /// Returns the status of each local replica, with the phase from the catalog. After a switch,
     /// the old replica may exist for a while beside the new one. Only the new one is listed.
     pub async fn status(&self) -> Vec<NamespaceStatus> {
-        let mut statuses = self.inner.strong.statuses().await;
-        statuses.extend(self.inner.eventual.statuses().await);
+        let mut statuses = self.state.strong.statuses().await;
+        statuses.extend(self.state.eventual.statuses().await);
         statuses.sort_by_key(|status| (status.id, Reverse(status.epoch)));
         statuses.dedup_by_key(|status| status.id);
         let view = self.view();
@@ -341,38 +341,38 @@ impl Router {
     pub fn metrics(&self) -> Metrics {
         Metrics {
             last_snapshot_ms: self.view().last_snapshot.as_ref().map(|entry| *entry.record),
-            ..self.inner.metrics.read()
+            ..self.state.metrics.read()
         }
     }
 
     /// Returns the catalog as this node knows it.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
-        self.inner.view()
+        self.state.view()
     }
 
     /// Returns whether the catalog contains this start of the node. The system group had a quorum
     /// for that.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.inner.registration.is_registered()
+        self.state.registration.is_registered()
     }
 
     /// Waits until the catalog contains this start of the node.
     pub async fn registered(&self) {
-        self.inner.registration.registered().await;
+        self.state.registration.registered().await;
     }
 
     /// Records on the disk that it has gone back in time, so that no further start uses it. Returns
     /// the reason for the operator.
     pub async fn refuse_disk(&self) -> Error {
-        let me = self.inner.config.me;
+        let me = self.state.config.me;
         let why = format!(
             "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
              earlier copy of its disk, or it has lost writes that it had confirmed. Replace the node (duet node replace {me}), \
              and start it with the new id and an empty data directory"
         );
-        super::system_group::refuse(&self.inner, why).await
+        super::system_group::refuse(&self.state, why).await
     }
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
@@ -380,17 +380,17 @@ impl Router {
         let why = "this node was declared lost, and the cluster has continued without it. \
                    To list the writes that only this disk has: duetd --dump | duet recover --compare -. \
                    To use the machine again, add it as a new node";
-        super::system_group::refuse(&self.inner, why.into()).await
+        super::system_group::refuse(&self.state, why.into()).await
     }
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does
     /// not keep the router alive.
     pub fn superseded_starts(&self) -> impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static {
-        let inner = Arc::downgrade(&self.inner);
+        let state = Arc::downgrade(&self.state);
         move |node, disk, process| {
-            let Some(inner) = inner.upgrade() else { return false };
-            planted_bug!(inner, SupersededStartsSpeak, return false);
-            plan::level::is_superseded(&inner.view(), node, disk, process)
+            let Some(state) = state.upgrade() else { return false };
+            planted_bug!(state, SupersededStartsSpeak, return false);
+            plan::level::is_superseded(&state.view(), node, disk, process)
         }
     }
 
@@ -398,12 +398,12 @@ impl Router {
     /// is running. The catalog contains the start of the other one, or of neither.
     #[must_use]
     pub fn must_yield(&self) -> bool {
-        planted_bug!(self.inner, CopiesRun, return false);
+        planted_bug!(self.state, CopiesRun, return false);
         !self.ready()
     }
 
     fn namespaces(&self) -> Vec<NamespaceInfo> {
-        let groups = self.inner.strong.groups();
+        let groups = self.state.strong.groups();
         let leaders: BTreeMap<_, _> =
             groups.into_iter().filter_map(|group| Some((group.id.namespace, group.leader?))).collect();
         let view = self.view();

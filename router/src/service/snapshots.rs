@@ -22,43 +22,43 @@ use crate::{
 const CLEAN_UP: Duration = Duration::from_secs(5);
 
 pub(super) async fn answer(
-    router: &Router,
+    handle: &Router,
     requester: &Requester,
     request: &Request,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let inner = &*router.inner;
-    let event = |name, action| inner.gate().event(requester, name, action);
-    let now_ms = inner.clock.now_ms();
+    let router = &*handle.state;
+    let event = |name, action| router.gate().event(requester, name, action);
+    let now_ms = router.clock.now_ms();
     match request {
         Request::Describe => {
             // A snapshot matters most when the catalog has no quorum.
-            inner.gate().catch_up().await;
-            inner.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
-            let view = inner.view();
-            let node = inner.config.me;
-            let state = inner
+            router.gate().catch_up().await;
+            router.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
+            let view = router.view();
+            let node = router.config.me;
+            let state = router
                 .strong
                 .state(CATALOG.namespace, CATALOG.epoch)
                 .map_err(|error| error.at(node))?
                 .filter(|_| view.next.is_some());
             let state = state.ok_or_else(|| Error::Unavailable { node, why: "it has no catalog yet".into() })?;
             return Ok(Answer::Description(
-                export::header(&view, inner.config.cluster.clone(), state.last.hlc, now_ms),
-                router.topology().namespaces,
+                export::header(&view, router.config.cluster.clone(), state.last.hlc, now_ms),
+                handle.topology().namespaces,
             ));
         }
-        Request::Frontier(name) => return captures::frontier(inner, name).map(Answer::Frontier),
+        Request::Frontier(name) => return captures::frontier(router, name).map(Answer::Frontier),
         Request::Open { name, history, local, frontiers } => {
             return Ok(Answer::Opened(
-                captures::open(inner, name, (*history, *local), frontiers, deadline).await?.into(),
+                captures::open(router, name, (*history, *local), frontiers, deadline).await?.into(),
             ));
         }
         Request::Read(cursor) => {
-            return captures::read(inner, cursor).await.map(|(block, next)| Answer::Block(block, next));
+            return captures::read(router, cursor).await.map(|(block, next)| Answer::Block(block, next));
         }
         Request::NoteSaved(time_ms) => {
-            audit::change(inner, event(None, "complete snapshot"), deadline, |view| {
+            audit::change(router, event(None, "complete snapshot"), deadline, |view| {
                 Ok(restore::note_saved(view, now_ms.min(*time_ms)))
             })
             .await?
@@ -72,8 +72,8 @@ pub(super) async fn answer(
                     plan
                 })
             };
-            audit::change(inner, event(None, "begin restore"), deadline, begin).await?;
-            inner
+            audit::change(router, event(None, "begin restore"), deadline, begin).await?;
+            router
                 .strong
                 .propose(
                     CATALOG.namespace,
@@ -85,15 +85,15 @@ pub(super) async fn answer(
             return Ok(Answer::Begun(first));
         }
         Request::Renew(first) => {
-            audit::change(inner, event(None, "continue restore"), deadline, |view| restore::renew(view, *first))
+            audit::change(router, event(None, "continue restore"), deadline, |view| restore::renew(view, *first))
                 .await?
         }
         Request::Place { name, members, staged } => {
-            inner.catalog.refresh(deadline).await?;
-            let view = inner.view();
-            return restore::place(&view, name, *members, staged, &monitor::away(inner, &view)).map(Answer::Members);
+            router.catalog.refresh(deadline).await?;
+            let view = router.view();
+            return restore::place(&view, name, *members, staged, &monitor::away(router, &view)).map(Answer::Members);
         }
-        Request::Load { id, number, block } => staging::load(inner, *id, *number, block.clone(), deadline).await?,
+        Request::Load { id, number, block } => staging::load(router, *id, *number, block.clone(), deadline).await?,
         Request::Publish(new) => {
             let detail = Some(format!(
                 "{} as of {}, digest {}",
@@ -102,13 +102,13 @@ pub(super) async fn answer(
                 new.contents.summary.digest
             ));
             let publish = |view: &View| {
-                let now_ms = inner.clock.now_ms();
+                let now_ms = router.clock.now_ms();
                 let mut revision = restore::next_revision(view, new, now_ms);
-                planted_bug!(inner, RestoresKeepRevisions, revision = new.saved.timeline.revision);
+                planted_bug!(router, RestoresKeepRevisions, revision = new.saved.timeline.revision);
                 restore::publish(view, new, revision, now_ms)
             };
             audit::change(
-                inner,
+                router,
                 AuditEvent { detail, ..event(Some(&new.name), "restore snapshot") },
                 deadline,
                 publish,
@@ -116,36 +116,36 @@ pub(super) async fn answer(
             .await?;
         }
         Request::RestoreSettings { header, replace_rights } => {
-            audit::change(inner, event(None, "restore settings"), deadline, |view| {
+            audit::change(router, event(None, "restore settings"), deadline, |view| {
                 restore::settings(view, header, *replace_rights)
             })
             .await?
         }
         Request::End(first) => {
-            audit::change(inner, event(None, "end restore"), deadline, |view| Ok(restore::end(view, *first))).await?
+            audit::change(router, event(None, "end restore"), deadline, |view| Ok(restore::end(view, *first))).await?
         }
     }
     Ok(Answer::Done)
 }
 
 /// Ends the saves and restores whose clients have gone. Runs until the router ends.
-pub(super) async fn clean_up(inner: &RouterState) -> Error {
+pub(super) async fn clean_up(router: &RouterState) -> Error {
     // For each renewal, the time since which this node has seen it as the catalog's leader.
     let mut seen: BTreeMap<Stamp, Instant> = BTreeMap::new();
     loop {
         sleep(CLEAN_UP).await;
-        inner.replicas.captures.drop_idle();
-        let view = inner.view();
+        router.replicas.captures.drop_idle();
+        let view = router.view();
         let before = std::mem::take(&mut seen);
-        if voters::led_group(inner).is_none() {
+        if voters::led_group(router).is_none() {
             continue;
         }
         for (first, renewal) in Vec::from_iter(view.restores.iter().map(|(first, entry)| (*first, entry.stamp))) {
             let since = *seen.entry(renewal).or_insert(before.get(&renewal).copied().unwrap_or_else(Instant::now));
             if since.elapsed() >= Duration::from_millis(RESTORE_LEASE_MS) {
-                let event = audit::own_event(inner, None, "end restore", "its client has gone silent".into());
+                let event = audit::own_event(router, None, "end restore", "its client has gone silent".into());
                 // After a failure, the next search finds it again.
-                let _ = audit::execute_as(inner, &restore::end(&view, first), event).await;
+                let _ = audit::execute_as(router, &restore::end(&view, first), event).await;
             }
         }
     }

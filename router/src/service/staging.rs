@@ -30,31 +30,31 @@ struct Progress {
 
 /// Stores the next block of a namespace, durably.
 pub(super) async fn load(
-    inner: &RouterState,
+    router: &RouterState,
     id: NamespaceId,
     number: u64,
     block: Bytes,
     deadline: Instant,
 ) -> Result<(), Error> {
-    if inner.view().restore_of(id).is_none() {
-        inner.catalog.refresh(deadline).await?;
+    if router.view().restore_of(id).is_none() {
+        router.catalog.refresh(deadline).await?;
     }
-    let _turn = inner.replicas.block_turn.lock().await;
-    let view = inner.view();
-    let node = inner.config.me;
+    let _turn = router.replicas.block_turn.lock().await;
+    let view = router.view();
+    let node = router.config.me;
     // All members must store the same time with a lease.
     let time_ms = plan::restore::running(&view, id)?.1.record.began_ms;
     let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
-    let mut progress = progress(inner, id).map_err(|error| error.at(node))?.unwrap_or_default();
+    let mut progress = progress(router, id).map_err(|error| error.at(node))?.unwrap_or_default();
     if view.by_id(id).is_some() || number > progress.blocks {
         return Err(refuse("it is not the next one"));
     }
     let mut batch = Batch::new();
     if number == progress.blocks {
-        if inner.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
+        if router.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
             return Err(refuse("its disk is full"));
         }
-        let loading = storage::off_thread(inner, move |strong| {
+        let loading = storage::off_thread(router, move |strong| {
             let rows = duet_snapshot::block::decode(&block)
                 .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
             let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, time_ms)?;
@@ -68,13 +68,13 @@ pub(super) async fn load(
         });
         batch = loading.await?;
     }
-    inner.committer.submit(batch).await.map_err(|error| error.at(node))
+    router.committer.submit(batch).await.map_err(|error| error.at(node))
 }
 
 /// Returns the namespaces with loaded blocks.
-pub(super) fn list(inner: &RouterState) -> Result<Vec<NamespaceId>, StoreError> {
+pub(super) fn list(router: &RouterState) -> Result<Vec<NamespaceId>, StoreError> {
     let (from, to) = layout::prefix_range(layout::STAGED);
-    inner
+    router
         .strong
         .store()
         .scan(Family::Node, &from, Some(&to))?
@@ -83,45 +83,45 @@ pub(super) fn list(inner: &RouterState) -> Result<Vec<NamespaceId>, StoreError> 
 }
 
 /// Returns whether this node has all blocks of a restored namespace, and has not made a replica of them yet.
-pub(super) fn is_loaded(inner: &RouterState, record: &NamespaceRecord) -> Result<bool, StoreError> {
+pub(super) fn is_loaded(router: &RouterState, record: &NamespaceRecord) -> Result<bool, StoreError> {
     let Some(restored) = &record.extension.restored else { return Ok(false) };
-    Ok(progress(inner, record.id)?.is_some_and(|progress| progress.blocks == restored.blocks))
+    Ok(progress(router, record.id)?.is_some_and(|progress| progress.blocks == restored.blocks))
 }
 
 /// Creates the replica of a restored namespace over its loaded data. If blocks are missing, or the namespace has moved on,
 /// deletes that data, so that the node joins like any new member.
 pub(super) async fn settle(
-    inner: &RouterState,
+    router: &RouterState,
     id: NamespaceId,
     entry: Option<(&NamespaceName, &NamespaceRecord)>,
 ) -> Result<(), EngineError> {
-    let has_replica = || !inner.strong.groups_of(id).is_empty() || !inner.eventual.replicas_of(id).is_empty();
+    let has_replica = || !router.strong.groups_of(id).is_empty() || !router.eventual.replicas_of(id).is_empty();
     if !has_replica() {
         // No block is accepted any more, but one may still be on its way to the store.
-        drop(inner.replicas.block_turn.lock().await);
-        inner.committer.submit(Batch::new()).await?;
+        drop(router.replicas.block_turn.lock().await);
+        router.committer.submit(Batch::new()).await?;
     }
-    let Some(progress) = progress(inner, id)? else { return Ok(()) };
+    let Some(progress) = progress(router, id)? else { return Ok(()) };
     if let Some((name, record)) = entry.filter(|_| !has_replica()) {
-        found(inner, name, record, progress).await?;
+        found(router, name, record, progress).await?;
     }
     let mut batch = Batch::new();
     if !has_replica() {
         Machine::destroy(id, &mut batch);
     }
     batch.delete(Family::Node, key(id));
-    Ok(inner.committer.submit(batch).await?)
+    Ok(router.committer.submit(batch).await?)
 }
 
 /// Creates the replica, if this node has the data with which the present epoch begins. If the namespace has moved on
 /// since its restore, the data becomes a fallback copy.
 async fn found(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     Progress { blocks, summary }: Progress,
 ) -> Result<(), EngineError> {
-    let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, inner.config.me) else {
+    let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, router.config.me) else {
         return Ok(());
     };
     if restored.blocks != blocks || !record.holds(me) {
@@ -130,8 +130,8 @@ async fn found(
     if restored.epoch != record.epoch || base.data.digest != summary.digest || !record.starts(me) {
         let id = EpochId { namespace: record.id, epoch: restored.epoch };
         let last = Stamp { epoch: id.epoch, ..Stamp::default() };
-        let export = Export::of_records(&inner.strong.store().snapshot(), id, last);
-        return fallbacks::keep_records(inner, name, record, export).await;
+        let export = Export::of_records(&router.strong.store().snapshot(), id, last);
+        return fallbacks::keep_records(router, name, record, export).await;
     }
     let namespace = record.id;
     let epoch = record.epoch;
@@ -140,7 +140,7 @@ async fn found(
     tracing::info!(namespace = %name, keys = summary.keys, "creating a replica from a snapshot");
     match record.mode {
         Mode::Strong => {
-            inner
+            router
                 .committer
                 .submit(image::prepare(
                     EpochId { namespace, epoch },
@@ -152,7 +152,7 @@ async fn found(
                 ))
                 .await?;
             let voters = record.initial.iter().copied().collect();
-            inner
+            router
                 .strong
                 .create(GroupSpec {
                     namespace,
@@ -166,7 +166,7 @@ async fn found(
                 .await?;
         }
         Mode::Eventual => {
-            inner
+            router
                 .eventual
                 .create(EventualReplicaSpec {
                     namespace,
@@ -179,12 +179,12 @@ async fn found(
                 .await?
         }
     }
-    inner.replicas.wakeups.announce_change();
+    router.replicas.wakeups.announce_change();
     Ok(())
 }
 
-fn progress(inner: &RouterState, id: NamespaceId) -> Result<Option<Progress>, StoreError> {
-    let Some(row) = inner.strong.store().get(Family::Node, &key(id))? else { return Ok(None) };
+fn progress(router: &RouterState, id: NamespaceId) -> Result<Option<Progress>, StoreError> {
+    let Some(row) = router.strong.store().get(Family::Node, &key(id))? else { return Ok(None) };
     frame::decode(&layout::unguard(&key(id), &row)?)
         .map(Some)
         .map_err(|_| StoreError::corrupt("the progress of a restore cannot be read"))

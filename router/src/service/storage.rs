@@ -107,22 +107,22 @@ impl<T: Copy> Cached<T> {
 
 /// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
 pub(super) async fn long_read<T: Send + 'static>(
-    inner: &RouterState,
+    router: &RouterState,
     id: NamespaceId,
     read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Error> {
-    let turn = inner.requests.meters.of(id).long_reads.clone().acquire_owned().await;
+    let turn = router.requests.meters.of(id).long_reads.clone().acquire_owned().await;
     // The turn lasts as long as the read, also if its client leaves.
-    off_thread(inner, move |strong| read(strong).inspect(|_| drop(turn))).await
+    off_thread(router, move |strong| read(strong).inspect(|_| drop(turn))).await
 }
 
 /// Runs long work beside the threads that serve requests, except in a simulation.
 pub(super) async fn off_thread<T: Send + 'static>(
-    inner: &RouterState,
+    router: &RouterState,
     read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Error> {
-    let strong = inner.strong.clone();
-    let node = inner.config.me;
+    let strong = router.strong.clone();
+    let node = router.config.me;
     if !strong.store().reads_block() {
         return read(&strong).map_err(|error| error.at(node));
     }
@@ -132,15 +132,15 @@ pub(super) async fn off_thread<T: Send + 'static>(
 
 /// Refuses a write if the namespace has reached its quota of disk space.
 pub(super) async fn check_disk_quota(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     limit: u64,
     request: &DataRequest,
 ) -> Result<(), Error> {
     let op = &request.op;
-    let live = reservations::amount(inner, record.id);
-    let mut used = disk_space(inner, record.id, limit).await?;
-    planted_bug!(inner, HistoryNotCounted, used = live.bytes.unwrap_or_default());
+    let live = reservations::amount(router, record.id);
+    let mut used = disk_space(router, record.id, limit).await?;
+    planted_bug!(router, HistoryNotCounted, used = live.bytes.unwrap_or_default());
     let most = match record.mode {
         _ if !only_deletes(op) => limit,
         // While a member is away, even the delete of a missing key leaves a tombstone.
@@ -152,25 +152,25 @@ pub(super) async fn check_disk_quota(
     if used >= most {
         return Err(Error::QuotaExceeded { namespace: request.namespace.clone(), quota: QuotaLimit::Disk(limit) });
     }
-    inner.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
+    router.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
     Ok(())
 }
 
 /// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
 /// limit.
-async fn disk_space(inner: &RouterState, id: NamespaceId, limit: u64) -> Result<u64, Error> {
-    let meter = inner.requests.meters.of(id);
+async fn disk_space(router: &RouterState, id: NamespaceId, limit: u64) -> Result<u64, Error> {
+    let meter = router.requests.meters.of(id);
     let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
     let measure = async {
         let admitted = meter.admitted.load(Relaxed);
-        let space = off_thread(inner, move |strong| disk_space::measure(&**strong.store(), id)).await?;
+        let space = off_thread(router, move |strong| disk_space::measure(&**strong.store(), id)).await?;
         meter.admitted.fetch_sub(admitted, Relaxed);
         // Replaced rows must not keep a namespace at its quota.
         let mut reclaimed = meter.reclaimed.lock();
         let pause = RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE);
         if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
             *reclaimed = Some(Instant::now());
-            inner.strong.store().reclaim_ranges(&disk_space::ranges(id));
+            router.strong.store().reclaim_ranges(&disk_space::ranges(id));
         }
         Ok(space.bytes)
     };
@@ -178,31 +178,31 @@ async fn disk_space(inner: &RouterState, id: NamespaceId, limit: u64) -> Result<
 }
 
 /// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
-pub(super) fn last_known(inner: &Arc<RouterState>) -> Vec<Storage> {
-    let view = inner.view();
+pub(super) fn last_known(router: &Arc<RouterState>) -> Vec<Storage> {
+    let view = router.view();
     let last = view.namespaces.iter().filter_map(|(name, entry)| {
         let id = entry.record.id;
-        let state = inner.clone();
-        let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(inner, &entry.record))?;
+        let state = router.clone();
+        let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(router, &entry.record))?;
         tokio::spawn(async move { disk_space(&state, id, limit).await });
-        let disk = inner.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
+        let disk = router.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
         Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
     });
     last.collect()
 }
 
 /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
-pub(super) async fn hidden(inner: &RouterState, record: &NamespaceRecord) -> Result<Hidden, Error> {
+pub(super) async fn hidden(router: &RouterState, record: &NamespaceRecord) -> Result<Hidden, Error> {
     if record.mode == Mode::Strong {
         return Ok(Hidden::default());
     }
     let id = record.id;
-    inner.requests.meters.of(id).hidden.get(|_| true, off_thread(inner, move |strong| strong.hidden(id))).await
+    router.requests.meters.of(id).hidden.get(|_| true, off_thread(router, move |strong| strong.hidden(id))).await
 }
 
 /// Returns the space of one namespace, or of all with a quota of space.
 pub(super) async fn list(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     only: Option<&NamespaceName>,
 ) -> Result<Vec<Storage>, Error> {
@@ -214,10 +214,10 @@ pub(super) async fn list(
             continue;
         }
         let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
-        if dispatch::serves(inner, record) {
-            storage.hidden = hidden(inner, record).await?;
+        if dispatch::serves(router, record) {
+            storage.hidden = hidden(router, record).await?;
             if only.is_some() || quota.is_some() {
-                storage.disk = Some(disk_space(inner, record.id, quota.unwrap_or(u64::MAX)).await?);
+                storage.disk = Some(disk_space(router, record.id, quota.unwrap_or(u64::MAX)).await?);
             }
         }
         all.push(storage);

@@ -47,24 +47,24 @@ struct Replica {
 #[derive(Default)]
 pub(super) struct SurveyedSizes(Mutex<BTreeMap<NamespaceId, u64>>);
 
-pub(super) async fn inventory(inner: &RouterState) -> Option<Inventory> {
-    let groups = inner.strong.statuses().await;
-    let view = inner.view();
-    let sensors = inner.monitor.sensors.get()?;
+pub(super) async fn inventory(router: &RouterState) -> Option<Inventory> {
+    let groups = router.strong.statuses().await;
+    let view = router.view();
+    let sensors = router.monitor.sensors.get()?;
     let strong = groups.iter().filter(|group| group.role != GroupRole::Failed).map(|group| {
         let leads = group.role == GroupRole::Leader && group.quorum != QuorumHealth::Lost;
         (group.id, group.epoch, leads.then(|| (group.term, caught_up(group).collect())))
     });
-    let eventual = inner.eventual.replicas().into_iter().filter(|replica| replica.whole && replica.failed.is_none());
+    let eventual = router.eventual.replicas().into_iter().filter(|replica| replica.whole && replica.failed.is_none());
     let all = strong.chain(eventual.map(|replica| (replica.id.namespace, replica.id.epoch, None)));
     let replicas = all.filter_map(|(namespace, epoch, leads)| {
         let (name, _) =
-            view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(inner.config.me))?;
-        let amount = reservations::amount(inner, namespace);
+            view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(router.config.me))?;
+        let amount = reservations::amount(router, namespace);
         Some(Replica {
             namespace,
             bytes: amount.bytes.unwrap_or(amount.keys * RECORD_BYTES),
-            load: inner.monitor.load(name),
+            load: router.monitor.load(name),
             leads,
         })
     });
@@ -81,11 +81,11 @@ pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 }
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
-async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
-    let away = monitor::away(inner, view);
-    let deadline = Instant::now() + PATIENCE + inner.catalog.margin();
+async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
+    let away = monitor::away(router, view);
+    let deadline = Instant::now() + PATIENCE + router.catalog.margin();
     let ask = |node| async move {
-        match calls::ask(inner, node, Question::Survey, deadline).await? {
+        match calls::ask(router, node, Question::Survey, deadline).await? {
             Reply::Inventory(inventory) => Some((node, inventory)),
             _ => None,
         }
@@ -95,9 +95,9 @@ async fn ask_all(inner: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory
 }
 
 /// Returns the facts for the planner.
-pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
-    let inventories = ask_all(inner, view).await;
-    let mut nodes = monitor::nodes(inner, view);
+pub(super) async fn facts(router: &RouterState, view: &View) -> Facts {
+    let inventories = ask_all(router, view).await;
+    let mut nodes = monitor::nodes(router, view);
     for (id, node) in &mut nodes {
         node.health = node.health.max(match inventories.get(id) {
             Some(Inventory { full: true, .. }) => Health::Full,
@@ -112,7 +112,7 @@ pub(super) async fn facts(inner: &RouterState, view: &View) -> Facts {
             .into_iter()
             .for_each(|replica| reported.entry(replica.namespace).or_default().push((node, replica)));
     }
-    let mut sizes = inner.replicas.surveyed_sizes.0.lock();
+    let mut sizes = router.replicas.surveyed_sizes.0.lock();
     let namespaces =
         Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
             let record = entry.record.clone();

@@ -6,11 +6,11 @@ use super::RouterState;
 use crate::catalog::{NamespaceRecord, NamespaceState, StepRecord, Switch, namespace_info, plan::other_mode};
 
 /// Returns the answer to `ShowSwitch`.
-pub(super) fn show_switch(inner: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
-    let view = inner.view();
+pub(super) fn show_switch(router: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
+    let view = router.view();
     let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
     let record = &entry.record;
-    let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     let now_ms = entry.stamp.hlc.millis();
     let info = SwitchInfo {
         namespace: namespace_info(name, record, leader),
@@ -23,16 +23,16 @@ pub(super) fn show_switch(inner: &RouterState, name: &NamespaceName) -> Result<R
 }
 
 /// Returns the answer to `ListLate`, with the late writes on this node.
-pub(super) fn list_late(inner: &RouterState, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
-    let view = inner.view();
+pub(super) fn list_late(router: &RouterState, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
+    let view = router.view();
     let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-    let late = inner.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(inner.config.me))?;
+    let late = router.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(router.config.me))?;
     Ok(Response::Late(late))
 }
 
 /// Logs and counts a step of a switch that this node has taken.
-pub(super) fn log_step(inner: &RouterState, name: &NamespaceName, before: &NamespaceRecord) {
-    let view = inner.view();
+pub(super) fn log_step(router: &RouterState, name: &NamespaceName, before: &NamespaceRecord) {
+    let view = router.view();
     let Some(after) = view.namespace(name).map(|entry| &entry.record) else { return };
     let to = other_mode(before.mode);
     if after.epoch > before.epoch {
@@ -40,13 +40,13 @@ pub(super) fn log_step(inner: &RouterState, name: &NamespaceName, before: &Names
         let stopped_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.sealed_ms));
         let took_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.asked_ms));
         let owed = after.owed.len();
-        inner
+        router
             .metrics
             .count(|metrics| (metrics.steps, metrics.completed) = (metrics.steps + 1, metrics.completed + 1));
         tracing::info!(namespace = %name, epoch = %after.epoch, mode = %to, took_ms, stopped_ms, owed, "switched");
     } else if let (Some(step), Some(was)) = (step_of(after), step_of(before)) {
         let given_up = step == SwitchStep::Gathering && was != SwitchStep::Gathering;
-        inner.metrics.count(|metrics| {
+        router.metrics.count(|metrics| {
             metrics.steps += 1;
             metrics.given_up += u64::from(given_up);
         });

@@ -14,7 +14,7 @@ use crate::catalog::plan::{self, Registration};
 /// Creates the replica of the catalog. The founders on which the nodes have agreed become the first
 /// voters, whatever the configuration says by now. Without founders, this node joins the group when
 /// its leader adds it.
-pub(super) async fn create(inner: &RouterState, founders: &Founders) -> Result<(), GroupError> {
+pub(super) async fn create(router: &RouterState, founders: &Founders) -> Result<(), GroupError> {
     let spec = GroupSpec {
         namespace: NamespaceId::SYSTEM,
         epoch: Epoch::FIRST,
@@ -24,37 +24,37 @@ pub(super) async fn create(inner: &RouterState, founders: &Founders) -> Result<(
         base: None,
         counts: false,
     };
-    inner.strong.create(spec).await
+    router.strong.create(spec).await
 }
 
 /// Updates the view whenever the local replica of the catalog changes.
-pub(super) async fn follow(inner: &RouterState) -> Error {
-    let mut changes = inner.strong.subscribe(NamespaceId::SYSTEM);
+pub(super) async fn follow(router: &RouterState) -> Error {
+    let mut changes = router.strong.subscribe(NamespaceId::SYSTEM);
     loop {
-        if let Err(error) = inner.catalog.catch_up(u64::MAX) {
+        if let Err(error) = router.catalog.catch_up(u64::MAX) {
             return error;
         }
         if changes.changed().await.is_none() {
-            return Error::Unavailable { node: inner.config.me, why: "the engine has stopped".into() };
+            return Error::Unavailable { node: router.config.me, why: "the engine has stopped".into() };
         }
     }
 }
 
 /// Registers this start of the node in the catalog. Each attempt uses a fresh view: if the disk is
 /// an old copy, the catalog on it may contain this start.
-pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error {
-    let me = inner.config.me;
-    let start = inner.config.started();
+pub(super) async fn register(router: &RouterState, founders: &Founders) -> Error {
+    let me = router.config.me;
+    let start = router.config.started();
     let founders: Vec<_> = founders.keys().copied().collect();
     loop {
-        let done = match inner.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await {
-            Ok(()) if let Some(why) = plan::level::refuse_copy(&inner.view(), me, inner.config.process) => {
-                return refuse(inner, why).await;
+        let done = match router.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await {
+            Ok(()) if let Some(why) = plan::level::refuse_copy(&router.view(), me, router.config.process) => {
+                return refuse(router, why).await;
             }
-            Ok(()) => match plan::register(&inner.view(), me, &start, &founders) {
+            Ok(()) => match plan::register(&router.view(), me, &start, &founders) {
                 Registration::Done => break,
-                Registration::Due(plan) => audit::execute(inner, &plan, Instant::now() + PLAN_TIMEOUT).await,
-                Registration::Refused(why) => return refuse(inner, why).await,
+                Registration::Due(plan) => audit::execute(router, &plan, Instant::now() + PLAN_TIMEOUT).await,
+                Registration::Refused(why) => return refuse(router, why).await,
                 Registration::Unknown => Ok(false),
             },
             Err(error) => Err(error),
@@ -64,7 +64,7 @@ pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error 
             Ok(false) => {}
             Err(error) => tracing::debug!(%error, "cannot register this start in the catalog yet"),
         }
-        let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
+        let group = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
         if let Some(failed) = group.and_then(|group| group.failed) {
             let why = format!(
                 "its replica of the catalog has failed: {failed}; the disk is damaged, or a copy that lacks what this node has \
@@ -74,7 +74,7 @@ pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error 
         }
         sleep(SOON).await;
     }
-    inner.registration.set_registered();
+    router.registration.set_registered();
     tracing::info!(node = %me, boot = %start.boot, "registered this start in the catalog");
     std::future::pending().await
 }
@@ -82,26 +82,26 @@ pub(super) async fn register(inner: &RouterState, founders: &Founders) -> Error 
 /// Records on the disk that the cluster has refused this node, and returns the reason as an error.
 /// Without the record, each further start would raise the boot counter, and an old copy of a disk
 /// would look newer.
-pub(super) async fn refuse(inner: &RouterState, why: String) -> Error {
-    let noted = async { inner.committer.submit(refusal_batch(&why)?).await };
+pub(super) async fn refuse(router: &RouterState, why: String) -> Error {
+    let noted = async { router.committer.submit(refusal_batch(&why)?).await };
     match noted.await {
-        Ok(()) => Error::Unavailable { node: inner.config.me, why },
-        Err(error) => inner.fatal(&error.into()),
+        Ok(()) => Error::Unavailable { node: router.config.me, why },
+        Err(error) => router.fatal(&error.into()),
     }
 }
 
 /// Lets the first founder campaign if the group has no leader, so that a starting cluster need not
 /// wait for an election timeout. An existing leader is not disturbed, because its followers refuse
 /// the vote. Returns whether there is nothing more to do.
-pub(super) async fn campaign_for_catalog(inner: &RouterState, track: &mut Track) -> Result<bool, GroupError> {
-    let group = inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
+pub(super) async fn campaign_for_catalog(router: &RouterState, track: &mut Track) -> Result<bool, GroupError> {
+    let group = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
     let vacant = group.is_none_or(|group| group.leader.is_none());
-    if !vacant || inner.config.founder_ids().first() != Some(&inner.config.me) || track.campaigns() >= CAMPAIGNS {
+    if !vacant || router.config.founder_ids().first() != Some(&router.config.me) || track.campaigns() >= CAMPAIGNS {
         return Ok(true);
     }
     if !track.may_campaign() {
         return Ok(false);
     }
-    inner.strong.campaign(NamespaceId::SYSTEM, Epoch::FIRST).await?;
+    router.strong.campaign(NamespaceId::SYSTEM, Epoch::FIRST).await?;
     Ok(false)
 }

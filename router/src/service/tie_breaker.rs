@@ -7,26 +7,26 @@ use super::{RouterState, audit, monitor, reconcile::LATER, survey};
 use crate::placement::Reason;
 
 /// Hands away each leadership that this node wins. It must stand for election, because it may have the longest log.
-pub(super) async fn run(inner: &RouterState) -> Error {
-    if !inner.config.site.tie_breaker {
+pub(super) async fn run(router: &RouterState) -> Error {
+    if !router.config.site.tie_breaker {
         return std::future::pending().await;
     }
     loop {
         sleep(LATER).await;
-        if inner.strong.metrics().leading == 0 {
+        if router.strong.metrics().leading == 0 {
             continue;
         }
-        let view = inner.view();
-        let me = inner.config.me;
+        let view = router.view();
+        let me = router.config.me;
         let mut events = Vec::new();
-        for group in inner.strong.statuses().await.into_iter().filter(|group| group.role == GroupRole::Leader) {
+        for group in router.strong.statuses().await.into_iter().filter(|group| group.role == GroupRole::Leader) {
             let others = Vec::from_iter(
                 survey::caught_up(&group).filter(|node| *node != me && !view.placement_of(*node).site.tie_breaker),
             );
             let Some(&to) = others.get(group.id.0 as usize % others.len().max(1)) else { continue };
-            if inner.strong.transfer(group.id, group.epoch, to).await.is_ok() {
+            if router.strong.transfer(group.id, group.epoch, to).await.is_ok() {
                 events.push(audit::own_event(
-                    inner,
+                    router,
                     Some(&group.name),
                     "move leader",
                     format!("from node {me} to node {to}: {}", Reason::TieBreaker),
@@ -36,9 +36,9 @@ pub(super) async fn run(inner: &RouterState) -> Error {
         // Without the catalog's quorum, the transfers matter more than their entries.
         for events in events.chunks(audit::ENTRIES_AT_ONCE) {
             if !audit::exists(&view)
-                || inner
+                || router
                     .catalog
-                    .commit(audit::entries(events), Instant::now() + LATER + inner.catalog.margin())
+                    .commit(audit::entries(events), Instant::now() + LATER + router.catalog.margin())
                     .await
                     .is_err()
             {
@@ -50,16 +50,16 @@ pub(super) async fn run(inner: &RouterState) -> Error {
 
 /// Sends a client to the ordinary members, if one of them is connected. Requests for this very replica are served, and so are
 /// health checks.
-pub(super) fn redirect(inner: &RouterState, request: &DataRequest) -> Result<(), Error> {
+pub(super) fn redirect(router: &RouterState, request: &DataRequest) -> Result<(), Error> {
     let is_check = request.consistency == Consistency::Local
         || matches!(&request.op, Op::Batch { actions } if actions.is_empty());
-    let view = inner.view();
+    let view = router.view();
     let Some(entry) = view.namespace(&request.namespace).filter(|_| !is_check && !request.namespace.is_system())
     else {
         return Ok(());
     };
     let mut members = view.members(&entry.record);
-    let away = monitor::away(inner, &view);
-    members.retain(|(node, _)| *node != inner.config.me && !view.placement_of(*node).site.tie_breaker);
+    let away = monitor::away(router, &view);
+    members.retain(|(node, _)| *node != router.config.me && !view.placement_of(*node).site.tie_breaker);
     if members.iter().all(|(node, _)| away.contains(node)) { Ok(()) } else { Err(Error::NotHere { members }) }
 }

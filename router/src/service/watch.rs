@@ -19,7 +19,7 @@ use bytes::Bytes;
 use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NodeId, Op,
-    Outcome, Place, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits, planted_bug,
+    Outcome, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchPosition, WatchStart, limits, planted_bug,
     portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
@@ -37,7 +37,7 @@ const DISK_WAIT: Duration = Duration::from_millis(1);
 
 /// A watch that is being answered.
 struct Run<'a> {
-    inner: &'a RouterState,
+    router: &'a RouterState,
     request: &'a DataRequest,
     record: &'a NamespaceRecord,
     watch: &'a Watch,
@@ -47,22 +47,22 @@ struct Run<'a> {
 /// Answers a request for changes: at once if there are some, otherwise when there are, or when
 /// the time for holding the request is over.
 pub(super) async fn answer(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     request: &DataRequest,
     watch: &Watch,
     token: Option<Token>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let run = Run { inner, request, record, watch, feed: inner.strong.feed(record.id) };
+    let run = Run { router, request, record, watch, feed: router.strong.feed(record.id) };
     let page = run.answer(token, deadline).await?;
-    let leader = inner.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     let meta = Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() };
     Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
 }
 
-pub(super) fn has_contact(inner: &RouterState, record: &NamespaceRecord) -> bool {
-    let group = (record.mode == Mode::Strong).then(|| inner.strong.leader(record.id, record.epoch)).flatten();
+pub(super) fn has_contact(router: &RouterState, record: &NamespaceRecord) -> bool {
+    let group = (record.mode == Mode::Strong).then(|| router.strong.leader(record.id, record.epoch)).flatten();
     group.is_none_or(|(leader, _)| leader.is_some())
 }
 
@@ -151,7 +151,7 @@ impl Run<'_> {
     async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
         let request =
             DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
-        dispatch::call_engine(self.inner, self.record, request.into(), deadline).await
+        dispatch::call_engine(self.router, self.record, request.into(), deadline).await
     }
 
     fn unexpected(&self) -> Error {
@@ -159,18 +159,18 @@ impl Run<'_> {
     }
 
     /// Returns the end of the feed.
-    fn end(&self) -> Result<(u64, Place), Error> {
+    fn end(&self) -> Result<(u64, WatchPosition), Error> {
         // The replica has not started, or it does not count revisions yet.
         let end = self.feed.end().filter(|(_, place)| place.epoch() >= self.record.epoch);
         end.ok_or_else(|| self.unavailable("its replica of the namespace is not ready for watches yet"))
     }
 
     fn unavailable(&self, why: &str) -> Error {
-        Error::Unavailable { node: self.inner.config.me, why: why.into() }
+        Error::Unavailable { node: self.router.config.me, why: why.into() }
     }
 
     /// Waits until the feed has every change up to a revision.
-    async fn reach(&self, place: &Place, deadline: Instant) -> Result<(), Error> {
+    async fn reach(&self, place: &WatchPosition, deadline: Instant) -> Result<(), Error> {
         let reached = timeout_at(deadline, self.feed.reached(place)).await;
         reached.map_err(|_| self.unavailable("it does not have the latest changes yet"))
     }
@@ -178,26 +178,26 @@ impl Run<'_> {
     /// Returns whether the namespace has changed since the request began. The watcher then asks again,
     /// maybe another member.
     fn has_moved(&self) -> bool {
-        let view = self.inner.view();
+        let view = self.router.view();
         let current = view.by_id(self.record.id).map(|(_, record)| record);
         current.is_none_or(|record| record.epoch != self.record.epoch || record.members != self.record.members)
     }
 
     /// Checks that this member still gets the changes of others.
     fn check_contact(&self) -> Result<(), Error> {
-        if has_contact(self.inner, self.record) {
+        if has_contact(self.router, self.record) {
             return Ok(());
         }
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))
     }
 
     async fn catch_up(&self, token: Option<Token>, consistency: Consistency, deadline: Instant) -> Result<(), Error> {
-        dispatch::await_seen(self.inner, self.record, &self.request.namespace, token, consistency, deadline).await
+        dispatch::await_seen(self.router, self.record, &self.request.namespace, token, consistency, deadline).await
     }
 
     /// Finds the position of a cursor in the feed.
     async fn resume(&self, cursor: &WatchCursor, deadline: Instant) -> Result<Resumed, Error> {
-        let config = &self.inner.config;
+        let config = &self.router.config;
         let record = self.record;
         let here = |local: &&LocalPlace| (local.node, local.boot) == (config.me, config.start.boot);
         if let Some(local) = cursor.local.as_ref().filter(here)
@@ -207,13 +207,13 @@ impl Run<'_> {
         }
         self.end()?;
         if cursor.place.epoch() > record.epoch && !record.extension.recoveries.is_empty() {
-            self.inner.catalog.refresh(deadline).await?;
+            self.router.catalog.refresh(deadline).await?;
             if !self.has_moved() {
                 return Err(compacted("the watcher knows a switch that a recovery has given up"));
             }
         }
         match &cursor.place {
-            Place::Revision { epoch, revision } => {
+            WatchPosition::Revision { epoch, revision } => {
                 self.check_compacted(*epoch, *revision)?;
                 // This member may be behind the one that has answered before.
                 self.reach(&cursor.place, deadline).await?;
@@ -221,26 +221,27 @@ impl Run<'_> {
                 self.check_compacted(*epoch, *revision)?;
                 Ok(Resumed::At(self.feed.find(&cursor.place)))
             }
-            Place::Frontier(token) if token.epoch == record.epoch && cursor.scanned.is_none() => {
+            WatchPosition::Frontier(token) if token.epoch == record.epoch && cursor.scanned.is_none() => {
                 // The watcher may have seen writes that this member lacks. Without them, a key could
                 // go back to an earlier version.
                 let mut seen = token.clone();
                 cursor.seen.iter().for_each(|(node, hlc)| note(&mut seen.seen, *node, *hlc));
                 let mut departed = Vec::from_iter(seen.seen.extract_if(.., |(node, _)| record.has_departed(*node)));
-                planted_bug!(self.inner, AwaitsLostWrites, {
+                planted_bug!(self.router, AwaitsLostWrites, {
                     seen.seen.append(&mut departed);
                     seen.seen.sort_unstable();
                 });
                 self.catch_up(Some(seen), Consistency::Local, deadline).await?;
                 let (known, place) = self.end()?;
-                if !matches!(&place, Place::Frontier(here) if departed.iter().all(|seen| covers(here, *seen))) {
+                if !matches!(&place, WatchPosition::Frontier(here) if departed.iter().all(|seen| covers(here, *seen)))
+                {
                     return Err(compacted("the watcher may know writes that were given up with their member"));
                 }
                 let id = EpochId { namespace: record.id, epoch: record.epoch };
                 let mut ends = self.feed.ends_after(token, &self.watch.range);
-                planted_bug!(self.inner, EndsUnnoticed, ends = Some(Vec::new()));
+                planted_bug!(self.router, EndsUnnoticed, ends = Some(Vec::new()));
                 let ends = ends.ok_or_else(|| compacted("values may have ended after it"))?;
-                let found = self.inner.eventual.beyond(id, token, ends, &self.watch.range, self.bytes());
+                let found = self.router.eventual.beyond(id, token, ends, &self.watch.range, self.bytes());
                 let found = found.map_err(|error| error.at(config.me))?;
                 let updates = found.ok_or_else(|| compacted("every member has the writes after it"))?;
                 let mut next = cursor.clone();
@@ -251,7 +252,7 @@ impl Run<'_> {
                 self.advance(&mut next, Some(known), place, &events);
                 Ok(Resumed::With(WatchPage { events, next }))
             }
-            Place::Frontier(_) => {
+            WatchPosition::Frontier(_) => {
                 Err(compacted("the namespace was switched, and this member has only later changes"))
             }
         }
@@ -260,12 +261,13 @@ impl Run<'_> {
     /// Refuses a position whose next changes were compacted, even if they are still in memory: every
     /// member must give the same answer.
     fn check_compacted(&self, epoch: Epoch, revision: u64) -> Result<(), Error> {
-        let timeline = self.inner.strong.timeline(self.record.id).map_err(|error| error.at(self.inner.config.me))?;
+        let timeline =
+            self.router.strong.timeline(self.record.id).map_err(|error| error.at(self.router.config.me))?;
         let Some(timeline) = timeline else { return Ok(()) };
         // All entries from before an epoch, or a history, count as changed in its first revision. A watch of this
         // epoch would not hear of them. Only a new namespace has none.
         let mut missed = epoch == self.record.epoch && timeline.begin > NEW && revision < timeline.begin;
-        planted_bug!(self.inner, RevisionsOfAnyEpoch, missed = false);
+        planted_bug!(self.router, RevisionsOfAnyEpoch, missed = false);
         let deleted = timeline.history.is_some() && timeline.compacted > revision + 1;
         if !missed && !deleted {
             return Ok(());
@@ -275,18 +277,18 @@ impl Run<'_> {
     }
 
     /// Returns some changes of a range that are no longer in memory, from the history, and the position after them.
-    async fn earlier(&self, known: &Place, range: &KeyRange) -> Result<(Vec<Commit>, Place), Error> {
-        let Place::Revision { epoch, revision } = *known else { return Err(too_slow()) };
+    async fn earlier(&self, known: &WatchPosition, range: &KeyRange) -> Result<(Vec<Commit>, WatchPosition), Error> {
+        let WatchPosition::Revision { epoch, revision } = *known else { return Err(too_slow()) };
         if epoch != self.record.epoch || self.record.mode == Mode::Eventual {
             return Err(compacted("the namespace was switched, and this member has only later changes"));
         }
-        let place = |revision| Place::Revision { epoch, revision };
+        let place = |revision| WatchPosition::Revision { epoch, revision };
         let until = Instant::now() + CHECK;
         loop {
             // The replica may have been removed meanwhile.
             self.end()?;
-            let found = self.inner.strong.changes_after(self.record.id, epoch, range, revision, self.bytes());
-            match found.map_err(|error| error.at(self.inner.config.me))? {
+            let found = self.router.strong.changes_after(self.record.id, epoch, range, revision, self.bytes());
+            match found.map_err(|error| error.at(self.router.config.me))? {
                 Past::Found((commits, upto)) if upto > revision => {
                     let commit = |found: Changeset| Commit { place: place(found.revision), updates: found.updates };
                     return Ok((commits.into_iter().map(commit).collect(), place(upto)));
@@ -301,19 +303,20 @@ impl Run<'_> {
     }
 
     /// Moves a cursor behind some events.
-    fn advance(&self, cursor: &mut WatchCursor, known: Option<u64>, place: Place, events: &[WatchEvent]) {
-        let config = &self.inner.config;
+    fn advance(&self, cursor: &mut WatchCursor, known: Option<u64>, place: WatchPosition, events: &[WatchEvent]) {
+        let config = &self.router.config;
         cursor.local = known.map(|sequence| LocalPlace { node: config.me, boot: config.start.boot, sequence });
         match (&place, &cursor.place) {
-            (Place::Revision { revision: new, .. }, Place::Revision { revision: old, .. }) if new < old => {}
+            (WatchPosition::Revision { revision: new, .. }, WatchPosition::Revision { revision: old, .. })
+                if new < old => {}
             // While many values end, the position of this member can be behind its data, and behind the cursor.
-            (Place::Frontier(new), Place::Frontier(old)) if new.epoch == old.epoch => {
+            (WatchPosition::Frontier(new), WatchPosition::Frontier(old)) if new.epoch == old.epoch => {
                 old.seen.iter().for_each(|(node, hlc)| note(&mut cursor.seen, *node, *hlc));
                 cursor.place = place;
             }
             _ => cursor.place = place,
         }
-        let Place::Frontier(frontier) = &cursor.place else {
+        let WatchPosition::Frontier(frontier) = &cursor.place else {
             cursor.seen.clear();
             return;
         };

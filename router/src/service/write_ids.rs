@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duet_proto::{Boot, Epoch, NodeId, SessionId, Try};
+use duet_proto::{Boot, Epoch, NodeId, SessionId, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The client session of this boot of the node.
@@ -30,14 +30,14 @@ impl WriteIds {
 
     /// Returns the next number, which stays in use until it is dropped. `seen` is a log position
     /// that was applied before.
-    pub(crate) fn begin(&self, seen: u64) -> WriteId<'_> {
+    pub(crate) fn begin(&self, seen: u64) -> OpenWrite<'_> {
         let mut open = self.open();
         open.last += 1;
         let sequence = open.last;
         open.sequences.insert(sequence);
         let answered_below = open.sequences.first().copied().unwrap_or(sequence);
-        let attempt = Try { session: self.session, sequence, answered_below, seen, epoch: Epoch::FIRST };
-        WriteId { ids: self, attempt }
+        let attempt = WriteId { session: self.session, sequence, answered_below, seen, epoch: Epoch::FIRST };
+        OpenWrite { ids: self, attempt }
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -47,12 +47,12 @@ impl WriteIds {
 
 /// A number in use.
 #[derive(Debug)]
-pub(crate) struct WriteId<'a> {
+pub(crate) struct OpenWrite<'a> {
     ids: &'a WriteIds,
-    pub(crate) attempt: Try,
+    pub(crate) attempt: WriteId,
 }
 
-impl Drop for WriteId<'_> {
+impl Drop for OpenWrite<'_> {
     fn drop(&mut self) {
         self.ids.open().sequences.remove(&self.attempt.sequence);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duet_proto::{
     Admin, DataRequest, Epoch, Error, KeyRange, LateState, Mode, Mutation, NodeId, Op, Outcome, Response, ScanLimit,
-    SessionId, SwitchInfo, SwitchStep, Token, Try,
+    SessionId, SwitchInfo, SwitchStep, Token, WriteId,
 };
 use tokio::time::{Instant, sleep};
 
@@ -365,7 +365,7 @@ async fn a_switch_that_can_only_go_on_comes_back_when_it_is_aborted() {
 
 fn tried(key: &str, sequence: u64, seen: u64, epoch: u32) -> DataRequest {
     let op = Op::Write { mutation: Mutation::put(key.to_owned(), "tried") };
-    let attempt = Try { session: SessionId(7), sequence, answered_below: 1, seen, epoch: Epoch(epoch) };
+    let attempt = WriteId { session: SessionId(7), sequence, answered_below: 1, seen, epoch: Epoch(epoch) };
     DataRequest { epoch: Epoch(epoch), attempt: Some(attempt), ..request("n", op) }
 }
 

@@ -37,20 +37,20 @@ const NOTICE_TIME: Duration = Duration::from_secs(15);
 const STALL_TIME: Duration = Duration::from_secs(60);
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &Recover, printer: Printer) -> Result<(), Failure> {
-    if let Some(file) = &verb.compare {
+pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Result<(), Failure> {
+    if let Some(file) = &args.compare {
         return compare::run(client, file, printer).await;
     }
-    let lost = BTreeSet::from_iter(verb.lost.iter().copied());
+    let lost = BTreeSet::from_iter(args.lost.iter().copied());
     let survey = check(client, &lost).await?;
     let generation = survey.next_generation();
     let mut losses = Losses::new(&survey, &generation, lost);
     inspect_fallbacks(client, &survey, &mut losses).await;
-    if verb.plan {
+    if args.plan {
         return printer.answer(&losses, || losses.render());
     }
     say(losses.render());
-    if !verb.yes {
+    if !args.yes {
         agree("If the lost nodes still run elsewhere, the cluster splits in two. Are they switched off for good?")?;
         check(client, &losses.lost).await?;
     }

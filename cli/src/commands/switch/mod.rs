@@ -32,16 +32,16 @@ const COUNTED: u32 = 10_000;
 const AWAY: Duration = Duration::from_secs(10);
 
 /// Runs `duet ns switch`.
-pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Result<Exit, Failure> {
-    let name = &verb.name;
+pub(crate) async fn run(client: &Client, args: &Switch, printer: Printer) -> Result<Exit, Failure> {
+    let name = &args.name;
     let admin = client.admin();
-    if verb.abort {
+    if args.abort {
         return abort(client, name, printer).await;
     }
-    let Some(to) = verb.to else { return Err(Failure::usage("add --to strong or --to eventual")) };
+    let Some(to) = args.to else { return Err(Failure::usage("add --to strong or --to eventual")) };
     let before = admin.switch(name.as_str()).await?;
-    if verb.plan {
-        return plan(client, verb, to, printer).await;
+    if args.plan {
+        return plan(client, args, to, printer).await;
     }
     if before.namespace.mode == to && before.progress.is_none() {
         say(format!("{name} is already {to} (epoch {}); there is nothing to do", before.namespace.epoch));
@@ -49,7 +49,7 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
     }
     // A repeated command keeps the members that the first one left out, unless it names others. It
     // also takes back an abort that is not complete.
-    let mut without = verb.without.clone();
+    let mut without = args.without.clone();
     if let Some(progress) = before.progress.as_ref().filter(|progress| progress.to == to) {
         say(format!("a switch of {name} to {to} is already in progress"));
         if without.is_empty() {
@@ -61,7 +61,7 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
         && before.progress.is_none()
         && !admin.safeguards(name.as_str()).await.is_ok_and(|it| it.pinned)
     {
-        warn(client, verb).await?;
+        warn(client, args).await?;
     }
     let unknown = match admin.switch_mode(name.as_str(), to, without).await {
         Ok(_) => false,
@@ -71,7 +71,7 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
         }
         Err(error) => return Err(refused(error, name)),
     };
-    if unknown || verb.no_wait {
+    if unknown || args.no_wait {
         let now = match look(client, name).await {
             Ok(now) => now,
             Err(error) if unknown => {
@@ -92,24 +92,24 @@ pub(crate) async fn run(client: &Client, verb: &Switch, printer: Printer) -> Res
             let why = "the switch does not appear in the catalog; it is safe to run the command again".into();
             return Err(Failure::from(Error::OutcomeUnknown { why }));
         }
-        if !verb.no_wait {
-            return watched(client, &before, verb, to, printer).await;
+        if !args.no_wait {
+            return watched(client, &before, args, to, printer).await;
         }
         say(format!("the switch continues by itself; to see its progress: duet ns show {name}"));
         printer.answer(&past::Document::of(&now), || past::render(&now))?;
         return Ok(Exit::Done);
     }
-    watched(client, &before, verb, to, printer).await
+    watched(client, &before, args, to, printer).await
 }
 
 /// Says what a switch to eventual costs. On a terminal, asks whether to go on; a script continues.
-async fn warn(client: &Client, verb: &Switch) -> Result<(), Failure> {
-    let costs = duet_report::costs::costs(client, &verb.name).await;
+async fn warn(client: &Client, args: &Switch) -> Result<(), Failure> {
+    let costs = duet_report::costs::costs(client, &args.name).await;
     costs.iter().for_each(|cost| say(format!("warning: {cost}")));
-    if costs.is_empty() || verb.yes || !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+    if costs.is_empty() || args.yes || !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Ok(());
     }
-    agree(&format!("Switch {} to eventual?", verb.name))
+    agree(&format!("Switch {} to eventual?", args.name))
 }
 
 /// Reads the state of the switch. Waits for a while if the catalog cannot be reached.
@@ -127,11 +127,11 @@ async fn look(client: &Client, name: &NamespaceName) -> Result<SwitchInfo, Clien
 async fn watched(
     client: &Client,
     before: &SwitchInfo,
-    verb: &Switch,
+    args: &Switch,
     to: Mode,
     printer: Printer,
 ) -> Result<Exit, Failure> {
-    let ended = watch::watch(client, before, to, verb.wait.flatten()).await?;
+    let ended = watch::watch(client, before, to, args.wait.flatten()).await?;
     verdict::show(client, Verdict::of(before, &ended, to)?, printer).await
 }
 
@@ -179,8 +179,8 @@ fn state(info: &SwitchInfo) -> String {
     format!("{} in epoch {}", info.namespace.mode, info.namespace.epoch)
 }
 
-async fn plan(client: &Client, verb: &Switch, to: Mode, printer: Printer) -> Result<Exit, Failure> {
-    let plan = collect::plan(client, &verb.name, to, &verb.without).await?;
+async fn plan(client: &Client, args: &Switch, to: Mode, printer: Printer) -> Result<Exit, Failure> {
+    let plan = collect::plan(client, &args.name, to, &args.without).await?;
     printer.answer(&plan, || plan.render())?;
     Ok(if plan.blocks.is_empty() { Exit::Done } else { Exit::Unhealthy })
 }

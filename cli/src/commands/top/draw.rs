@@ -178,7 +178,7 @@ impl Pen<'_, '_> {
 }
 
 /// A column that fits.
-struct Kept {
+struct ShownColumn {
     header: &'static str,
     right: bool,
     rank: u8,
@@ -187,7 +187,7 @@ struct Kept {
 }
 
 /// Leaves out the columns with the highest ranks until the others fit.
-fn fit<T>(columns: &[Column<T>], rows: &[&T], width: u16) -> Vec<Kept> {
+fn fit<T>(columns: &[Column<T>], rows: &[&T], width: u16) -> Vec<ShownColumn> {
     let kept = |column: &Column<T>| {
         let header = label(column.0.trim_start_matches('>'));
         let cells = rows.iter().map(|row| column.2(row));
@@ -196,10 +196,11 @@ fn fit<T>(columns: &[Column<T>], rows: &[&T], width: u16) -> Vec<Kept> {
         let cells = cells.collect::<Vec<Text>>();
         let widest = cells.iter().map(|(text, _)| text.chars().count()).max().unwrap_or(0);
         let width = u16::try_from(widest.max(header.chars().count())).unwrap_or(u16::MAX);
-        Kept { header, right, rank, width, cells }
+        ShownColumn { header, right, rank, width, cells }
     };
-    let mut all: Vec<Kept> = columns.iter().map(kept).collect();
-    let total = |all: &[Kept]| all.iter().fold(0u16, |sum, kept| sum.saturating_add(kept.width).saturating_add(GAP));
+    let mut all: Vec<ShownColumn> = columns.iter().map(kept).collect();
+    let total =
+        |all: &[ShownColumn]| all.iter().fold(0u16, |sum, kept| sum.saturating_add(kept.width).saturating_add(GAP));
     while total(&all).saturating_sub(GAP) > width {
         let Some(worst) = all.iter().map(|kept| kept.rank).max().filter(|rank| *rank > 0) else { break };
         all.retain(|kept| kept.rank != worst);

@@ -262,11 +262,11 @@ struct Document<'a> {
 }
 
 /// Runs `duet ns verify`.
-pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Result<Exit, Failure> {
-    let name = &verb.name;
+pub(crate) async fn run(client: &Client, args: &Verify, printer: Printer) -> Result<Exit, Failure> {
+    let name = &args.name;
     let info = client.admin().namespace(name.as_str()).await?;
-    let compared = compare(client, name, verb.within, verb.within, info.epoch).await?;
-    let deep = if verb.deep { Some(deep::run(client, &info, &compared.members).await?) } else { None };
+    let compared = compare(client, name, args.within, args.within, info.epoch).await?;
+    let deep = if args.deep { Some(deep::run(client, &info, &compared.members).await?) } else { None };
     let Compared { members, mut equal, mut why } = compared;
     if let Some(deep) = &deep {
         // The comparison of all records outweighs the digests, for the members that could be read.
@@ -277,7 +277,7 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
             (n, _) => (equal, why) = (Some(false), Some(format!("{} keys differ between the replicas", count(n)))),
         }
     }
-    let counts::Counts { bytes, wrong } = counts::compare(client, &info, verb.deep).await?;
+    let counts::Counts { bytes, wrong } = counts::compare(client, &info, args.deep).await?;
     if wrong.is_some() && equal != Some(false) {
         equal = Some(false);
         why = wrong;
@@ -298,7 +298,7 @@ pub(crate) async fn run(client: &Client, verb: &Verify, printer: Printer) -> Res
             }
             (None, why) => format!(
                 "\nnot all replicas could be compared within {:.1} s: {}\n",
-                verb.within.as_secs_f64(),
+                args.within.as_secs_f64(),
                 why.as_deref().unwrap_or("no answer")
             ),
         }

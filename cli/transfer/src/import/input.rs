@@ -191,14 +191,14 @@ impl<R: Read> Read for Utf16<R> {
 
 /// A position in the text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct TextPosition {
     /// The number of bytes before it.
     pub(crate) offset: u64,
     /// Their CRC-32C.
     pub(crate) sum: u32,
 }
 
-impl Place {
+impl TextPosition {
     fn pass(&mut self, bytes: &[u8]) {
         self.offset += bytes.len() as u64;
         self.sum = crc32c::crc32c_append(self.sum, bytes);
@@ -217,14 +217,14 @@ pub(super) struct Input {
     at: usize,
     /// How much of `buffer` is counted in `place` and `line`.
     counted: usize,
-    place: Place,
+    place: TextPosition,
     line: u64,
     /// Where the current record began.
     record: u64,
     kept: bool,
     ended: bool,
     /// The text must have this checksum there.
-    checkpoint: Option<Place>,
+    checkpoint: Option<TextPosition>,
 }
 
 impl Input {
@@ -235,7 +235,7 @@ impl Input {
             buffer: Vec::new(),
             at: 0,
             counted: 0,
-            place: Place::default(),
+            place: TextPosition::default(),
             line: 1,
             record: 0,
             kept: true,
@@ -258,7 +258,7 @@ impl Input {
     pub(super) fn rewind(&mut self) -> io::Result<()> {
         self.at = 0;
         self.counted = 0;
-        self.place = Place::default();
+        self.place = TextPosition::default();
         self.line = 1;
         self.record = 0;
         self.skip_mark()
@@ -270,7 +270,7 @@ impl Input {
     }
 
     /// Fails unless the text up to `done` is the same as before an interruption.
-    pub(super) fn expect(&mut self, done: Place) {
+    pub(super) fn expect(&mut self, done: TextPosition) {
         self.checkpoint = Some(done).filter(|done| done.offset > 0);
     }
 
@@ -333,7 +333,7 @@ impl Input {
     }
 
     /// The position of the next byte.
-    pub(super) fn place(&mut self) -> io::Result<Place> {
+    pub(super) fn place(&mut self) -> io::Result<TextPosition> {
         self.count()?;
         Ok(self.place)
     }

@@ -44,7 +44,7 @@ use tokio::{
     task::spawn_blocking,
 };
 
-pub(crate) use self::input::{Place, RECORD_MAX};
+pub(crate) use self::input::{RECORD_MAX, TextPosition};
 use self::{
     csv::Hints,
     etcd::Snapshot,
@@ -73,7 +73,7 @@ struct Found {
     /// The line where it begins.
     line: u64,
     /// The place behind it.
-    end: Place,
+    end: TextPosition,
 }
 
 /// Takes the records of a file, one after another.
@@ -93,8 +93,8 @@ pub struct Imported {
 }
 
 /// Runs `duet import`.
-pub async fn run(client: &Client, verb: &Import, printer: Printer) -> Result<(), Failure> {
-    let done = import_file(client, verb, Trust::Check).await?;
+pub async fn run(client: &Client, args: &Import, printer: Printer) -> Result<(), Failure> {
+    let done = import_file(client, args, Trust::Check).await?;
     printer.answer(&done, || {
         let rate = done.records as f64 / done.seconds.max(1e-9);
         let skipped = if done.skipped == 0 {
@@ -122,28 +122,28 @@ pub enum Trust {
 }
 
 /// Imports a file, with progress on standard error.
-pub async fn import_file(client: &Client, verb: &Import, trust: Trust) -> Result<Imported, Failure> {
+pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result<Imported, Failure> {
     // A record that may have been written is written again, as after an interruption.
-    let namespace = open(client, &verb.namespace, false)?.repeatable(true);
-    let job = Job::of(verb);
-    let stream = verb.state.is_some() || trust == Trust::Own;
+    let namespace = open(client, &args.namespace, false)?.repeatable(true);
+    let job = Job::of(args);
+    let stream = args.state.is_some() || trust == Trust::Own;
     let checking = ProgressBar::new_spinner().with_message("checking the file");
     checking.enable_steady_tick(Duration::from_millis(100));
     let plan = blocking(move || job.prepare(stream)).await;
     checking.finish_and_clear();
     let plan = plan?;
     plan.announce();
-    let (cluster, id) = place(client, &verb.namespace).unzip();
+    let (cluster, id) = place(client, &args.namespace).unzip();
     let import = ImportId {
         cluster,
-        namespace: verb.namespace.to_string(),
+        namespace: args.namespace.to_string(),
         id: id.flatten(),
         format: plan.form.format(),
         delimiter: plan.form.delimiter(),
     };
-    let begun = verb.state.as_deref().map(Progress::load).transpose()?.flatten();
+    let begun = args.state.as_deref().map(Progress::load).transpose()?.flatten();
     begun.as_ref().map_or(Ok(()), |begun| begun.check(&import))?;
-    let (done, records) = begun.map_or((Place::default(), 0), |begun| (begun.done, begun.records));
+    let (done, records) = begun.map_or((TextPosition::default(), 0), |begun| (begun.done, begun.records));
     let progress = Progress { import, done, records };
     let len = plan.len;
     let is_etcd = plan.findings.revision > 0;
@@ -154,18 +154,18 @@ pub async fn import_file(client: &Client, verb: &Import, trust: Trust) -> Result
         false => Elements::RemoveAndAdd,
     };
     let target = Target { namespace, elements, has_leases: revision.is_some(), is_restore: trust == Trust::Own };
-    let writer = Writer::new(&target, verb, bar(len), progress.clone());
+    let writer = Writer::new(&target, args, bar(len), progress.clone());
     // If the state cannot be saved, the user must know before the first record is written.
     writer.save()?;
     let snapshot = if let Source::Snapshot(snapshot) = &plan.source { Some(snapshot.clone()) } else { None };
     if let Some(snapshot) = &snapshot {
         let table =
-            snapshot.rights(&verb.namespace).map_err(|fault| fault.failure(&verb.file, &verb.namespace, false))?;
+            snapshot.rights(&args.namespace).map_err(|fault| fault.failure(&args.file, &args.namespace, false))?;
         let closed = table.as_ref().is_some_and(|table| table.closed);
-        Access { name: Some(&verb.namespace), table: table.as_ref(), closed }.restore(client, false).await?;
+        Access { name: Some(&args.namespace), table: table.as_ref(), closed }.restore(client, false).await?;
     }
     if revision.is_some_and(|revision| revision <= plan.findings.revision) {
-        exceed_revision(client, &verb.namespace, plan.findings.revision, snapshot.is_some()).await?;
+        exceed_revision(client, &args.namespace, plan.findings.revision, snapshot.is_some()).await?;
     }
     let done = writer.run(read_ahead(plan, &progress)).await?;
     // Leases without keys continue, too.
@@ -198,19 +198,19 @@ async fn exceed_revision(
 }
 
 /// Prints the records that `duet import --dry-run` would store. Needs no cluster.
-pub async fn dry_run(verb: &Import, printer: Printer) -> Result<(), Failure> {
-    let job = Job::of(verb);
+pub async fn dry_run(args: &Import, printer: Printer) -> Result<(), Failure> {
+    let job = Job::of(args);
     let plan = blocking(move || job.prepare(false)).await?;
     plan.announce();
     let records = blocking(move || plan.print(printer)).await?;
-    say(format!("{} would be written to {}; nothing was stored", counted(records, "record"), verb.namespace));
+    say(format!("{} would be written to {}; nothing was stored", counted(records, "record"), args.namespace));
     Ok(())
 }
 
 /// All records of a file, in order.
-pub fn records(verb: &Import) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+pub fn records(args: &Import) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let mut records = Vec::new();
-    Job::of(verb).prepare(true)?.read(None, &mut |Found { record, .. }| {
+    Job::of(args).prepare(true)?.read(None, &mut |Found { record, .. }| {
         records.push((record.name.key().clone(), record.value));
         Ok(())
     })?;
@@ -247,15 +247,15 @@ struct Job {
 }
 
 impl Job {
-    fn of(verb: &Import) -> Job {
+    fn of(args: &Import) -> Job {
         let hints = Hints {
-            separator: verb.delimiter,
-            heading: verb.heading.then_some(true).or(verb.no_heading.then_some(false)),
-            columns: verb.columns,
+            separator: args.delimiter,
+            heading: args.heading.then_some(true).or(args.no_heading.then_some(false)),
+            columns: args.columns,
             certain: false,
         };
-        let told = Told { format: verb.format, hints };
-        Job { file: verb.file.as_path().into(), namespace: verb.namespace.clone(), told }
+        let told = Told { format: args.format, hints };
+        Job { file: args.file.as_path().into(), namespace: args.namespace.clone(), told }
     }
 
     /// Finds the form of the file. Checks all records, unless they can be streamed and shall be.
@@ -332,7 +332,7 @@ fn read_all(
     source: &Source,
     form: Form,
     input: Option<Input>,
-    done: Option<Place>,
+    done: Option<TextPosition>,
     sink: Sink<'_>,
 ) -> Result<Findings, Halt> {
     if let Source::Snapshot(snapshot) = source {

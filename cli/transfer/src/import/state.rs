@@ -9,7 +9,7 @@ use duet_cli_common::{
 use duet_proto::{ClusterName, NamespaceId};
 use serde::{Deserialize, Serialize};
 
-use super::input::Place;
+use super::input::TextPosition;
 use crate::args::ImportFormat;
 
 /// How far an import has come.
@@ -18,7 +18,7 @@ pub(super) struct Progress {
     /// The import that has come so far.
     pub(super) import: ImportId,
     /// All records before this place are written.
-    pub(super) done: Place,
+    pub(super) done: TextPosition,
     /// Their number.
     pub(super) records: u64,
 }

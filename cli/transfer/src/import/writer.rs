@@ -23,7 +23,7 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use super::{Ahead, Found, Imported, Name, Place, Record, fault::named, state::Progress};
+use super::{Ahead, Found, Imported, Name, Record, TextPosition, fault::named, state::Progress};
 use crate::args::Import;
 
 /// The time between two writes of the state.
@@ -34,14 +34,14 @@ const QUOTA_PAUSE: Duration = Duration::from_millis(250);
 /// Keeps many writes in flight, but never two of one key: the later record must win.
 pub(super) struct Writer<'a> {
     target: &'a Target,
-    verb: &'a Import,
+    args: &'a Import,
     bar: ProgressBar,
     /// All records up to here are acknowledged, so that a resumed import repeats little and loses
     /// nothing.
     progress: Progress,
     /// Records in order, from the first one without an acknowledgement: where each ends, and
     /// whether it has one.
-    pending: VecDeque<(Place, bool)>,
+    pending: VecDeque<(TextPosition, bool)>,
     /// Records that this run has written.
     written: u64,
     /// Records that were left out, because their lifetime has ended.
@@ -132,9 +132,9 @@ impl Target {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(target: &'a Target, verb: &'a Import, bar: ProgressBar, progress: Progress) -> Writer<'a> {
+    pub(super) fn new(target: &'a Target, args: &'a Import, bar: ProgressBar, progress: Progress) -> Writer<'a> {
         bar.set_position(progress.done.offset);
-        Writer { target, verb, bar, progress, pending: VecDeque::new(), written: 0, ended: 0, keys: HashSet::new() }
+        Writer { target, args, bar, progress, pending: VecDeque::new(), written: 0, ended: 0, keys: HashSet::new() }
     }
 
     /// Writes all records. On Ctrl-C or the first failure it waits for those in flight.
@@ -155,7 +155,7 @@ impl<'a> Writer<'a> {
         while end.is_none() || !flying.is_empty() {
             // A record whose key is in flight waits until it is not.
             if end.is_none()
-                && flying.len() < self.verb.concurrency as usize
+                && flying.len() < self.args.concurrency as usize
                 && let Some((Found { record, line, end }, room)) =
                     next.take_if(|(found, _)| !self.must_wait(&found.record.name))
             {
@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
                     (number, line, name, result)
                 });
             }
-            let wants = next.is_none() && end.is_none() && flying.len() < self.verb.concurrency as usize;
+            let wants = next.is_none() && end.is_none() && flying.len() < self.args.concurrency as usize;
             tokio::select! {
                 biased;
                 _ = &mut interrupted, if end.is_none() => end = Some(Err(Failure::failed("interrupted"))),
@@ -182,7 +182,7 @@ impl<'a> Writer<'a> {
                             self.acknowledged(number);
                         }
                         Err(error) => {
-                            let file = named(&self.verb.file);
+                            let file = named(&self.args.file);
                             let key = shorten(name.key(), 40);
                             let what = format!("{file}: line {line}: cannot write key {key}");
                             keep_worst(&mut end, Failure::from(error).context(what));
@@ -238,11 +238,11 @@ impl<'a> Writer<'a> {
 
     /// Saves the progress, if there is a file for it.
     pub(super) fn save(&self) -> Result<(), Failure> {
-        self.verb.state.as_ref().map_or(Ok(()), |path| self.progress.save(path))
+        self.args.state.as_ref().map_or(Ok(()), |path| self.progress.save(path))
     }
 
     fn finish(&self, end: Result<(), Failure>) -> Result<(), Failure> {
-        match (end, &self.verb.state) {
+        match (end, &self.args.state) {
             (Ok(()), Some(path)) => match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(about(path)(error)),
                 _ => Ok(()),

@@ -72,9 +72,9 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn create(verb: &SaveSnapshot, header: &Header) -> Result<Output, Failure> {
-        let path = verb.file.clone();
-        let (path, partial) = match verb.keep {
+    pub(super) fn create(args: &SaveSnapshot, header: &Header) -> Result<Output, Failure> {
+        let path = args.file.clone();
+        let (path, partial) = match args.keep {
             None if path == *"-" => return Ok(Output { file: pipe(io::stdout())?, path, partial: None }),
             None if path.is_dir() => {
                 return Err(Failure::usage(format!("{} is a directory; name a file, or add --keep", path.display())));

@@ -36,11 +36,11 @@ use crate::args::Snapshot;
 const STEP_TIME: Duration = Duration::from_secs(20);
 
 /// Runs the command.
-pub async fn run(client: &Client, verb: &Snapshot, printer: Printer) -> Result<(), Failure> {
-    match verb {
-        Snapshot::Save(verb) => save::run(client, verb, printer).await,
+pub async fn run(client: &Client, args: &Snapshot, printer: Printer) -> Result<(), Failure> {
+    match args {
+        Snapshot::Save(args) => save::run(client, args, printer).await,
         Snapshot::Verify { file } => verify(file, printer),
-        Snapshot::Restore(verb) => restore::run(client, verb, printer).await,
+        Snapshot::Restore(args) => restore::run(client, args, printer).await,
     }
 }
 

@@ -22,23 +22,23 @@ use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incom
 use crate::{args::RestoreSnapshot, continuity::has_safeguards};
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printer) -> Result<(), Failure> {
-    if verb.rename.is_some() && verb.namespaces.len() != 1 {
+pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printer) -> Result<(), Failure> {
+    if args.rename.is_some() && args.namespaces.len() != 1 {
         return Err(Failure::usage("--as needs exactly one namespace"));
     }
-    let (mut input, header) = Input::open(&verb.file)?;
-    check_present(verb, |name| header.namespaces.contains(name))?;
+    let (mut input, header) = Input::open(&args.file)?;
+    check_present(args, |name| header.namespaces.contains(name))?;
     // A new cluster needs a moment to reach its feature level.
     has_safeguards(client).await?;
     let admin = patient(client);
-    let selected = if verb.namespaces.is_empty() { &header.namespaces } else { &verb.namespaces };
+    let selected = if args.namespaces.is_empty() { &header.namespaces } else { &args.namespaces };
     let existing = BTreeMap::from_iter(
         admin.namespaces().await?.into_iter().filter(|info| !info.name.is_system()).map(|info| (info.name, info.id)),
     );
     let taken = Vec::from_iter(
-        selected.iter().map(|name| verb.rename.as_ref().unwrap_or(name)).filter(|name| existing.contains_key(name)),
+        selected.iter().map(|name| args.rename.as_ref().unwrap_or(name)).filter(|name| existing.contains_key(name)),
     );
-    if let Some(name) = taken.first().filter(|_| !verb.replace) {
+    if let Some(name) = taken.first().filter(|_| !args.replace) {
         let message = format!(
             "the cluster already has {}; add --replace to give up the present data, \
              or restore one namespace --as another name",
@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
     let mut restorer = Restorer {
         client,
         admin,
-        verb,
+        args,
         header: &header,
         existing,
         count: selected.len() as u32,
@@ -65,8 +65,8 @@ pub(super) async fn run(client: &Client, verb: &RestoreSnapshot, printer: Printe
     printer.answer(&listing, || listing.render("restored"))
 }
 
-fn check_present(verb: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> bool) -> Result<(), Failure> {
-    let missing = verb.namespaces.iter().find(|name| !is_present(name));
+fn check_present(args: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> bool) -> Result<(), Failure> {
+    let missing = args.namespaces.iter().find(|name| !is_present(name));
     missing.map_or(Ok(()), |name| {
         Err(Failure::not_found(format!(
             "the snapshot has no namespace {name}; duet snapshot verify lists its content"
@@ -77,7 +77,7 @@ fn check_present(verb: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> 
 struct Restorer<'a> {
     client: &'a Client,
     admin: Admin,
-    verb: &'a RestoreSnapshot,
+    args: &'a RestoreSnapshot,
     header: &'a Header,
     existing: BTreeMap<NamespaceName, NamespaceId>,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
@@ -91,18 +91,18 @@ struct Restorer<'a> {
 impl Restorer<'_> {
     async fn restore(&mut self, input: &mut Input) -> Result<Listing, Failure> {
         let loaded = self.load_all(input).await.map_err(|failure| failure.context("nothing was restored"))?;
-        if self.verb.namespaces.is_empty() {
+        if self.args.namespaces.is_empty() {
             ask(
                 &self.admin,
                 None,
                 SnapshotRequest::RestoreSettings {
                     header: self.header.clone(),
-                    replace_rights: self.verb.replace_rights,
+                    replace_rights: self.args.replace_rights,
                 },
             )
             .await?;
         }
-        let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.verb.file, self.header) };
+        let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.args.file, self.header) };
         for (done, new) in loaded.iter().enumerate() {
             self.publish(new.clone()).await.map_err(|error| {
                 Failure::from(error).context(format!(
@@ -124,7 +124,7 @@ impl Restorer<'_> {
     async fn publish(&self, new: Publication) -> Result<SnapshotAnswer, ClientError> {
         let publish = |new: Publication| ask(&self.admin, None, SnapshotRequest::Publish(new.into()));
         match publish(new.clone()).await {
-            Err(ClientError::Cluster(Error::NamespaceExists { .. })) if self.verb.replace => {
+            Err(ClientError::Cluster(Error::NamespaceExists { .. })) if self.args.replace => {
                 let present = self.admin.namespaces().await?.into_iter().find(|info| info.name == new.name);
                 publish(Publication { replaces: present.map(|info| info.id), ..new }).await
             }
@@ -134,19 +134,19 @@ impl Restorer<'_> {
     async fn load_all(&mut self, input: &mut Input) -> Result<Vec<Publication>, Failure> {
         let mut loaded = Vec::new();
         while let Some(saved) = input.next_namespace()? {
-            if self.verb.namespaces.is_empty() || self.verb.namespaces.contains(&saved.name) {
+            if self.args.namespaces.is_empty() || self.args.namespaces.contains(&saved.name) {
                 warn_if_incomplete(&saved);
                 loaded.extend(self.load(saved, input).await?);
             }
         }
-        check_present(self.verb, |name| loaded.iter().any(|new| new.saved.name == *name))?;
+        check_present(self.args, |name| loaded.iter().any(|new| new.saved.name == *name))?;
         Ok(loaded)
     }
 
     /// Loads one namespace. Returns `None` if the save has abandoned it.
     async fn load(&mut self, saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
         let id = self.reserve().await?;
-        let name = self.verb.rename.as_ref().unwrap_or(&saved.name).clone();
+        let name = self.args.rename.as_ref().unwrap_or(&saved.name).clone();
         let place = SnapshotRequest::Place {
             name: name.clone(),
             members: saved.settings.replication.members,
@@ -162,7 +162,7 @@ impl Restorer<'_> {
             id,
             replaces: self.existing.get(&name).copied(),
             name,
-            replace_rights: self.verb.replace_rights,
+            replace_rights: self.args.replace_rights,
             saved,
             contents,
             members,
@@ -206,7 +206,7 @@ impl Restorer<'_> {
         if let Some(id) = self.reservations.last_mut().and_then(Reservation::take_further) {
             return Ok(id);
         }
-        let saved_ms = if self.verb.ignore_time { 0 } else { self.header.time_ms };
+        let saved_ms = if self.args.ignore_time { 0 } else { self.header.time_ms };
         let reservation = Reservation::begin(self.client, self.count, self.header.last_timestamp, saved_ms).await?;
         let first = reservation.first;
         self.reservations.push(reservation);
@@ -234,7 +234,7 @@ impl Restorer<'_> {
         let saved = loaded
             .iter()
             .map(|new| (Some(&new.name), &new.saved.settings.rights))
-            .chain(self.verb.namespaces.is_empty().then_some((None, &self.header.rights)));
+            .chain(self.args.namespaces.is_empty().then_some((None, &self.header.rights)));
         let mut back = Vec::new();
         let mut kept = Vec::new();
         for (name, saved) in saved.filter(|(_, saved)| !saved.users.is_empty()) {

@@ -27,23 +27,23 @@ const PAUSE: Duration = Duration::from_millis(200);
 const ATTEMPTS: usize = 3;
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, verb: &SaveSnapshot, printer: Printer) -> Result<(), Failure> {
-    let mut sources = Sources::new(client, verb.history, verb.local);
+pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) -> Result<(), Failure> {
+    let mut sources = Sources::new(client, args.history, args.local);
     let (mut header, all) = match sources.describe().await {
         // The node may have failed just after it proved to be current.
         Err(_) if !sources.lacks_catalog => sources.describe().await?,
         described => described?,
     };
-    if let Some(name) = verb.namespaces.iter().find(|name| !header.namespaces.contains(name)) {
+    if let Some(name) = args.namespaces.iter().find(|name| !header.namespaces.contains(name)) {
         return Err(Error::NamespaceNotFound { name: name.clone() }.into());
     }
-    header.namespaces.retain(|name| verb.namespaces.is_empty() || verb.namespaces.contains(name));
+    header.namespaces.retain(|name| args.namespaces.is_empty() || args.namespaces.contains(name));
     let mut all = BTreeMap::from_iter(
         all.into_iter()
             .filter(|info| !info.name.is_system() && info.phase != Phase::Deleting)
             .map(|info| (info.name.clone(), info)),
     );
-    let mut output = Output::create(verb, &header)?;
+    let mut output = Output::create(args, &header)?;
     let writer = Writer::new(BufWriter::new(output.file.try_clone()?), &header).map_err(failed(&output.path))?;
     let mut doubts = Vec::new();
     if sources.lacks_catalog {
@@ -52,10 +52,10 @@ pub(super) async fn run(client: &Client, verb: &SaveSnapshot, printer: Printer) 
     let mut saver = Saver { client, sources, doubts, writer, listing: Listing::new(&output.path, &header) };
     for info in header.namespaces.iter().filter_map(|name| all.remove(name)) {
         match saver.save(info).await {
-            Err(failure) if verb.local && verb.namespaces.is_empty() && failure.exit == Exit::Unreachable => {
+            Err(failure) if args.local && args.namespaces.is_empty() && failure.exit == Exit::Unreachable => {
                 say(format!("warning: {failure}; it is left out"))
             }
-            Err(failure) if failure.class.is_some() && !verb.local => {
+            Err(failure) if failure.class.is_some() && !args.local => {
                 return Err(Failure { message: format!("{failure}; --local takes what is left"), ..failure });
             }
             saved => saved?,
@@ -64,27 +64,27 @@ pub(super) async fn run(client: &Client, verb: &SaveSnapshot, printer: Printer) 
     let mut listing = saver.listing;
     listing.file_bytes = saver.writer.finish().map_err(failed(&output.path))?;
     saver.doubts.iter().for_each(|doubt| say(format!("warning: {doubt}")));
-    if !saver.doubts.is_empty() && !verb.local {
+    if !saver.doubts.is_empty() && !args.local {
         output.mark_incomplete();
         output.complete()?;
-        let place = if verb.file == *"-" { "the pipe".into() } else { output.path.display().to_string() };
+        let place = if args.file == *"-" { "the pipe".into() } else { output.path.display().to_string() };
         let doubts = some_of(&saver.doubts);
         return Err(Failure::incomplete(format!(
             "the snapshot is incomplete: {doubts}; {place} has what could be saved"
         )));
     }
     output.complete()?;
-    if verb.namespaces.is_empty() {
+    if args.namespaces.is_empty() {
         all.keys()
             .for_each(|name| say(format!("{name} is left out, because it was not complete when the save began")));
-        if !verb.local
+        if !args.local
             && let Err(error) = ask(&client.admin(), None, SnapshotRequest::NoteSaved(header.time_ms)).await
         {
             say(format!("warning: the snapshot is whole, but the cluster could not note it: {error}"));
         }
     }
-    verb.keep.map_or(Ok(()), |keep| output.prune(&verb.file, keep.get()))?;
-    if verb.file == *"-" {
+    args.keep.map_or(Ok(()), |keep| output.prune(&args.file, keep.get()))?;
+    if args.file == *"-" {
         say(listing.render("saved"));
         return Ok(());
     }

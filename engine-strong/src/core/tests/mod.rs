@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Answer, Boot, DataRequest, Epoch, EpochId, Error, Hlc, Mutation, NamespaceId, NamespaceName, NodeId, Op, Outcome,
-    SessionId, Try,
+    SessionId, WriteId,
 };
 use duet_store::{Batch, Store, memory::MemoryStore};
 use goldenscript::{Command as Line, Runner};
@@ -187,7 +187,7 @@ impl Script {
         let write = op.is_write();
         let attempt = write.then(|| {
             self.sequence += 1;
-            Try { session: SessionId(1), sequence: self.sequence, answered_below: 0, seen: 0, epoch: ID.epoch }
+            WriteId { session: SessionId(1), sequence: self.sequence, answered_below: 0, seen: 0, epoch: ID.epoch }
         });
         let (reply, waiting) = oneshot::channel();
         let call = DataRequest { attempt, ..DataRequest::new(NamespaceName::system(), op) };

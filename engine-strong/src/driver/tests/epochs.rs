@@ -10,7 +10,7 @@ const E2: Epoch = Epoch(2);
 
 /// A write that the client repeats because it does not know the result.
 fn again(key: &str, value: &str, sequence: u64) -> DataRequest {
-    let attempt = Try { session: SessionId(7), sequence, answered_below: 1, seen: 0, epoch: E1 };
+    let attempt = WriteId { session: SessionId(7), sequence, answered_below: 1, seen: 0, epoch: E1 };
     let op = Op::Write { mutation: Mutation::put(key.to_owned(), value.to_owned()) };
     DataRequest { attempt: Some(attempt), ..request(op) }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use duet_proto::{
     Action, Answer, Boot, Consistency, DataRequest, Epoch, Expect, GroupRole, KeyRange, LeaseChange, LeaseId,
-    Lifetime, Mutation, NamespaceId, NamespaceName, Op, Outcome, QuorumHealth, ScanLimit, SessionId, Stamp, Try,
+    Lifetime, Mutation, NamespaceId, NamespaceName, Op, Outcome, QuorumHealth, ScanLimit, SessionId, Stamp, WriteId,
 };
 use duet_store::{Family, View, WallClock, layout, memory::MemoryStore};
 
@@ -174,8 +174,13 @@ impl Cluster {
     /// Returns a numbered write, which can be repeated.
     async fn put(&mut self, at: u32, key: &str, value: impl Into<Bytes>) -> Result<Answer, Error> {
         self.sequence += 1;
-        let attempt =
-            Try { session: SessionId(7), sequence: self.sequence, answered_below: self.sequence, seen: 0, epoch: E1 };
+        let attempt = WriteId {
+            session: SessionId(7),
+            sequence: self.sequence,
+            answered_below: self.sequence,
+            seen: 0,
+            epoch: E1,
+        };
         let op = Op::Write { mutation: Mutation::put(key.to_owned(), value) };
         let call = DataRequest { attempt: Some(attempt), ..request(op) };
         self.handle(at).call(NS, E1, call, in_seconds(20)).await

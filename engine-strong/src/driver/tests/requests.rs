@@ -36,7 +36,7 @@ async fn writes_under_way_survive_a_change_of_leader_exactly_once() {
     cluster.put(a, "counter", "0").await.unwrap();
     let mut calls = Vec::new();
     for sequence in 1..=200u64 {
-        let attempt = Try { session: SessionId(9), sequence, answered_below: 0, seen: 0, epoch: E1 };
+        let attempt = WriteId { session: SessionId(9), sequence, answered_below: 0, seen: 0, epoch: E1 };
         let op = Op::Transaction {
             compares: vec![],
             then: vec![Mutation::put(format!("once{sequence}"), "x")],

@@ -9,7 +9,7 @@ fn a_machine_is_created_over_existing_data() {
     let store = MemoryStore::new();
     let mut machine = create(&store);
     let session = SessionId(1);
-    let attempt = Try { session, sequence: 1, answered_below: 0, seen: 0, epoch: Epoch(1) };
+    let attempt = WriteId { session, sequence: 1, answered_below: 0, seen: 0, epoch: Epoch(1) };
     let mut first = written(1, Op::Write { mutation: Mutation::put("a", "1") });
     if let Some(Command::Write(write)) = first.commands.first_mut() {
         write.attempt = Some(attempt);
@@ -50,7 +50,7 @@ fn entry(index: u64, what: impl FnOnce(RequestId) -> Command) -> Committed {
 }
 
 fn put_entry(index: u64, key: &'static str, value: &'static str, sequence: u64) -> Committed {
-    let attempt = Try { session: SessionId(1), sequence, answered_below: 0, seen: 0, epoch: Epoch(1) };
+    let attempt = WriteId { session: SessionId(1), sequence, answered_below: 0, seen: 0, epoch: Epoch(1) };
     let op = Op::Write { mutation: Mutation::put(key, value) };
     let write = |request| Command::Write(Write { request, proposed: Hlc(1), attempt: Some(attempt), op });
     entry(index, write)

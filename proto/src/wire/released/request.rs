@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{LAST, add_types_mark, admin::OldAdmin, convert, take_types_mark};
 use crate::{
     Admin, Consistency, DataRequest, Epoch, Error, Freshness, Hlc, Level, NamespaceId, NamespaceName, Op, Query,
-    Request, RequestOptions, StampWindow, Token, Try,
+    Request, RequestOptions, StampWindow, Token, WriteId,
     bounded::list,
     frame,
     op::MANY,
@@ -46,7 +46,7 @@ struct OldData {
     namespace: NamespaceName,
     epoch: Epoch,
     op: Op,
-    attempt: Option<Try>,
+    attempt: Option<WriteId>,
     #[serde(deserialize_with = "list::<_, _, MANY>")]
     tokens: Vec<Token>,
     consistency: OldConsistency,

@@ -37,23 +37,23 @@ const SEAL_WAIT: Duration = Duration::from_secs(5);
 /// Takes the next step for a replica of an earlier epoch. If the result is [`Pace::AtOnce`] or
 /// less, the replica of the current epoch must wait.
 pub(super) async fn advance(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     track: &Track,
 ) -> Result<Pace, EngineError> {
-    if let Some(replica) = earlier_replica(inner, record) {
-        return from_eventual(inner, view, name, record, &replica).await;
+    if let Some(replica) = earlier_replica(router, record) {
+        return from_eventual(router, view, name, record, &replica).await;
     }
-    match inner.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
-        Some(group) => from_strong(inner, name, record, &group, track).await,
+    match router.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
+        Some(group) => from_strong(router, name, record, &group, track).await,
         None => Ok(Pace::Settled),
     }
 }
 
 async fn from_eventual(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
@@ -61,13 +61,13 @@ async fn from_eventual(
 ) -> Result<Pace, EngineError> {
     let id = replica.id;
     // A group has taken the records over. The catalog may be further by now, if the node has crashed in between.
-    if inner.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
-        inner.eventual.retire(id).await?;
+    if router.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
+        router.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
     if let Some(why) = &replica.failed {
-        if record.owed.contains(&(inner.config.me, id.epoch)) {
+        if record.owed.contains(&(router.config.me, id.epoch)) {
             // The replica may have writes that no other member has. After a restart it may be
             // readable, or an operator gives it up.
             tracing::debug!(
@@ -76,52 +76,52 @@ async fn from_eventual(
             );
             return Ok(Pace::Soon);
         }
-        keep_fallback(inner, name, record, id).await?;
-        return remove_and_join(inner, name, record, id).await;
+        keep_fallback(router, name, record, id).await?;
+        return remove_and_join(router, name, record, id).await;
     }
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Strong;
-    if follows && record.starts(inner.config.me) {
-        open_group(inner, view, name, record, id).await?;
-        inner.eventual.retire(id).await?;
+    if follows && record.starts(router.config.me) {
+        open_group(router, view, name, record, id).await?;
+        router.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
     // The epoch has ended without this member.
-    let standing = inner.eventual.standing(id).await;
+    let standing = router.eventual.standing(id).await;
     if standing.is_some_and(|standing| standing.fence < Some(record.fence_generation)) {
-        inner.eventual.fence(id, record.fence_generation).await?;
+        router.eventual.fence(id, record.fence_generation).await?;
     }
-    keep_fallback(inner, name, record, id).await?;
-    inner.eventual.stash(id, record.end_of(id.epoch).cloned().unwrap_or_default()).await?;
+    keep_fallback(router, name, record, id).await?;
+    router.eventual.stash(id, record.end_of(id.epoch).cloned().unwrap_or_default()).await?;
     failpoint("late.stashed");
-    remove_and_join(inner, name, record, id).await
+    remove_and_join(router, name, record, id).await
 }
 
 /// Keeps the records of an earlier epoch, unless the replica of the current one has taken them over.
 async fn keep_fallback(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     id: EpochId,
 ) -> Result<(), EngineError> {
-    if has_current_replica(inner, record) {
+    if has_current_replica(router, record) {
         return Ok(());
     }
-    fallbacks::keep(inner, name, record, id).await
+    fallbacks::keep(router, name, record, id).await
 }
 
 /// Removes the replica of an earlier epoch that is not the base of the current one. Its records
 /// stay only if the replica of the current epoch uses them already.
 async fn remove_and_join(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     id: EpochId,
 ) -> Result<Pace, EngineError> {
-    if has_current_replica(inner, record) {
-        inner.eventual.retire(id).await?;
+    if has_current_replica(router, record) {
+        router.eventual.retire(id).await?;
     } else {
-        inner.eventual.remove(id).await?;
+        router.eventual.remove(id).await?;
     }
     tracing::info!(
         namespace = %name, %id, epoch = %record.epoch,
@@ -131,39 +131,39 @@ async fn remove_and_join(
 }
 
 /// Returns whether this node has the replica of the current epoch.
-pub(in crate::service) fn has_current_replica(inner: &RouterState, record: &NamespaceRecord) -> bool {
+pub(in crate::service) fn has_current_replica(router: &RouterState, record: &NamespaceRecord) -> bool {
     let replica = EpochId { namespace: record.id, epoch: record.epoch };
-    inner.strong.group(record.id, record.epoch).is_some() || inner.eventual.replica(replica).is_some()
+    router.strong.group(record.id, record.epoch).is_some() || router.eventual.replica(replica).is_some()
 }
 
 /// Returns whether a failed replica, which may have late writes, occupies the place of the current
 /// one.
-pub(super) fn is_blocked(inner: &RouterState, record: &NamespaceRecord) -> bool {
-    earlier_replica(inner, record).is_some_and(|replica| replica.failed.is_some())
-        && !has_current_replica(inner, record)
+pub(super) fn is_blocked(router: &RouterState, record: &NamespaceRecord) -> bool {
+    earlier_replica(router, record).is_some_and(|replica| replica.failed.is_some())
+        && !has_current_replica(router, record)
 }
 
 /// Creates the group of the current epoch over the records of the eventual replica. `view` is the catalog that has
 /// `record`.
 async fn open_group(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     old: EpochId,
 ) -> Result<(), EngineError> {
-    let standing = inner.eventual.standing(old).await.filter(|standing| standing.fence.is_some());
+    let standing = router.eventual.standing(old).await.filter(|standing| standing.fence.is_some());
     let standing = standing.ok_or_else(|| not_the_base(record, "the replica still accepts writes".into()))?;
     let Standing { base: mut held, .. } = standing;
     let base = expected(record, held.summary)?;
     let mut keep_tombstones = base.keep_tombstones;
-    planted_bug!(inner, TombstonesForgotten, keep_tombstones = false);
+    planted_bug!(router, TombstonesForgotten, keep_tombstones = false);
     if !keep_tombstones && (1..=MAX_TOMBSTONES).contains(&held.summary.tombstones) {
-        match inner.eventual.drop_tombstones(old).await {
+        match router.eventual.drop_tombstones(old).await {
             Ok(()) => held.summary.tombstones = 0,
             Err(EventualReplicaError::Invalid { why }) => {
                 tracing::warn!(namespace = %name, why, "cannot remove all tombstones yet");
-                held = inner.eventual.standing(old).await.map_or(held, |standing| standing.base);
+                held = router.eventual.standing(old).await.map_or(held, |standing| standing.base);
             }
             Err(error) => return Err(error.into()),
         }
@@ -177,10 +177,10 @@ async fn open_group(
         revision: view.revisions.get(&record.id).map_or(0, |last| last.record.revision),
     };
     // A group of an earlier epoch may still exist.
-    for group in inner.strong.groups_of(record.id) {
-        inner.strong.retire(record.id, group.id.epoch).await?;
+    for group in router.strong.groups_of(record.id) {
+        router.strong.retire(record.id, group.id.epoch).await?;
     }
-    inner.eventual.freeze(old);
+    router.eventual.freeze(old);
     let spec = GroupSpec {
         namespace: record.id,
         epoch: record.epoch,
@@ -190,15 +190,15 @@ async fn open_group(
         base: Some(base),
         counts: false,
     };
-    inner.strong.create(spec).await?;
+    router.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, keys = base.summary.keys, "switched the replica to strong");
     failpoint("switch.created");
-    inner.replicas.wakeups.announce_change();
+    router.replicas.wakeups.announce_change();
     Ok(())
 }
 
 async fn from_strong(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
@@ -206,22 +206,22 @@ async fn from_strong(
 ) -> Result<Pace, EngineError> {
     let id = group.id;
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Eventual;
-    let here = inner.eventual.replica(EpochId { namespace: record.id, epoch: record.epoch }).is_some();
+    let here = router.eventual.replica(EpochId { namespace: record.id, epoch: record.epoch }).is_some();
     if follows && here {
         if track.in_epoch() < ENDED_GROUP_KEPT {
             return Ok(Pace::Soon);
         }
-        inner.strong.retire(id.namespace, id.epoch).await?;
+        router.strong.retire(id.namespace, id.epoch).await?;
         failpoint("switch.retired");
         return Ok(Pace::Settled);
     }
     // A member that has left and returned since then must not begin with the old data.
-    let follows = follows && record.starts(inner.config.me);
-    let mut state = sealed(inner, record, id.epoch)?;
-    planted_bug!(inner, OpenBeforeSeal, state = inner.strong.state(record.id, id.epoch)?);
+    let follows = follows && record.starts(router.config.me);
+    let mut state = sealed(router, record, id.epoch)?;
+    planted_bug!(router, OpenBeforeSeal, state = router.strong.state(record.id, id.epoch)?);
     if follows && let Some(state) = state {
         let mut checked = expected(record, state.summary).map(|_| ());
-        planted_bug!(inner, OpenBeforeSeal, checked = Ok(()));
+        planted_bug!(router, OpenBeforeSeal, checked = Ok(()));
         checked?;
         let base = Base { last: state.last, summary: state.summary };
         let spec = EventualReplicaSpec {
@@ -232,21 +232,21 @@ async fn from_strong(
             members: record.engine_members(),
             base: Some(base),
         };
-        inner.strong.hand_over(id.namespace, id.epoch)?;
-        inner.eventual.create(spec).await?;
+        router.strong.hand_over(id.namespace, id.epoch)?;
+        router.eventual.create(spec).await?;
         tracing::info!(
             namespace = %name, epoch = %record.epoch, keys = state.summary.keys,
             "switched the replica to eventual"
         );
         failpoint("switch.opened");
-        inner.replicas.wakeups.announce_change();
+        router.replicas.wakeups.announce_change();
         return Ok(Pace::Now);
     }
     if follows && track.in_epoch() < SEAL_WAIT {
         return Ok(Pace::AtOnce);
     }
-    keep_fallback(inner, name, record, id).await?;
-    inner.strong.remove(id.namespace, id.epoch).await?;
+    keep_fallback(router, name, record, id).await?;
+    router.strong.remove(id.namespace, id.epoch).await?;
     tracing::info!(
         namespace = %name, %id, epoch = %record.epoch,
         "the replica is too far behind; removing it to copy the data again"
@@ -271,6 +271,6 @@ fn not_the_base(record: &NamespaceRecord, why: String) -> EngineError {
 }
 
 /// Returns the eventual replica of an earlier epoch, if this node still has one.
-pub(super) fn earlier_replica(inner: &RouterState, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
-    inner.eventual.replicas_of(record.id).into_iter().find(|replica| replica.id.epoch < record.epoch)
+pub(super) fn earlier_replica(router: &RouterState, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
+    router.eventual.replicas_of(record.id).into_iter().find(|replica| replica.id.epoch < record.epoch)
 }

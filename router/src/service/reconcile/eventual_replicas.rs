@@ -21,63 +21,63 @@ const FIRST_REVISION: u64 = 1;
 /// mode have no coordinator: each node moves its own replica to the state in the entry and reports
 /// the result there.
 pub(super) async fn reconcile(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     track: &Track,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let Some(replica) = inner.eventual.replica(id) else {
-        if !inner.registration.is_registered() {
+    let Some(replica) = router.eventual.replica(id) else {
+        if !router.registration.is_registered() {
             // See `strong_replicas::reconcile`.
             return Ok(Pace::Soon);
         }
-        create(inner, name, record).await?;
+        create(router, name, record).await?;
         return Ok(Pace::Soon);
     };
-    let mut is_outdated = replica.origin.is_some_and(|origin| origin < record.origin(inner.config.me));
-    planted_bug!(inner, ReturnsWithOldReplica, is_outdated = false);
+    let mut is_outdated = replica.origin.is_some_and(|origin| origin < record.origin(router.config.me));
+    planted_bug!(router, ReturnsWithOldReplica, is_outdated = false);
     if is_outdated {
         // This node has left and returned without noticing. The members may have forgotten tombstones without it.
-        fallbacks::keep(inner, name, record, id).await?;
-        super::remove_replicas(inner, record.id).await?;
+        fallbacks::keep(router, name, record, id).await?;
+        super::remove_replicas(router, record.id).await?;
         return Ok(Pace::Now);
     }
     if replica.failed.is_some() {
         // A failed replica takes no part in a switch, but this node can still end an attempt that
         // takes too long.
-        report_switch(inner, name, entry, &ReplicaReport::Nothing, track).await;
+        report_switch(router, name, entry, &ReplicaReport::Nothing, track).await;
         let switching = matches!(record.state, NamespaceState::Switching(_));
         return Ok(Pace::settled(!switching));
     }
     if replica.version < record.version {
-        inner.eventual.set_members(id, record.engine_members()).await?;
+        router.eventual.set_members(id, record.engine_members()).await?;
     }
     if record.state == NamespaceState::Stable && record.fence_generation == 0 {
         return Ok(Pace::Settled);
     }
     // Subscribe before reading the state, so that no change after it is missed.
-    let news = inner.eventual.news(id);
-    let Some(standing) = inner.eventual.standing(id).await else { return Ok(Pace::Soon) };
-    let standing = update_fence(inner, record, id, standing).await?;
+    let news = router.eventual.news(id);
+    let Some(standing) = router.eventual.standing(id).await else { return Ok(Pace::Soon) };
+    let standing = update_fence(router, record, id, standing).await?;
     match &record.state {
         NamespaceState::Stable
-            if standing.fence.is_none() && inner.view().cluster_level().level >= Level::CONFLICTS =>
+            if standing.fence.is_none() && router.view().cluster_level().level >= Level::CONFLICTS =>
         {
-            late::reconcile(inner, name, entry, None).await
+            late::reconcile(router, name, entry, None).await
         }
         NamespaceState::Stable => Ok(Pace::settled(standing.fence.is_none())),
         NamespaceState::Switching(switch) => {
             let converging = matches!(switch.step, StepRecord::Converging { .. })
                 && standing.converged != Some(record.fence_generation);
-            let mut report = replica_report(inner, record, switch, standing)?;
-            if let Some(base) = short_attempt(inner, record) {
-                report = exchange_reports(inner, record, base, report);
+            let mut report = replica_report(router, record, switch, standing)?;
+            if let Some(base) = short_attempt(router, record) {
+                report = exchange_reports(router, record, base, report);
             }
-            report_switch(inner, name, entry, &report, track).await;
+            report_switch(router, name, entry, &report, track).await;
             if converging && let Some(news) = news {
-                wait_for_change(inner, name, entry, news).await;
+                wait_for_change(router, name, entry, news).await;
                 return Ok(Pace::Now);
             }
             Ok(if record.fence().is_some() { Pace::AtOnce } else { Pace::Soon })
@@ -89,10 +89,10 @@ pub(super) async fn reconcile(
                 moved: standing.moved,
                 frontier: standing.frontier,
             };
-            let Some(plan) = plan::report_membership(name, entry, inner.config.me, &report) else {
-                return Ok(Pace::settled(plan::waits_for_others(record, inner.config.me)));
+            let Some(plan) = plan::report_membership(name, entry, router.config.me, &report) else {
+                return Ok(Pace::settled(plan::waits_for_others(record, router.config.me)));
             };
-            execute(inner, &plan).await;
+            execute(router, &plan).await;
             Ok(Pace::Soon)
         }
     }
@@ -101,7 +101,7 @@ pub(super) async fn reconcile(
 /// Sets or lifts the fence as the entry says. If the fence has a later generation than the entry,
 /// the view is old, and the fence stays (rule 5 of `specs/switch-rules.md`).
 async fn update_fence(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     id: EpochId,
     standing: Standing,
@@ -109,46 +109,46 @@ async fn update_fence(
     let mut changed = false;
     match (record.fence(), standing.fence) {
         (Some(generation), have) if have < Some(generation) => {
-            inner.eventual.fence(id, generation).await?;
+            router.eventual.fence(id, generation).await?;
             failpoint("switch.fenced");
             changed = true;
         }
         (None, Some(have)) if have <= record.fence_generation => {
-            inner.eventual.lift(id, have).await?;
-            inner.replicas.wakeups.announce_change();
+            router.eventual.lift(id, have).await?;
+            router.replicas.wakeups.announce_change();
             changed = true;
         }
         _ => {}
     }
     if let NamespaceState::Switching(Switch { step: StepRecord::Converging { base, .. }, .. }) = &record.state
-        && base.contains(&inner.config.me)
+        && base.contains(&router.config.me)
         && standing.converged != Some(record.fence_generation)
 // A member without its fence could still take writes after the session.
-&& short_attempt(inner, record).is_none_or(|base| inner.replicas.direct_reports.are_fenced(record, base))
+&& short_attempt(router, record).is_none_or(|base| router.replicas.direct_reports.are_fenced(record, base))
     {
         failpoint("switch.converging");
-        inner.eventual.converge(id, record.fence_generation, record.origins(base)).await?;
+        router.eventual.converge(id, record.fence_generation, record.origins(base)).await?;
         changed = true;
     }
     if !changed {
         return Ok(standing);
     }
-    Ok(inner.eventual.standing(id).await.ok_or(EventualReplicaError::Unknown(id))?)
+    Ok(router.eventual.standing(id).await.ok_or(EventualReplicaError::Unknown(id))?)
 }
 
 /// Returns the base set if the members report to each other in this attempt. Only the step `Sealing` finds a target.
-fn short_attempt<'a>(inner: &RouterState, record: &'a NamespaceRecord) -> Option<&'a [NodeId]> {
+fn short_attempt<'a>(router: &RouterState, record: &'a NamespaceRecord) -> Option<&'a [NodeId]> {
     let NamespaceState::Switching(Switch { step: StepRecord::Converging { base, target, .. }, attempts: 1, .. }) =
         &record.state
     else {
         return None;
     };
-    (target.iter().next().is_none() && inner.view().cluster_level().level >= Level::DISTANT_SITES).then_some(base)
+    (target.iter().next().is_none() && router.view().cluster_level().level >= Level::DISTANT_SITES).then_some(base)
 }
 
 /// Sends the state of this replica to the base set. Returns the report for the catalog.
 fn exchange_reports(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     base: &[NodeId],
     own: ReplicaReport,
@@ -158,22 +158,22 @@ fn exchange_reports(
         && fence == Some(generation)
     {
         let held = (converged == fence).then_some(*held);
-        inner.replicas.direct_reports.send(base, DirectReport { namespace: record.id, generation, held });
+        router.replicas.direct_reports.send(base, DirectReport { namespace: record.id, generation, held });
         failpoint("switch.sealed");
     }
-    inner.replicas.direct_reports.converged(record, base).map_or(ReplicaReport::Nothing, ReplicaReport::BaseSet)
+    router.replicas.direct_reports.converged(record, base).map_or(ReplicaReport::Nothing, ReplicaReport::BaseSet)
 }
 
 /// Returns the state of the replica for a report about a switch.
 fn replica_report(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     switch: &Switch,
     standing: Standing,
 ) -> Result<ReplicaReport, EngineError> {
     // Reading the exactly-once table is slow, and only this step needs it.
     let answers = match (&switch.step, standing.converged) {
-        (StepRecord::Converging { .. }, Some(_)) => inner.strong.answers(record.id)?,
+        (StepRecord::Converging { .. }, Some(_)) => router.strong.answers(record.id)?,
         _ => None,
     };
     let base = standing.base;
@@ -185,7 +185,7 @@ fn replica_report(
 
 /// Waits until the replica or the entry changes, at most for [`AT_ONCE`].
 async fn wait_for_change(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     news: impl Future<Output = ()>,
@@ -194,7 +194,7 @@ async fn wait_for_change(
     tokio::select! {
         biased;
         () = news => {}
-        _ = inner.catalog.view.until(Instant::now() + AT_ONCE, changed) => {}
+        _ = router.catalog.view.until(Instant::now() + AT_ONCE, changed) => {}
     }
 }
 
@@ -205,30 +205,30 @@ fn has_changed(view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>
 /// Reports the state of a replica during a switch. If the report completes a step, also takes the
 /// next one.
 pub(super) async fn report_switch(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     report: &ReplicaReport,
     track: &Track,
 ) {
     let id = entry.record.id;
-    let view = inner.view();
+    let view = router.view();
     let level = view.cluster_level().level;
     let at = ReportTime {
         waited: track.in_attempt(),
-        wall_ms: inner.clock.now_ms(),
-        round_trip: inner.config.round_trips.longest(&entry.record.members),
+        wall_ms: router.clock.now_ms(),
+        round_trip: router.config.round_trips.longest(&entry.record.members),
         short_attempts: level >= Level::DISTANT_SITES,
-        planted: inner.config.planted,
+        planted: router.config.planted,
     };
     let revision = match report {
-        ReplicaReport::Strong(_) => inner.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),
+        ReplicaReport::Strong(_) => router.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),
         // The revisions of an eventual epoch are times, and the strong epoch must begin above them.
         ReplicaReport::Eventual { .. } | ReplicaReport::BaseSet(_) | ReplicaReport::Nothing => {
             (level >= Level::SAFEGUARDS).then(|| revision::above(view.last_revision(name), at.wall_ms))
         }
     };
-    let Some(mut plan) = plan::advance_switch(name, entry, inner.config.me, report, revision, at) else { return };
+    let Some(mut plan) = plan::advance_switch(name, entry, router.config.me, report, revision, at) else { return };
     if !matches!(report, ReplicaReport::Strong(_))
         && (Level::REVISIONS..Level::SAFEGUARDS).contains(&level)
         && !view.revisions.contains_key(&id)
@@ -246,28 +246,28 @@ pub(super) async fn report_switch(
     }
     // If a distant member was faster, this one need not wait a round trip for the failure of its own transaction.
     let outdated =
-        inner.catalog.view.until(Instant::now() + super::PLAN_TIMEOUT, |view| has_changed(view, name, entry));
+        router.catalog.view.until(Instant::now() + super::PLAN_TIMEOUT, |view| has_changed(view, name, entry));
     let done = tokio::select! {
         biased;
-        done = execute(inner, &plan) => done,
+        done = execute(router, &plan) => done,
         _ = outdated, if !at.round_trip.is_zero() => false,
     };
     if done {
-        switch_status::log_step(inner, name, &entry.record);
-        if inner.view().namespace(name).is_some_and(|now| now.record.epoch > entry.record.epoch) {
+        switch_status::log_step(router, name, &entry.record);
+        if router.view().namespace(name).is_some_and(|now| now.record.epoch > entry.record.epoch) {
             failpoint("switch.activated");
         }
     }
 }
 
 async fn create(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
 ) -> Result<(), EventualReplicaError> {
     // If the epoch has a base, `epoch_transition` creates the replicas over it. This one joins
     // without data.
-    let founds = record.starts(inner.config.me) && record.base.is_none();
+    let founds = record.starts(router.config.me) && record.base.is_none();
     let spec = EventualReplicaSpec {
         namespace: record.id,
         epoch: record.epoch,
@@ -276,8 +276,8 @@ async fn create(
         members: record.engine_members(),
         base: None,
     };
-    inner.eventual.create(spec).await?;
+    router.eventual.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created an eventual replica");
-    inner.replicas.wakeups.announce_change();
+    router.replicas.wakeups.announce_change();
     Ok(())
 }

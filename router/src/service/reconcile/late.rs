@@ -30,27 +30,27 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 
 /// Takes the next step for the late writes of a namespace. `group` is its replica if it is strong.
 pub(super) async fn reconcile(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: Option<&GroupInfo>,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
-    if epoch_transition::earlier_replica(inner, record).is_some() {
+    if epoch_transition::earlier_replica(router, record).is_some() {
         return Ok(Pace::Soon);
     }
-    let me = inner.config.me;
-    let stashed = inner.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?;
+    let me = router.config.me;
+    let stashed = router.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?;
     let mut epochs = stashed.iter().map(|(_, late)| late.stamp.epoch);
     if let Some(epoch) = epochs.find(|epoch| !record.owed.contains(&(me, *epoch))) {
-        return drop_unexpected(inner, name, record, epoch, &stashed).await;
+        return drop_unexpected(router, name, record, epoch, &stashed).await;
     }
     let owed = record.owed.iter().any(|(node, _)| *node == me);
     if !stashed.is_empty() || owed {
-        return deliver(inner, name, entry, stashed).await;
+        return deliver(router, name, entry, stashed).await;
     }
     if let Some(group) = group.filter(|_| record.owed.is_empty()) {
-        return drop_tombstones(inner, name, record, group).await;
+        return drop_tombstones(router, name, record, group).await;
     }
     // Other members have late writes. When they have delivered them, the entry changes.
     Ok(Pace::Settled)
@@ -59,7 +59,7 @@ pub(super) async fn reconcile(
 /// Drops the late writes of an epoch that the namespace no longer expects. The group may have
 /// deleted the tombstones that would protect newer deletions from them.
 async fn drop_unexpected(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     epoch: Epoch,
@@ -70,42 +70,42 @@ async fn drop_unexpected(
     // If an operator did not give this member up, it has delivered them. The history does not reach
     // back to old switches.
     let past: Vec<_> = record.history.iter().filter(|past| past.epoch == epoch && !past.aborted).collect();
-    let brought = !past.is_empty() && past.iter().all(|past| !past.forgotten.contains(&inner.config.me));
+    let brought = !past.is_empty() && past.iter().all(|past| !past.forgotten.contains(&router.config.me));
     tracing::info!(
         namespace = %name, %epoch, writes = stamps.len(), brought,
         "found late writes that the namespace does not wait for"
     );
-    let over = record.owed.iter().all(|(node, _)| *node != inner.config.me);
-    inner.eventual.unstash(record.id, stamps, brought, over).await?;
+    let over = record.owed.iter().all(|(node, _)| *node != router.config.me);
+    router.eventual.unstash(record.id, stamps, brought, over).await?;
     Ok(Pace::Now)
 }
 
 /// Proposes the oldest late writes. After the last ones, reports that all are delivered.
 async fn deliver(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     stashed: Vec<(Bytes, duet_proto::Record)>,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
     // The replica must first have the state of the group.
-    if record.mode == Mode::Strong && inner.strong.state(record.id, record.epoch)?.is_none() {
+    if record.mode == Mode::Strong && router.strong.state(record.id, record.epoch)?.is_none() {
         return Ok(Pace::Soon);
     }
     let last = match record.mode {
-        Mode::Strong => inner.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len(),
+        Mode::Strong => router.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len(),
         // A last, empty merge waits for all members.
         Mode::Eventual => stashed.is_empty(),
     };
     let stamps: Vec<Stamp> = stashed.iter().map(|(_, late)| late.stamp).collect();
     let mut brought = true;
     if !stashed.is_empty() || record.mode == Mode::Eventual {
-        let frontiers = inner.eventual.stash_frontiers(record.id)?;
+        let frontiers = router.eventual.stash_frontiers(record.id)?;
         let seen = frontiers
             .iter()
             .map(|(epoch, frontier)| Token { epoch: *epoch, seen: frontier.iter().collect() })
             .collect();
-        match merge(inner, record, stashed, seen).await {
+        match merge(router, record, stashed, seen).await {
             Ok(()) => {}
             // The namespace no longer accepts late writes.
             Err(Error::InvalidRequest { .. }) => brought = false,
@@ -118,22 +118,22 @@ async fn deliver(
     }
     if last
         && let Some(plan) =
-            plan::late_writes_delivered(name, entry, inner.config.me, &inner.eventual.stash_frontiers(record.id)?)
+            plan::late_writes_delivered(name, entry, router.config.me, &router.eventual.stash_frontiers(record.id)?)
     {
-        if !execute(inner, &plan).await {
+        if !execute(router, &plan).await {
             return Ok(Pace::Soon);
         }
         failpoint("late.brought");
     }
     tracing::info!(namespace = %name, writes = stamps.len(), brought, "handled late writes");
-    inner.metrics.count(|metrics| metrics.late(stamps.len() as u64, brought));
-    inner.eventual.unstash(record.id, stamps, brought, last).await?;
+    router.metrics.count(|metrics| metrics.late(stamps.len() as u64, brought));
+    router.eventual.unstash(record.id, stamps, brought, last).await?;
     Ok(if last { Pace::Soon } else { Pace::AtOnce })
 }
 
 /// Merges late writes into the current epoch.
 async fn merge(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     records: Vec<(Bytes, duet_proto::Record)>,
     seen: Vec<Token>,
@@ -141,19 +141,19 @@ async fn merge(
     let bytes: usize = records.iter().map(|(key, late)| key.len() + late.body.size()).sum();
     let deadline = Instant::now()
         + PROPOSAL_TIMEOUT
-        + inner.catalog.margin()
+        + router.catalog.margin()
         + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
     if record.mode == Mode::Eventual {
         // Each base set has a member of a majority. After the report, any member answers the sessions of these writes.
         let members = record.members.len() as u32;
         let late = LateWrites { copies: if records.is_empty() { members } else { members / 2 + 1 }, records, seen };
-        return inner
+        return router
             .eventual
             .merge_late(EpochId { namespace: record.id, epoch: record.epoch }, late, deadline)
             .await;
     }
-    let now_ms = inner.clock.now_ms();
-    let is_judged = inner.view().cluster_level().level >= Level::CONFLICTS;
+    let now_ms = router.clock.now_ms();
+    let is_judged = router.view().cluster_level().level >= Level::CONFLICTS;
     let late = move |request| {
         if is_judged {
             Command::JudgedLate { request, records, seen, now_ms }
@@ -161,8 +161,8 @@ async fn merge(
             Command::Late { request, records }
         }
     };
-    let merged = inner.strong.propose(record.id, record.epoch, late, deadline).await;
-    inner.requests.conflicts.expect(record.id);
+    let merged = router.strong.propose(record.id, record.epoch, late, deadline).await;
+    router.requests.conflicts.expect(record.id);
     merged.map(drop)
 }
 
@@ -172,21 +172,21 @@ async fn merge(
 /// before it is done. The members began the epoch with different numbers of tombstones, so
 /// afterwards each member that still has some continues.
 async fn drop_tombstones(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
-    let Some(state) = inner.strong.state(record.id, record.epoch)? else { return Ok(Pace::Later) };
+    let Some(state) = router.strong.state(record.id, record.epoch)? else { return Ok(Pace::Later) };
     if !state.keep_tombstones && state.summary.tombstones == 0 || state.sealed.is_some() {
         return Ok(Pace::Settled);
     }
-    if state.keep_tombstones && group.leader != Some(inner.config.me) {
+    if state.keep_tombstones && group.leader != Some(router.config.me) {
         return Ok(Pace::Later);
     }
     let drop_tombstones = |request| Command::DropTombstones { request };
     if let Err(error) =
-        inner.strong.propose(record.id, record.epoch, drop_tombstones, Instant::now() + PROPOSAL_TIMEOUT).await
+        router.strong.propose(record.id, record.epoch, drop_tombstones, Instant::now() + PROPOSAL_TIMEOUT).await
     {
         tracing::debug!(namespace = %name, %error, "cannot remove tombstones yet");
     }

@@ -28,27 +28,27 @@ const LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Takes the next step for the replica of a strong namespace.
 pub(super) async fn reconcile(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     track: &mut Track,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
-    let me = inner.config.me;
+    let me = router.config.me;
     let id = record.id;
-    let Some(group) = inner.strong.group(id, record.epoch) else {
-        if !inner.registration.is_registered() {
+    let Some(group) = router.strong.group(id, record.epoch) else {
+        if !router.registration.is_registered() {
             // If the disk is an old copy, this node may have lost a replica that it had. It must
             // not create that one again.
             return Ok(Pace::Soon);
         }
-        create(inner, view, name, record).await?;
+        create(router, view, name, record).await?;
         return Ok(Pace::Now);
     };
     if group.leader.is_none() && record.first_leader() == Some(me) && track.campaigns() < CAMPAIGNS {
         if track.may_campaign() {
-            inner.strong.campaign(id, record.epoch).await?;
+            router.strong.campaign(id, record.epoch).await?;
         }
         return Ok(Pace::AtOnce);
     }
@@ -56,21 +56,21 @@ pub(super) async fn reconcile(
         NamespaceState::Moving { to, .. } => {
             if group.leader == Some(me) {
                 let voters = to.iter().copied().collect();
-                if inner.strong.set_members(id, record.epoch, voters).await? == MembersChange::Done {
-                    execute(inner, &plan::members_moved(name, entry, to)).await;
+                if router.strong.set_members(id, record.epoch, voters).await? == MembersChange::Done {
+                    execute(router, &plan::members_moved(name, entry, to)).await;
                 }
             }
             Ok(Pace::Soon)
         }
         NamespaceState::Switching(Switch { step: StepRecord::Ending { .. }, .. }) => {
-            Ok(end_epoch(inner, name, entry, &group, track).await?)
+            Ok(end_epoch(router, name, entry, &group, track).await?)
         }
         _ => {
-            let configured = configure(inner, name, record, &group).await?;
+            let configured = configure(router, name, record, &group).await?;
             let late = if record.ended.is_empty() {
                 Pace::Settled
             } else {
-                late::reconcile(inner, name, entry, Some(&group)).await?
+                late::reconcile(router, name, entry, Some(&group)).await?
             };
             Ok(late.min(configured))
         }
@@ -83,23 +83,23 @@ pub(super) async fn reconcile(
 /// The leader proposes that. The other members check again later, because the leader may fail before
 /// it is done. They are done when their own replica has applied the setting.
 async fn configure(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
-    let view = inner.view();
+    let view = router.view();
     let allowed = view.cluster_level().level >= Level::REVISIONS;
     let history = view.settings_of(record.id).history();
     // A change of the level or of the setting marks the namespace again.
-    let timeline = inner.strong.timeline(record.id)?;
+    let timeline = router.strong.timeline(record.id)?;
     let revision = view.safeguards_of(name).first_revision;
     let configured = timeline.filter(|timeline| timeline.history == history);
     if !allowed || configured.is_some_and(|timeline| timeline.revision >= revision) {
         return Ok(Pace::Settled);
     }
-    if group.leader != Some(inner.config.me) {
-        planted_bug!(inner, SettingsOfFirstLeader, return Ok(Pace::Settled));
+    if group.leader != Some(router.config.me) {
+        planted_bug!(router, SettingsOfFirstLeader, return Ok(Pace::Settled));
         return Ok(Pace::Later);
     }
     let deadline = Instant::now() + SEAL_TIMEOUT;
@@ -107,7 +107,7 @@ async fn configure(
         None => Command::Configure { request, history },
         Some(_) => Command::RaiseRevision { request, revision },
     };
-    let proposed = inner.strong.propose(record.id, record.epoch, command, deadline).await;
+    let proposed = router.strong.propose(record.id, record.epoch, command, deadline).await;
     if let Err(error) = &proposed {
         tracing::debug!(namespace = %name, %error, "cannot configure the revisions yet");
     }
@@ -115,17 +115,17 @@ async fn configure(
 }
 
 async fn create(
-    inner: &RouterState,
+    router: &RouterState,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
 ) -> Result<(), GroupError> {
     // If the epoch has a base, `epoch_transition` creates the replicas over it. This one joins
     // without data.
-    let founds = record.starts(inner.config.me) && record.base.is_none();
+    let founds = record.starts(router.config.me) && record.base.is_none();
     // A deleted namespace with this name has used the revisions before.
     let mut reached = view.reached(name);
-    planted_bug!(inner, RevisionsAgain, reached = 0);
+    planted_bug!(router, RevisionsAgain, reached = 0);
     let base = GroupBase {
         last: Stamp::default(),
         summary: Summary::EMPTY,
@@ -143,51 +143,51 @@ async fn create(
         // The transaction that has created the namespace has noted it, so all founders agree.
         counts: view.revisions.contains_key(&record.id),
     };
-    inner.strong.create(spec).await?;
+    router.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created a strong replica");
-    inner.replicas.wakeups.announce_change();
+    router.replicas.wakeups.announce_change();
     Ok(())
 }
 
 /// Ends a strong epoch. The leader proposes the seal, or after a while another member. Each member
 /// that has applied it reports its data.
 async fn end_epoch(
-    inner: &RouterState,
+    router: &RouterState,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: &GroupInfo,
     track: &Track,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
-    let proposes = group.leader == Some(inner.config.me) || track.in_attempt() > LEADER_WAIT;
-    if sealed(inner, record, record.epoch)?.is_none() && proposes {
+    let proposes = group.leader == Some(router.config.me) || track.in_attempt() > LEADER_WAIT;
+    if sealed(router, record, record.epoch)?.is_none() && proposes {
         let next = record.epoch.next();
         let seal = move |request| Command::Seal { request, next };
-        let proposed = inner.strong.propose(record.id, record.epoch, seal, Instant::now() + SEAL_TIMEOUT).await;
+        let proposed = router.strong.propose(record.id, record.epoch, seal, Instant::now() + SEAL_TIMEOUT).await;
         if let Err(error) = proposed {
             tracing::debug!(namespace = %name, %error, "cannot end the epoch yet");
             return Ok(Pace::Soon);
         }
         failpoint("switch.seal_proposed");
     }
-    let Some(state) = sealed(inner, record, record.epoch)? else { return Ok(Pace::AtOnce) };
-    if record.has_ended_at(inner.config.me) {
+    let Some(state) = sealed(router, record, record.epoch)? else { return Ok(Pace::AtOnce) };
+    if record.has_ended_at(router.config.me) {
         return Ok(Pace::AtOnce);
     }
     // Make the state durable before the report. When a majority has reported, other members may
     // delete their data.
-    inner.committer.submit(Batch::new()).await?;
+    router.committer.submit(Batch::new()).await?;
     let data = BaseInfo { last: state.last, digest: state.summary.digest, keys: state.summary.keys };
     let base = catalog::Base { data, answers: true, keep_tombstones: false };
-    report_switch(inner, name, entry, &ReplicaReport::Strong(Some(base)), track).await;
+    report_switch(router, name, entry, &ReplicaReport::Strong(Some(base)), track).await;
     Ok(Pace::AtOnce)
 }
 
 /// Returns the final state of a strong epoch, if its seal is applied here.
 pub(super) fn sealed(
-    inner: &RouterState,
+    router: &RouterState,
     record: &NamespaceRecord,
     epoch: Epoch,
 ) -> Result<Option<State>, EngineError> {
-    Ok(inner.strong.state(record.id, epoch)?.filter(|state| state.sealed.is_some()))
+    Ok(router.strong.state(record.id, epoch)?.filter(|state| state.sealed.is_some()))
 }

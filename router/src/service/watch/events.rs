@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Body, Cleared, Element, ElementChange, Error, Item, ItemPage, ItemScan, KeyChange,
-    KeyRange, Op, Outcome, Place, Stamp, TypedAction, WatchCursor, WatchEvent, row,
+    KeyRange, Op, Outcome, Stamp, TypedAction, WatchCursor, WatchEvent, WatchPosition, row,
 };
 use duet_store::{Commit, Update};
 use tokio::time::Instant;
@@ -28,11 +28,13 @@ impl Run<'_> {
         for Commit { place, updates } in commits {
             let revision = match (&place, &cursor.place) {
                 // Another member may have been ahead of this one.
-                (Place::Revision { revision, .. }, Place::Revision { revision: known, .. }) if revision <= known => {
+                (WatchPosition::Revision { revision, .. }, WatchPosition::Revision { revision: known, .. })
+                    if revision <= known =>
+                {
                     continue;
                 }
-                (Place::Revision { revision, .. }, _) => Some(*revision),
-                (Place::Frontier(_), _) => None,
+                (WatchPosition::Revision { revision, .. }, _) => Some(*revision),
+                (WatchPosition::Frontier(_), _) => None,
             };
             for update in updates {
                 match revision {

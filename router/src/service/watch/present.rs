@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Cursor, EpochId, Error, ItemScan, KeyRange, Mode, Op, Outcome, Place, ScanLimit, WatchCursor, WatchEvent,
-    WatchPage, next_key, planted_bug, row,
+    Cursor, EpochId, Error, ItemScan, KeyRange, Mode, Op, Outcome, ScanLimit, WatchCursor, WatchEvent, WatchPage,
+    WatchPosition, next_key, planted_bug, row,
 };
 use duet_store::{Commit, Gap};
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ impl Run<'_> {
         let (page, place, end) = match self.record.mode {
             Mode::Strong => {
                 let (revision, page) = self.page(&op, &cursor.place, deadline).await?;
-                let place = Place::Revision { epoch, revision };
+                let place = WatchPosition::Revision { epoch, revision };
                 // The page may have changes that are not in the feed yet. Those of earlier pages would
                 // be missed.
                 self.reach(&place, deadline).await?;
@@ -62,9 +62,11 @@ impl Run<'_> {
                 None => self.earlier_between(&cursor.place, &place, &done).await?,
             };
         }
-        planted_bug!(self.inner, GapAfterSnapshot, missed.clear());
-        if let Place::Revision { revision: last, .. } = place {
-            missed.retain(|commit| !matches!(commit.place, Place::Revision { revision, .. } if revision > last));
+        planted_bug!(self.router, GapAfterSnapshot, missed.clear());
+        if let WatchPosition::Revision { revision: last, .. } = place {
+            missed.retain(
+                |commit| !matches!(commit.place, WatchPosition::Revision { revision, .. } if revision > last),
+            );
         }
         for commit in &mut missed {
             commit.updates.retain(|update| !row::is_reserved(&update.key) || typed && update.key < scanned);
@@ -100,11 +102,17 @@ impl Run<'_> {
     }
 
     /// Returns the same changes from the history.
-    async fn earlier_between(&self, known: &Place, end: &Place, range: &KeyRange) -> Result<Vec<Commit>, Error> {
+    async fn earlier_between(
+        &self,
+        known: &WatchPosition,
+        end: &WatchPosition,
+        range: &KeyRange,
+    ) -> Result<Vec<Commit>, Error> {
         let mut known = known.clone();
         let mut commits = Vec::new();
         loop {
-            if let (Place::Revision { revision: known, .. }, Place::Revision { revision: end, .. }) = (&known, end)
+            if let (WatchPosition::Revision { revision: known, .. }, WatchPosition::Revision { revision: end, .. }) =
+                (&known, end)
                 && known >= end
             {
                 return Ok(commits);
@@ -116,20 +124,20 @@ impl Run<'_> {
     }
 
     /// Reads a page of a strong epoch, as of `known` or later. Returns it with its revision.
-    async fn page(&self, op: &Op, known: &Place, deadline: Instant) -> Result<(u64, Outcome), Error> {
+    async fn page(&self, op: &Op, known: &WatchPosition, deadline: Instant) -> Result<(u64, Outcome), Error> {
         let id = EpochId { namespace: self.record.id, epoch: self.record.epoch };
         let least = match known {
-            Place::Revision { epoch, revision } if *epoch >= id.epoch => *revision,
+            WatchPosition::Revision { epoch, revision } if *epoch >= id.epoch => *revision,
             _ => 0,
         };
         loop {
             let page = match op {
-                Op::Items(scan) => self.inner.strong.present_items(id, scan),
-                Op::Scan { range, limit, cursor } => self.inner.strong.present(id, (range, *limit, cursor.as_ref())),
+                Op::Items(scan) => self.router.strong.present_items(id, scan),
+                Op::Scan { range, limit, cursor } => self.router.strong.present(id, (range, *limit, cursor.as_ref())),
                 _ => return Err(self.unexpected()),
             };
             // Under load, the disk is a few changes behind the feed.
-            match page.map_err(|error| error.at(self.inner.config.me))? {
+            match page.map_err(|error| error.at(self.router.config.me))? {
                 Some(page) if page.0 >= least => return Ok(page),
                 _ if Instant::now() < deadline => sleep(DISK_WAIT).await,
                 _ => return Err(self.unavailable("its replica is being replaced")),

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use duet_client::NewNamespace;
 use duet_proto::{
-    Consistency, DataRequest, Epoch, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId, StampWindow, Try,
+    Consistency, DataRequest, Epoch, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId, StampWindow,
+    WriteId,
 };
 use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
@@ -42,7 +43,7 @@ pub fn run_late_try(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         }
         carts.put("k", "new").await.map_err(text)?;
         for node in 1..=plan.nodes {
-            let attempt = Try {
+            let attempt = WriteId {
                 session: SessionId(u128::from(node)),
                 sequence: 1,
                 answered_below: 1,

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 use self::bolt::{Database, Entry, damaged};
 use super::{
-    Found, Place, Sink,
+    Found, Sink, TextPosition,
     fault::{Fault, Halt},
     input::changed,
     json::Findings,
@@ -96,8 +96,8 @@ impl Snapshot {
     }
 
     /// Hands all records to `sink`. `done` is the place at which an earlier import has stopped.
-    pub(super) fn read(&self, done: Option<Place>, sink: Sink<'_>) -> Result<Findings, Halt> {
-        let mut end = Place { offset: 0, sum: self.database.checksum as u32 };
+    pub(super) fn read(&self, done: Option<TextPosition>, sink: Sink<'_>) -> Result<Findings, Halt> {
+        let mut end = TextPosition { offset: 0, sum: self.database.checksum as u32 };
         if done.is_some_and(|done| done.offset > 0 && done.sum != end.sum) {
             return Err(changed().into());
         }

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use duet_client::{ActionResult, ClientError, KeyRange, Namespace};
 use duet_proto::{
-    KeyChange, Op, Outcome, Place, Watch, WatchCursor as Cursor, WatchEvent, WatchPage, WatchStart, limits,
+    KeyChange, Op, Outcome, Watch, WatchCursor as Cursor, WatchEvent, WatchPage, WatchPosition, WatchStart, limits,
 };
 use duet_routing::Routed;
 use futures::TryStreamExt;
@@ -90,10 +90,10 @@ async fn read(namespace: &Namespace) -> Option<(u64, Entries)> {
 /// Applies the changes after a revision. Returns the revision that it has reached, or `None` if the client must read again.
 async fn continue_after(namespace: &Namespace, revision: u64, entries: &mut Entries) -> Option<u64> {
     let now = ask(namespace, WatchStart::Now).await.ok()?.next;
-    let Place::Revision { epoch, revision: present } = now.place else { return None };
+    let WatchPosition::Revision { epoch, revision: present } = now.place else { return None };
     // A member that is behind does not have the revision yet.
     let (start, goal) = (revision.min(present), revision.max(present));
-    let mut cursor = Cursor { place: Place::Revision { epoch, revision: start }, local: None, ..now };
+    let mut cursor = Cursor { place: WatchPosition::Revision { epoch, revision: start }, local: None, ..now };
     for _ in 0..PAGES {
         let page = ask(namespace, WatchStart::After(cursor)).await.ok()?;
         for event in page.events {
@@ -107,10 +107,10 @@ async fn continue_after(namespace: &Namespace, revision: u64, entries: &mut Entr
             }
         }
         match page.next.place {
-            Place::Revision { epoch: now, revision } if now == epoch && revision >= goal => {
+            WatchPosition::Revision { epoch: now, revision } if now == epoch && revision >= goal => {
                 return Some(revision);
             }
-            Place::Revision { epoch: now, .. } if now == epoch => cursor = page.next,
+            WatchPosition::Revision { epoch: now, .. } if now == epoch => cursor = page.next,
             // Revisions of another epoch cannot be compared.
             _ => return None,
         }

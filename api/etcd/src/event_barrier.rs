@@ -27,20 +27,20 @@ type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
 
 /// The writes that the watches of a namespace have seen on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Spread {
+pub(crate) struct EventBarrier {
     wanted: Mutex<Latest>,
     /// Locked while the members are asked.
-    asked: tokio::sync::Mutex<Asked>,
+    asked: tokio::sync::Mutex<Confirmations>,
 }
 
 #[derive(Debug, Default)]
-struct Asked {
+struct Confirmations {
     writes: Latest,
     /// The members that are left out, with the end of that time.
     silent: BTreeMap<NodeId, Instant>,
 }
 
-impl Spread {
+impl EventBarrier {
     fn want(&self, stamps: &[Stamp]) {
         let mut wanted = self.wanted.lock();
         for stamp in stamps {
@@ -52,16 +52,16 @@ impl Spread {
 
 impl EtcdNamespace {
     /// Waits until all members that answer have these writes of an epoch.
-    pub(crate) async fn spread(&self, epoch: Epoch, mut stamps: Vec<Stamp>) {
-        let spread = &self.eventual().spread;
+    pub(crate) async fn barrier(&self, epoch: Epoch, mut stamps: Vec<Stamp>) {
+        let barrier = &self.eventual().barrier;
         // All members have begun the epoch with the writes of earlier ones.
         stamps.retain(|stamp| stamp.epoch == epoch);
-        spread.want(&stamps);
-        let mut asked = spread.asked.lock().await;
+        barrier.want(&stamps);
+        let mut asked = barrier.asked.lock().await;
         if stamps.iter().all(|stamp| asked.writes.get(&stamp.node) >= Some(&(epoch, stamp.hlc))) {
             return;
         }
-        let wanted = spread.wanted.lock().clone();
+        let wanted = barrier.wanted.lock().clone();
         let is_new = |(node, at): &(&NodeId, &(Epoch, Hlc))| at.0 == epoch && asked.writes.get(node) != Some(at);
         let token =
             Token { epoch, seen: wanted.iter().filter(is_new).map(|(node, (_, hlc))| (*node, *hlc)).collect() };

@@ -42,17 +42,17 @@ const ANSWERS: usize = 4;
 
 /// The memory for all streams of a connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionRoom {
+pub(crate) struct ConnectionBudget {
     common: Arc<Semaphore>,
     first: Arc<Semaphore>,
     watches: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
 }
 
-impl Default for ConnectionRoom {
-    fn default() -> ConnectionRoom {
+impl Default for ConnectionBudget {
+    fn default() -> ConnectionBudget {
         let memory = |size: usize| Arc::new(Semaphore::new(size / UNIT));
-        ConnectionRoom {
+        ConnectionBudget {
             common: memory(COMMON),
             first: memory(FIRST),
             watches: memory(WATCHES),
@@ -63,11 +63,11 @@ impl Default for ConnectionRoom {
 
 /// The memory for a stream. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Room(Arc<Stream>);
+pub(crate) struct StreamBudget(Arc<Stream>);
 
 #[derive(Debug)]
 struct Stream {
-    connection: Arc<ConnectionRoom>,
+    connection: Arc<ConnectionBudget>,
     /// Belongs to the answer of the stream that uses [`FIRST`].
     turn: Arc<Semaphore>,
     /// The shares of answers that the next frame contains. `None` if the answers do not leave the node.
@@ -93,26 +93,26 @@ fn units(size: usize) -> usize {
     size.clamp(1, COMMON).div_ceil(UNIT)
 }
 
-impl Default for Room {
+impl Default for StreamBudget {
     /// Returns the memory for a stream without a connection.
-    fn default() -> Room {
-        Room::new(&Arc::default()).within()
+    fn default() -> StreamBudget {
+        StreamBudget::new(&Arc::default()).within()
     }
 }
 
-impl Room {
+impl StreamBudget {
     /// Returns the memory for another stream of a connection.
-    pub(crate) fn new(connection: &Arc<ConnectionRoom>) -> Room {
+    pub(crate) fn new(connection: &Arc<ConnectionBudget>) -> StreamBudget {
         let connection = connection.clone();
         let turn = Arc::new(Semaphore::new(1));
-        Room(Arc::new(Stream { connection, turn, framed: Some(Mutex::default()) }))
+        StreamBudget(Arc::new(Stream { connection, turn, framed: Some(Mutex::default()) }))
     }
 
     /// Returns the memory for a watch that the node itself reads.
-    pub(crate) fn within(&self) -> Room {
+    pub(crate) fn within(&self) -> StreamBudget {
         let connection = self.0.connection.clone();
         let turn = Arc::new(Semaphore::new(1));
-        Room(Arc::new(Stream { connection, turn, framed: None }))
+        StreamBudget(Arc::new(Stream { connection, turn, framed: None }))
     }
 
     /// Returns memory for a watch with keys of this size, or `None` if the connection has too many watches.
@@ -179,12 +179,12 @@ impl Room {
     /// Returns a channel for the answers of the stream.
     pub(crate) fn channel<T: Send + 'static>(&self) -> (Outbox<T>, Answers<T>) {
         let (sender, receiver) = mpsc::channel::<(Result<T, Status>, Option<Share>)>(ANSWERS);
-        let answers = stream::unfold((receiver, self.clone()), async |(mut receiver, room)| {
+        let answers = stream::unfold((receiver, self.clone()), async |(mut receiver, budget)| {
             let (answer, share) = receiver.recv().await?;
-            share.into_iter().for_each(|share| room.framed(share));
-            Some((answer, (receiver, room)))
+            share.into_iter().for_each(|share| budget.framed(share));
+            Some((answer, (receiver, budget)))
         });
-        (Outbox { sender, room: self.clone() }, Box::pin(answers))
+        (Outbox { sender, budget: self.clone() }, Box::pin(answers))
     }
 }
 
@@ -203,12 +203,12 @@ impl AsRef<[u8]> for Frame {
 #[derive(Debug)]
 pub(crate) struct Outbox<T> {
     sender: mpsc::Sender<(Result<T, Status>, Option<Share>)>,
-    pub(crate) room: Room,
+    pub(crate) budget: StreamBudget,
 }
 
 impl<T> Clone for Outbox<T> {
     fn clone(&self) -> Outbox<T> {
-        Outbox { sender: self.sender.clone(), room: self.room.clone() }
+        Outbox { sender: self.sender.clone(), budget: self.budget.clone() }
     }
 }
 
@@ -242,15 +242,15 @@ mod tests {
     #[test]
     fn unread_streams_leave_room_for_others() {
         let connection = Arc::default();
-        let unread: Vec<Room> = (0..1000).map(|_| Room::new(&connection)).collect();
+        let unread: Vec<StreamBudget> = (0..1000).map(|_| StreamBudget::new(&connection)).collect();
         let mut held = Vec::new();
-        for room in &unread {
-            held.extend(std::iter::from_fn(|| room.try_take(ANSWER)).take(100));
+        for budget in &unread {
+            held.extend(std::iter::from_fn(|| budget.try_take(ANSWER)).take(100));
         }
         assert_eq!(held.len() * ANSWER, COMMON + FIRST, "a client has a limited amount of memory");
         // With fewer hanging streams, one answer of each other stream fits.
         held.pop();
-        let read = Room::new(&connection);
+        let read = StreamBudget::new(&connection);
         let first = read.try_take(ANSWER).unwrap();
         assert!(read.try_take(ANSWER).is_none() && read.take().now_or_never().is_none());
         drop(first);
@@ -259,25 +259,25 @@ mod tests {
 
     #[test]
     fn an_answer_needs_memory_until_its_frame_is_sent() {
-        let room = Room::new(&Arc::default());
-        let free = || room.0.connection.common.available_permits() * UNIT;
-        let share = room.try_take(ANSWER).unwrap().shrink(10 * UNIT);
+        let budget = StreamBudget::new(&Arc::default());
+        let free = || budget.0.connection.common.available_permits() * UNIT;
+        let share = budget.try_take(ANSWER).unwrap().shrink(10 * UNIT);
         assert_eq!(free(), COMMON - 10 * UNIT);
-        room.framed(share);
-        let frame = room.frame(Bytes::from_static(b"answer")).unwrap();
+        budget.framed(share);
+        let frame = budget.frame(Bytes::from_static(b"answer")).unwrap();
         assert_eq!((&frame[..], free()), (&b"answer"[..], COMMON - 10 * UNIT));
         drop(frame);
         assert_eq!(free(), COMMON);
-        assert_eq!(room.frame(Bytes::from_static(b"small")), Err(Bytes::from_static(b"small")));
+        assert_eq!(budget.frame(Bytes::from_static(b"small")), Err(Bytes::from_static(b"small")));
     }
 
     #[test]
     fn a_connection_has_a_limited_number_of_watches() {
-        let room = Room::new(&Arc::default());
-        let watches: Vec<_> = std::iter::from_fn(|| room.watch(0)).collect();
+        let budget = StreamBudget::new(&Arc::default());
+        let watches: Vec<_> = std::iter::from_fn(|| budget.watch(0)).collect();
         assert_eq!(watches.len(), WATCHES / WATCH);
         drop(watches);
-        let long: Vec<_> = std::iter::from_fn(|| room.watch(2 * limits::KEY_MAX)).collect();
+        let long: Vec<_> = std::iter::from_fn(|| budget.watch(2 * limits::KEY_MAX)).collect();
         assert!(long.len() * 2 * limits::KEY_MAX <= WATCHES);
     }
 }

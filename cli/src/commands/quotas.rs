@@ -13,14 +13,14 @@ use serde_json::json;
 use crate::{args, args::Limit};
 
 /// Runs `duet ns quota`.
-pub(super) async fn quota(client: &Client, verb: &args::Quota, printer: Printer) -> Result<(), Failure> {
-    let name = verb.name.as_str();
-    let settings = settings::change(client.admin().routing(), &verb.name, &patch(&verb.limits)).await?;
+pub(super) async fn quota(client: &Client, args: &args::Quota, printer: Printer) -> Result<(), Failure> {
+    let name = args.name.as_str();
+    let settings = settings::change(client.admin().routing(), &args.name, &patch(&args.limits)).await?;
     let quota = settings.quota();
     let disk = settings.max_disk;
 
     let (usage, storage) = tokio::try_join!(client.usage(Some(name)), client.storage(Some(name)))?;
-    let (_, used) = used(&usage, &storage).remove(&verb.name).unwrap_or_default();
+    let (_, used) = used(&usage, &storage).remove(&args.name).unwrap_or_default();
     let quotas = Quotas { quota, disk };
     printer.answer(&json!({ "namespace": name, "quota": quotas, "used": used }), || {
         let row = |name: &str, limit: Option<u64>, used: Option<u64>, text: fn(u64) -> String| {
@@ -40,12 +40,12 @@ pub(super) async fn quota(client: &Client, verb: &args::Quota, printer: Printer)
 /// Runs `duet ns default-quota`.
 pub(super) async fn default_quota(
     client: &Client,
-    verb: &args::DefaultQuota,
+    args: &args::DefaultQuota,
     printer: Printer,
 ) -> Result<(), Failure> {
     let admin = client.admin();
-    let patch = patch(&verb.limits);
-    let all = match &verb.pattern {
+    let patch = patch(&args.limits);
+    let all = match &args.pattern {
         Some(pattern) if patch != SettingsPatch::default() => {
             settings::change_default_quota(admin.routing(), pattern, &patch).await?
         }
@@ -87,9 +87,9 @@ fn patch(limits: &args::Limits) -> SettingsPatch {
 }
 
 /// Runs `duet ns record`.
-pub(super) async fn record(client: &Client, verb: &args::Record, printer: Printer) -> Result<(), Failure> {
-    let name = &verb.name;
-    let patch = SettingsPatch { recorded: verb.requests, when_full: verb.when_full, ..SettingsPatch::default() };
+pub(super) async fn record(client: &Client, args: &args::Record, printer: Printer) -> Result<(), Failure> {
+    let name = &args.name;
+    let patch = SettingsPatch { recorded: args.requests, when_full: args.when_full, ..SettingsPatch::default() };
     let recording = settings::change(client.admin().routing(), name, &patch).await?.policy().recording;
     printer.answer(&json!({ "namespace": name, "recording": recording }), || match recording {
         Recording { requests: Recorded::Off, .. } => "off".into(),
