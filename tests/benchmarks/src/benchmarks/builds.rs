@@ -6,9 +6,13 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use duet_bench::Workload::{Get, Put};
+use duet_bench::{
+    Load,
+    Workload::{Get, Put},
+};
 use duet_client::NewNamespace;
 
+use super::http;
 use crate::comparison::{
     Bound, Case, Connection, Counters, Figure, LargeSet, Nodes, Of, Options, Samples, SmallSets, System,
 };
@@ -19,9 +23,10 @@ const OTHER: &str = "other";
 const NOISE: f64 = 0.05;
 
 pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
-    let (mut clusters, mut cases) = (Vec::new(), Vec::<Case>::new());
+    let mut clusters = Vec::new();
+    let mut cases = Vec::new();
     for (side, program) in [(THIS, None), (OTHER, Some(other.canonicalize()?))] {
-        let mut nodes = Nodes::start_program(program, "etcd", "").await?;
+        let mut nodes = Nodes::start_program(program.clone(), "etcd", "").await?;
         nodes.namespace_for_etcd("etcd").await?;
         let etcd = Connection::open_all(&nodes.urls(), 8).await?;
         let strong = nodes.namespace("strong", NewNamespace::strong()).await?;
@@ -44,9 +49,17 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
         for (name, system, workload, clients) in loads.into_iter().filter(|(name, ..)| options.wants(name)) {
             let (system, load) = (system.of_processes(nodes.processes()?), options.load(workload, clients));
             system.fill(&load).await?;
-            match cases.iter_mut().find(|case| case.name == name) {
-                Some(case) => case.sides.push((system, load)),
-                None => cases.push(Case { name, sides: vec![(system, load)] }),
+            add_side(&mut cases, name, system, load);
+        }
+        clusters.push(nodes);
+
+        let mut nodes = http::start_nodes(program).await?;
+        let namespace = nodes.namespace("bench", NewNamespace::strong()).await?;
+        System::new(side, namespace).fill(&options.load(Get, 256)).await?;
+        for (name, workload) in [("HTTP put, 256 clients", Put), ("HTTP get, 256 clients", Get)] {
+            if options.wants(name) {
+                let system = http::clients(side, &nodes).of_processes(nodes.processes()?);
+                add_side(&mut cases, name, system, options.load(workload, 256));
             }
         }
         clusters.push(nodes);
@@ -56,4 +69,11 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
     let bound = Bound::AtMost(1.0 + NOISE);
     let figure = |case: &Case| Figure { case: case.name, of: Of::Processor, ours: THIS, theirs: OTHER, bound };
     samples.conclude(&options, "builds", &Vec::from_iter(cases.iter().map(figure)))
+}
+
+fn add_side(cases: &mut Vec<Case>, name: &'static str, system: System, load: Load) {
+    match cases.iter_mut().find(|case| case.name == name) {
+        Some(case) => case.sides.push((system, load)),
+        None => cases.push(Case { name, sides: vec![(system, load)] }),
+    }
 }

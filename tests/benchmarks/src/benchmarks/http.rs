@@ -1,6 +1,8 @@
 //! `make bench-http`: compares the HTTP API with etcd's JSON gateway, on three nodes each. Every client has a connection of
 //! its own, without TLS.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -19,13 +21,8 @@ const LOADS: [(&str, Workload); 2] =
     [("put, 256 clients", Workload::Put), ("linearizable get, 256 clients", Workload::Get)];
 
 pub(crate) async fn run(options: Options) -> Result<()> {
-    let ports = (0..3).map(|_| Port::claim()).collect::<Result<Vec<_>>>()?;
-    let host = |port: &Port| Host {
-        settings: format!("api.listen = \"127.0.0.1:{}\"\napi.anonymous = \"client\"", port.number()),
-        ..Host::local()
-    };
-    let (etcd, nodes) =
-        (Etcd::start().await?, Nodes::start_as(1, Layout { hosts: ports.iter().map(host).collect() }, ports).await?);
+    let etcd = Etcd::start().await?;
+    let nodes = start_nodes(None).await?;
     // One connection at a time would take long to write the keys.
     let filled = options.load(Workload::Get, CLIENTS);
     System::new(DUET, nodes.namespace("bench", NewNamespace::strong()).await?).fill(&filled).await?;
@@ -44,6 +41,23 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     samples.take(options.rounds, &cases).await?;
     let figure = |(case, _)| Figure { case, of: Of::PerSecond, ours: DUET, theirs: ETCD, bound: Bound::AtLeast(3.0) };
     samples.conclude(&options, "http", &LOADS.map(figure))
+}
+
+/// Starts nodes with the HTTP API, from another `duetd` if one is given.
+pub(super) async fn start_nodes(program: Option<PathBuf>) -> Result<Nodes> {
+    let ports = (0..3).map(|_| Port::claim()).collect::<Result<Vec<_>>>()?;
+    let host = |port: &Port| Host {
+        settings: format!("api.listen = \"127.0.0.1:{}\"\napi.anonymous = \"client\"", port.number()),
+        program: program.clone(),
+        ..Host::local()
+    };
+    Nodes::start_as(1, Layout { hosts: ports.iter().map(host).collect() }, ports).await
+}
+
+/// Returns the clients of the namespace `bench` on such nodes.
+pub(super) fn clients(side: &'static str, nodes: &Nodes) -> System {
+    let urls = nodes.urls();
+    System::opened(side, move || Connection::open_all(urls.clone(), false))
 }
 
 #[derive(Clone)]
