@@ -33,8 +33,13 @@ pub(crate) async fn switched(cluster: &Cluster, at: &[u32], to: Mode) {
 
 /// Returns the status of a node's replica.
 pub(crate) async fn replica(cluster: &Cluster, at: u32) -> duet_proto::NamespaceStatus {
+    find_replica(cluster, at).await.unwrap()
+}
+
+/// Returns `None` between the deletion of an outdated replica and the creation of the new one.
+async fn find_replica(cluster: &Cluster, at: u32) -> Option<duet_proto::NamespaceStatus> {
     let statuses = cluster.nodes[&at].router.status().await;
-    statuses.into_iter().find(|status| status.name == name("n")).unwrap()
+    statuses.into_iter().find(|status| status.name == name("n"))
 }
 
 /// Waits until all nodes have the same data.
@@ -43,10 +48,10 @@ pub(crate) async fn agree(cluster: &Cluster, nodes: &[u32]) {
     for _ in 0..3000 {
         last.clear();
         for at in nodes {
-            let status = replica(cluster, *at).await;
+            let Some(status) = find_replica(cluster, *at).await else { continue };
             last.push((status.mode, status.epoch, status.digest, status.keys, status.tombstones));
         }
-        if last.windows(2).all(|two| two[0] == two[1]) {
+        if last.len() == nodes.len() && last.windows(2).all(|two| two[0] == two[1]) {
             return;
         }
         sleep(Duration::from_millis(10)).await;

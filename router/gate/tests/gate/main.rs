@@ -231,6 +231,18 @@ async fn a_user_of_a_namespace_with_a_password_is_a_user_of_its_own() {
 }
 
 #[tokio::test]
+async fn a_patch_needs_the_permission_for_each_of_its_settings() {
+    let mut node = Node::new();
+    node.grant("a.one", "owner", Right::Admin, "");
+    let owner = node.client("owner");
+    assert!(owner.permit(&pin_with(SettingsPatch::default()), soon()).await.is_ok());
+
+    let with_quota = pin_with(SettingsPatch::quota(Default::default()));
+    let refusal = owner.permit(&with_quota, soon()).await.err();
+    assert_eq!(refusal.map(|error| error.code()), Some("unauthorized"));
+}
+
+#[tokio::test]
 async fn an_administrator_of_some_keys_grants_and_sees_only_those() {
     let mut node = Node::new();
     node.grant("a.one", "lead", Right::Admin, "x/");
@@ -254,8 +266,7 @@ async fn an_administrator_of_some_keys_grants_and_sees_only_those() {
         ),
         (change(None, grant("x/2")), Some("unauthorized")),
         (change(Some("_system"), grant("x/2")), Some("unauthorized")),
-        (pin_with(SettingsPatch::default()), None),
-        (pin_with(SettingsPatch::quota(Default::default())), Some("unauthorized")),
+        (pin_with(SettingsPatch::default()), Some("permission_denied")),
     ] {
         assert_eq!(lead.permit(&admin, soon()).await.err().map(|error| error.code()), expected, "{admin:?}");
     }
