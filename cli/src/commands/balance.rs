@@ -10,6 +10,7 @@ use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChan
 use duet_proto::{NodeId, NodePhase};
 use duet_report::{
     balance::{is_idle, progress, render, standstill},
+    collect,
     text::some_of,
 };
 use serde::Serialize;
@@ -23,13 +24,22 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// A wait ends after so many looks in a row without a move, or without an answer. One look can meet an election.
 const LOOKS: u32 = 3;
 
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    balance: &'a Balance,
+    problems: &'a [String],
+}
+
 /// Runs `duet balance`.
 pub(super) async fn run(client: &Client, args: &args::Balance, printer: Printer) -> Result<Exit, Failure> {
     if args.hold || args.resume {
         client.admin().hold_balance(args.hold).await?;
     }
     let balance = if args.wait { wait(client, |_| {}).await? } else { client.admin().balance().await? };
-    printer.answer(&balance, || render(&balance))?;
+    let problems = collect::problems(client, &balance).await;
+    printer.answer(&Document { balance: &balance, problems: &problems }, || render(&balance, &problems))?;
+
     let is_stuck = balance.outage.is_some() || !balance.blocked.is_empty() || args.wait && !is_idle(&balance);
     // A script must not take a hold for failed because of the outage that it is for.
     Ok(if is_stuck && (args.wait || !(args.hold || args.resume)) { Exit::Unhealthy } else { Exit::Done })

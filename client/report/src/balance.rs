@@ -16,9 +16,9 @@ use crate::{
 /// The number of moves, and of obstacles, that the text lists. The JSON document has all.
 const LISTED: usize = 20;
 
-/// Returns the tables of nodes and moves, and a conclusion.
+/// Returns the tables of nodes and moves, the `problems` of nodes, and a conclusion.
 #[must_use]
-pub fn render(balance: &Balance) -> String {
+pub fn render(balance: &Balance, problems: &[String]) -> String {
     let share = |NodeShare { node, replicas, bytes, leaders }: &NodeShare| {
         vec![
             node.id.to_string(),
@@ -46,6 +46,7 @@ pub fn render(balance: &Balance) -> String {
             .chain(balance.planned.iter().map(|one| row(one, "planned")));
         text += &(table(&["NAMESPACE", "MOVES", "FROM", "TO", "STATE", "WHY"], moves.take(LISTED)) + "\n");
     }
+    text.extend(problems.iter().map(|problem| format!("· {problem}\n")));
     if balance.fixed > 0 {
         text += &format!(
             "· {} with fixed replicas; to hand them over: duet ns place --all --automatic\n",
@@ -117,7 +118,11 @@ pub fn obstacles<'a>(blocked: impl IntoIterator<Item = &'a BlockedMove>) -> Vec<
 
 /// Describes the health, the phase and the duty of a node.
 pub(crate) fn state(node: &NodeFacts) -> String {
-    let health = node.silent_ms.map_or("up".into(), |ms| format!("silent for {}", span(ms)));
+    let health = match node.silent_ms {
+        None => "up".into(),
+        Some(0) => "silent".into(),
+        Some(ms) => format!("silent for {}", span(ms)),
+    };
     let phase = match node.phase {
         NodePhase::Serving => String::new(),
         NodePhase::Draining => ", draining".into(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use duet_client::{Client, ClientError, Topology};
-use duet_proto::{Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
+use duet_proto::{Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
 use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream};
 
@@ -121,6 +121,16 @@ pub async fn stoppable(client: &Client, node: NodeId) -> Result<Stoppable, Clien
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Returns a line for each node of a balance that is not silent, but cannot take replicas.
+pub async fn problems(client: &Client, balance: &Balance) -> Vec<String> {
+    let problem = async |node: NodeId| match client.routing().report(node).await {
+        Ok(report) => Some(format!("node {node}: {}", report.write_stopper()?.message)),
+        Err(error) => Some(format!("node {node} has sent no report: {}", silence(&error))),
+    };
+    let heard = balance.nodes.iter().filter(|share| share.node.silent_ms.is_none());
+    join_all(heard.map(|share| problem(share.node.id))).await.into_iter().flatten().collect()
 }
 
 /// Predicts a switch from the present state of the members.

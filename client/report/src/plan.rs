@@ -284,6 +284,11 @@ impl Look<'_> {
         self.reports.get(&node)?.as_ref().ok()?.write_stopper()
     }
 
+    /// A member with a full disk can still end a strong epoch. To begin one, it must store the writes of the others.
+    fn is_hindered_by(&self, problem: &Problem) -> bool {
+        problem.unready || self.info.namespace.mode == Mode::Eventual
+    }
+
     fn why_not(&self, node: NodeId) -> Option<&'static str> {
         match self.replicas.get(&node) {
             None => Some("cannot be reached"),
@@ -292,7 +297,9 @@ impl Look<'_> {
             Some(Some(r)) if r.eventual.as_ref().is_some_and(|e| !e.whole) => {
                 Some("has not received its initial data")
             }
-            Some(Some(_)) if self.problem(node).is_some_and(|problem| problem.unready) => Some("cannot store writes"),
+            Some(Some(_)) if self.problem(node).is_some_and(|problem| self.is_hindered_by(problem)) => {
+                Some("cannot store writes")
+            }
             Some(Some(_)) => None,
         }
     }
@@ -390,7 +397,7 @@ impl Look<'_> {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Epoch, NamespaceInfo, NodeStatus, SwitchPast, SwitchProgress, SwitchStep};
+    use duet_proto::{Epoch, NamespaceInfo, NodeStatus, ProblemKind, SwitchPast, SwitchProgress, SwitchStep};
 
     use super::*;
     use crate::samples::replica;
@@ -455,6 +462,17 @@ mod tests {
         let text = plan.render();
         assert!(text.contains("nothing prevents the switch") && text.ends_with("nothing was changed\n"), "{text}");
         assert_eq!(plan.estimate.unwrap().gathering_ms, 40);
+    }
+
+    #[test]
+    fn a_member_that_cannot_store_writes_blocks_a_switch_to_strong() {
+        for kind in [ProblemKind::DiskFull, ProblemKind::SlowDisk] {
+            let mut reports = answers((1..=3).map(|node| Some(member(node, 100))).collect());
+            let third = reports.get_mut(&NodeId(3)).unwrap().as_mut().unwrap();
+            third.problems.push(Problem::new(kind, "its disk"));
+            let plan = Plan::new(&info(Mode::Eventual, 1), &reports, Mode::Strong, &[], Duration::ZERO);
+            assert!(plan.blocks.concat().contains("node 3 cannot store writes"), "{kind:?}: {:?}", plan.blocks);
+        }
     }
 
     #[test]

@@ -155,12 +155,18 @@ pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Bala
     router.catalog.refresh(deadline).await?;
     let view = router.view();
     plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
-    let (facts, moves) = plan_moves(router, survey::facts(router, &view).await, Horizon::All).await?;
-    let mut shares = BTreeMap::from_iter(
-        monitor::describe(router, &facts.nodes)
-            .into_iter()
-            .map(|node| (node.id, NodeShare { node, ..NodeShare::default() })),
-    );
+    let inventories = survey::ask_all(router, &view).await;
+    let answered = BTreeSet::from_iter(inventories.keys().copied());
+    let (facts, moves) = plan_moves(router, survey::facts_of(router, &view, inventories), Horizon::All).await?;
+
+    let mut shares = BTreeMap::new();
+    for mut node in monitor::describe(router, &facts.nodes) {
+        // Gossip needs some seconds to notice a silence.
+        if !answered.contains(&node.id) {
+            node.silent_ms.get_or_insert(0);
+        }
+        shares.insert(node.id, NodeShare { node, ..NodeShare::default() });
+    }
     for namespace in &facts.namespaces {
         for node in namespace.record.involved() {
             shares.entry(node).and_modify(|share| {

@@ -81,7 +81,7 @@ pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 }
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
-async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
+pub(super) async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
     let away = monitor::away(router, view);
     let deadline = Instant::now() + PATIENCE + router.catalog.margin();
     let ask = |node| async move {
@@ -96,7 +96,11 @@ async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeId, Inventor
 
 /// Returns the facts for the planner.
 pub(super) async fn facts(router: &RouterState, view: &View) -> Facts {
-    let inventories = ask_all(router, view).await;
+    facts_of(router, view, ask_all(router, view).await)
+}
+
+/// Returns the facts that follow from the answers of a survey.
+pub(super) fn facts_of(router: &RouterState, view: &View, inventories: BTreeMap<NodeId, Inventory>) -> Facts {
     let mut nodes = monitor::nodes(router, view);
     for (id, node) in &mut nodes {
         node.health = node.health.max(match inventories.get(id) {

@@ -66,6 +66,7 @@ async fn a_single_node_reaches_its_reserve() -> Result<()> {
         let ledger = Ledger::new();
         ledger.put(&namespace, "fixed", "value".into()).await?;
         let mut direct = cluster.direct(1).await?;
+        crate::placement::duet(cluster, "upgrade --raise", 0)?;
 
         disk.fill(RESERVE / 2)?;
         until_refused(&mut direct, true).await?;
@@ -81,6 +82,8 @@ async fn a_single_node_reaches_its_reserve() -> Result<()> {
         let status = client.status().await?;
         let report = status.nodes.first().context("one node")?.status.clone()?;
         ensure!(report.disk_full, "the status does not say that the disk is full: {report:?}");
+        let balance = cluster.duet(None, &["balance"])?.output()?;
+        ensure!(String::from_utf8_lossy(&balance.stdout).contains("node 1: the disk is full"), "{balance:?}");
 
         disk.empty()?;
         until_refused(&mut direct, false).await?;

@@ -46,6 +46,8 @@ async fn a_cluster_grows_loses_a_node_and_a_zone_and_ends_even() -> Result<()> {
         .await?;
 
         cluster.kill(1)?;
+        let first = retry_until_answered(async || client.admin().balance().await).await?;
+        ensure!(first.nodes[0].node.silent_ms.is_some(), "a node without an answer counts as up: {first:?}");
         at_rest(&client, |balance| balance.nodes[0].replicas == 0).await?;
         ensure!(duet(cluster, "status", 5)?.contains("node 1 is silent for"));
         duet(cluster, "node remove 1", 0)?;

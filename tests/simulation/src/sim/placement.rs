@@ -20,7 +20,7 @@ pub(super) async fn at_rest(admin: &Admin, wanted: impl Fn(&Balance) -> bool) ->
         if rests {
             Ok(balance)
         } else {
-            Err(format!("the cluster does not come to rest:\n{}", duet_report::balance::render(&balance)))
+            Err(format!("the cluster does not come to rest:\n{}", duet_report::balance::render(&balance, &[])))
         }
     })
     .await
