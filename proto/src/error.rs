@@ -22,7 +22,7 @@ pub enum Class {
     /// Nothing was done. An operator must intervene.
     Fatal,
     /// The request may have run, or may still run. Sending it again is safe only with a
-    /// [`WriteId`](crate::Try).
+    /// [`WriteId`](crate::WriteId).
     Unknown,
 }
 

@@ -387,7 +387,7 @@ impl EtcdNamespace {
         }
     }
 
-    /// Returns the moment of an answer with this revision, whose request began at a time of [`EtcdNamespace::began`].
+    /// Returns the moment of an answer with this revision, whose request began at a time of [`EtcdNamespace::issue_revision_time`].
     pub(crate) fn read_point(&self, revision: u64, meta: &Meta, began: u64) -> ReadPoint {
         self.read_point_in(meta.mode, revision, meta.epoch, began)
     }

@@ -2,7 +2,7 @@
 //! error.
 //!
 //! Two questions decide what follows an error. *Safe*: does a second copy of the request do no
-//! harm, because it only reads, or because its [`WriteId`](duet_proto::Try) makes the cluster run it
+//! harm, because it only reads, or because its [`WriteId`](duet_proto::WriteId) makes the cluster run it
 //! once? *Uncertain*: may an earlier copy have run already? An uncertain request never ends with an
 //! error that says that nothing was done.
 //!
@@ -130,7 +130,7 @@ pub(crate) enum ErrorAction {
 /// A write that was refused because its namespace is in another epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SwitchedWrite {
-    /// Whether it has a [`WriteId`](duet_proto::Try) from a strong epoch.
+    /// Whether it has a [`WriteId`](duet_proto::WriteId) from a strong epoch.
     pub(crate) numbered: bool,
     /// The current mode of the namespace.
     pub(crate) mode: Mode,

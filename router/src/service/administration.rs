@@ -61,7 +61,8 @@ pub(super) async fn change(
 
 /// Lets a request wait for work that the cluster does by itself, for at most half of its time.
 async fn await_own_work(router: &RouterState, admin: &Admin, deadline: Instant) {
-    let (now, half) = (Instant::now(), deadline.saturating_duration_since(Instant::now()) / 2);
+    let now = Instant::now();
+    let half = deadline.saturating_duration_since(now) / 2;
     match admin {
         // Otherwise the first namespace of a new cluster could have fixed members, and ignore zones.
         Admin::CreateNamespace { members, .. }

@@ -8,7 +8,7 @@
 //! | `local_catalog`, `local_view` | transactions on the catalog, and the catalog as this node has applied it |
 //! | `administration` | the changes that administrators ask for |
 //! | `registration`, `generations` | the standing of this node, and the nodes that are lost |
-//! | `dispatch` | the way of a request to a replica, also during a switch |
+//! | `dispatch`, `epoch_check` | the way of a request to a replica, also during a switch |
 //! | `freshness`, `read_quorum` | reads that choose their freshness |
 //! | `conflicts` | the lists of conflicts |
 //! | `calls` | questions to the routers of other nodes |
