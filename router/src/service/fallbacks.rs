@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use duet_engine_strong::machine::MachineError;
+use duet_engine_strong::machine::{MachineError, State};
 use duet_proto::{EpochId, Error, NamespaceId, NamespaceName, planted_bug};
 use duet_store::{Batch, StoreError, stored_size};
 use tokio::time::sleep;
@@ -127,7 +127,15 @@ pub(super) fn is_complete(router: &RouterState, record: &NamespaceRecord) -> Res
     let id = EpochId { namespace: record.id, epoch: record.epoch };
     match router.eventual.replica(id) {
         Some(replica) => Ok(replica.whole && replica.origin >= Some(record.origin(router.config.me))),
-        None => Ok(router.strong.state(id.namespace, id.epoch)?.is_some()),
+        None => Ok(intact_state(router, id)?.is_some()),
+    }
+}
+
+/// Returns the state of a strong replica, unless it is damaged. Damage makes that replica fail, but not its node.
+pub(super) fn intact_state(router: &RouterState, id: EpochId) -> Result<Option<State>, StoreError> {
+    match router.strong.state(id.namespace, id.epoch) {
+        Err(StoreError::Corrupt { .. }) => Ok(None),
+        result => result,
     }
 }
 

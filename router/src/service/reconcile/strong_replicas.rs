@@ -6,7 +6,7 @@ use duet_engine_strong::{
     GroupError, GroupInfo, GroupSpec, MembersChange,
     machine::{Base as GroupBase, Command, State},
 };
-use duet_proto::{BaseInfo, Epoch, Level, NamespaceName, Stamp, Summary, planted_bug};
+use duet_proto::{BaseInfo, Epoch, EpochId, Level, NamespaceName, Stamp, Summary, planted_bug};
 use duet_store::Batch;
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::{
         plan::{self, ReplicaReport},
     },
     failpoint::failpoint,
-    service::RouterState,
+    service::{RouterState, fallbacks},
 };
 
 /// Time limit for a proposal of the seal. Afterwards it is proposed again.
@@ -189,5 +189,6 @@ pub(super) fn sealed(
     record: &NamespaceRecord,
     epoch: Epoch,
 ) -> Result<Option<State>, EngineError> {
-    Ok(router.strong.state(record.id, epoch)?.filter(|state| state.sealed.is_some()))
+    let state = fallbacks::intact_state(router, EpochId { namespace: record.id, epoch })?;
+    Ok(state.filter(|state| state.sealed.is_some()))
 }
