@@ -25,13 +25,12 @@ pub(super) fn merge(
     LateWrites { records, seen, .. }: LateWrites,
 ) -> Result<Result<(), Error>, StoreError> {
     let state = &writer.step.state;
-    let now_ms = writer.step.cx.clock.now_ms();
     if !state.meta.members.keep_tombstones || records.iter().any(|(_, record)| record.stamp.epoch >= state.epoch) {
         return Ok(Err(Error::InvalidRequest { why: "the namespace does not wait for these late writes".into() }));
     }
     for (key, late) in records {
         let rows = Stored::of(writer.step.cx.view, writer.step.registers.table);
-        let judged = duet_typed::judge_late(&rows, &key, &late, &seen, now_ms);
+        let judged = duet_typed::judge_late(&rows, &key, &late, &seen, writer.now_ms);
         let (verdict, reversals) =
             match judged.and_then(|verdict| Ok((verdict, duet_typed::reversals(&rows, &key, &late)?))) {
                 Ok(judged) => judged,
@@ -43,7 +42,7 @@ pub(super) fn merge(
         if !verdict.wins {
             continue;
         }
-        match writer.write_record(marker::key(&key, late.stamp), StampWindow::ANY, now_ms, |_| Body::Tombstone)? {
+        match writer.write_record(marker::key(&key, late.stamp), StampWindow::ANY, |_| Body::Tombstone)? {
             Ok(stamp) => writer.step.state.markers.raise(stamp.node, stamp.hlc),
             Err(error) => return Ok(Err(error)),
         }

@@ -72,7 +72,7 @@ impl Roles {
     }
 
     fn writer<'w, 's>(&'w mut self, step: &'w mut Step<'s>) -> Writer<'w, 's> {
-        Writer { step, own: &mut self.writes, heal: &mut self.heal }
+        Writer::new(step, &mut self.writes, &mut self.heal)
     }
 
     /// Does the work that is due after all inputs of a step.
@@ -99,7 +99,7 @@ impl Roles {
             self.departed.adopt(step, &mut self.sessions)?;
             self.index.clear(step)?;
             self.tombstones.forget(step)?;
-            self.sweeper.advance(&mut Writer { step, own: &mut self.writes, heal: &mut self.heal })?;
+            self.sweeper.advance(&mut Writer::new(step, &mut self.writes, &mut self.heal))?;
             step.registers.table.measure(step.cx.view)?;
         }
         self.heal.recount.advance(step)

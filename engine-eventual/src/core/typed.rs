@@ -27,10 +27,8 @@ impl Writer<'_, '_> {
         window: StampWindow,
         mut write: impl FnMut(&mut Editor<'_>) -> Result<T, Fault>,
     ) -> Edited<T> {
-        // All rows get this millisecond. Otherwise the end of the value could lie between the decision and the row.
         let state = &self.step.state;
-        let now_ms = self.step.cx.clock.now_ms();
-        let hlc = HlcState::above(state.stamps.last().max(window.after)).tick(now_ms);
+        let hlc = HlcState::above(state.stamps.last().max(window.after)).tick(self.now_ms);
         let cx = Context {
             stamp: Stamp { epoch: state.epoch, hlc, node: state.config.node },
             mode: Mode::Eventual,
@@ -51,7 +49,7 @@ impl Writer<'_, '_> {
         let mut last = None;
         let mut window = window;
         for (key, record) in changes.into_iter().filter_map(|(key, record)| Some((key, record?))) {
-            match self.write_record(key, window, now_ms, |_| record.body)? {
+            match self.write_record(key, window, |_| record.body)? {
                 Ok(stamp) => (last, window.before) = (Some(stamp), Hlc::MAX),
                 Err(error) if last.is_none() => return Ok(Err(error)),
                 Err(error) => {
@@ -101,7 +99,7 @@ impl Writer<'_, '_> {
             return Ok(Ok(()));
         }
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);
-        match duet_typed::check_plain(&rows, key, Hlc::from_millis(self.step.cx.clock.now_ms()), Level::NEWEST) {
+        match duet_typed::check_plain(&rows, key, Hlc::from_millis(self.now_ms), Level::NEWEST) {
             Ok(()) => Ok(Ok(())),
             // The write replaces the damaged record.
             Err(Fault::Damaged(damaged, _)) if damaged == key => Ok(Ok(())),

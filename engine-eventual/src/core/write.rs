@@ -107,9 +107,15 @@ pub(super) struct Writer<'w, 's> {
     pub(super) step: &'w mut Step<'s>,
     pub(super) own: &'w mut OwnWrites,
     pub(super) heal: &'w mut Heal,
+    /// The time of all changes of the request. Otherwise its stamp window, or a TTL, could end between two of them.
+    pub(super) now_ms: u64,
 }
 
-impl Writer<'_, '_> {
+impl<'w, 's> Writer<'w, 's> {
+    pub(super) fn new(step: &'w mut Step<'s>, own: &'w mut OwnWrites, heal: &'w mut Heal) -> Self {
+        Writer { now_ms: step.cx.clock.now_ms(), step, own, heal }
+    }
+
     pub(super) fn write(
         &mut self,
         ticket: Ticket,
@@ -198,7 +204,7 @@ impl Writer<'_, '_> {
     /// Writes the reversals that merged receipts call for, in the same step.
     pub(super) fn write_reversals(&mut self) -> Result<(), StoreError> {
         while let Some((key, body)) = self.step.reversals.pop() {
-            if let Err(error) = self.write_record(key, StampWindow::ANY, self.step.cx.clock.now_ms(), |_| body)? {
+            if let Err(error) = self.write_record(key, StampWindow::ANY, |_| body)? {
                 tracing::warn!(%error, "cannot reverse an addition that has run twice, which is left to the other members");
             }
         }
@@ -256,7 +262,7 @@ impl Writer<'_, '_> {
         {
             return Ok(Err(error));
         }
-        self.write_record(key, window, self.step.cx.clock.now_ms(), |hlc| {
+        self.write_record(key, window, |hlc| {
             let Some(Value { value, lifetime, revisions }) = value else { return Body::Tombstone };
             let after = |ms| hlc.millis().saturating_add(ms);
             let expiry = match lifetime {
@@ -270,13 +276,12 @@ impl Writer<'_, '_> {
         })
     }
 
-    /// Stamps a record at a time, within its window and above the record that it replaces. An inner error means that
+    /// Stamps a record within its window and above the record that it replaces. An inner error means that
     /// nothing was done.
     pub(super) fn write_record(
         &mut self,
         key: Bytes,
         window: StampWindow,
-        now_ms: u64,
         body: impl FnOnce(Hlc) -> Body,
     ) -> Result<Result<Stamp, Error>, StoreError> {
         let node = self.step.state.config.node;
@@ -302,7 +307,7 @@ impl Writer<'_, '_> {
             MarkerTwice,
             used = Some(held).filter(|held| held.0 > 0 && held.0.is_multiple_of(3))
         );
-        let hlc = used.unwrap_or_else(|| stamps.tick(now_ms));
+        let hlc = used.unwrap_or_else(|| stamps.tick(self.now_ms));
         let mut late = hlc >= window.before;
         planted_bug!(self.step.state.config, StampTooLate, late = false);
         if late {

@@ -1,8 +1,11 @@
 //! One scenario for each guarantee, step by step.
 
 use bytes::Bytes;
-use duet_engine_eventual::{Config, Input, Members, Message, Start, Ticket};
-use duet_proto::{Error, Expect, KeyRange, Mode, Mutation, NodeId, Op, Outcome, ScanLimit, Token};
+use duet_engine_eventual::{Clock, Config, Input, Members, Message, Start, Ticket};
+use duet_proto::{
+    Action, Error, Expect, Hlc, KeyRange, Lifetime, Mode, Mutation, NodeId, Op, Outcome, RequestOptions, ScanLimit,
+    StampWindow, Token,
+};
 use duet_store::{Family, Store, layout};
 
 use crate::{
@@ -615,4 +618,26 @@ fn messages_of_strangers_and_other_epochs_are_ignored() {
     world.give(1, Input::Peer(NodeId(2), envelope));
     world.rounds(20);
     assert_eq!(world.replica(1).status().counters.strangers, 2);
+}
+
+#[test]
+fn a_batch_is_written_whole_although_its_window_ends_meanwhile() {
+    let mut world = World::scripted(1, 1, plain);
+    world.rounds(20);
+    let clock = &world.nodes[&NodeId(1)].clock;
+    let stamp_window = StampWindow { before: Hlc::from_millis(clock.now_ms() + 200), ..StampWindow::ANY };
+    clock.reading_ms.set(1);
+
+    let put = |number: u32| Action::Put {
+        key: number.to_string().into(),
+        value: "v".into(),
+        lifetime: Lifetime::Unlimited,
+    };
+    let op = Op::Batch { actions: (0..300).map(put).collect() };
+    let options = RequestOptions { stamp_window, ..RequestOptions::default() };
+    world.give(1, Input::Write { ticket: Ticket(1), op, token: None, options, deadline_ms: world.now + 400 });
+    world.rounds(20);
+
+    assert!(matches!(world.answers[..], [Ok(_)]), "{:?}", world.answers);
+    assert_eq!(world.replica(1).status().summary.keys, 300);
 }

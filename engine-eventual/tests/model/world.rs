@@ -46,13 +46,15 @@ pub(crate) struct SimClock {
     time: RefCell<SharedTime>,
     /// Whether the time is that of the wall clock, which is a planted bug.
     follows_wall: bool,
+    /// The time that passes with each reading, as on a busy machine.
+    pub(crate) reading_ms: Cell<u64>,
 }
 
 impl SimClock {
     /// Starts with the wall clock's time, which counts as confirmed.
     pub(crate) fn new(wall_ms: u64, steady_ms: u64, follows_wall: bool) -> SimClock {
         let time = SharedTime::new(wall_ms, steady_ms, DRIFT_MS).into();
-        SimClock { wall_ms: wall_ms.into(), steady_ms: steady_ms.into(), time, follows_wall }
+        SimClock { wall_ms: wall_ms.into(), steady_ms: steady_ms.into(), time, follows_wall, reading_ms: 0.into() }
     }
 
     pub(crate) fn set(&self, wall_ms: u64, steady_ms: u64) {
@@ -78,6 +80,7 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn now_ms(&self) -> u64 {
+        self.set(self.wall_ms.get() + self.reading_ms.get(), self.steady_ms.get() + self.reading_ms.get());
         if self.follows_wall {
             return self.wall_ms.get();
         }
