@@ -28,6 +28,9 @@ pub enum DiskError {
     /// The snapshot cannot be written.
     #[error(transparent)]
     File(#[from] duet_snapshot::Error),
+    /// The snapshot is written, but lacks damaged data of these namespaces.
+    #[error("the dump can be used, but lacks the damaged data of {}", .0.join(", "))]
+    Damaged(Vec<String>),
 }
 
 /// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes.
@@ -50,36 +53,79 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Re
     }
     let header = header(&view, identity.cluster, catalog.state.last.hlc, time_ms);
     let mut writer = Writer::new(out, &header)?;
+    let mut damaged = Vec::new();
     for name in &header.namespaces {
-        let record = &*view.namespaces[name].record;
-        let Some(export) = last_replica(store, name, record, identity.node)? else { continue };
-        writer.write(&Frame::Begin(
-            export.describe(&view, (name, record), identity.node, vec![identity.node], time_ms).into(),
-        ))?;
-        let mut next = Some(Cursor::START);
-        while let Some(cursor) = next {
-            let block;
-            (block, next) = export.block(&cursor)?;
-            writer.write(&Frame::Block(block))?;
+        let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms };
+        if !replica.save(&mut writer)? {
+            damaged.push(name.to_string());
         }
-        writer.write(&Frame::End(writer.contents()))?;
     }
-    Ok(writer.finish().map(drop)?)
+    writer.finish()?;
+    if damaged.is_empty() { Ok(()) } else { Err(DiskError::Damaged(damaged)) }
 }
 
-/// Returns the replica of the latest epoch that a disk has, or the fallback copy if that is newer.
-fn last_replica(
-    store: &Arc<dyn Snapshot>,
-    name: &NamespaceName,
-    record: &NamespaceRecord,
+/// The data of one namespace on a disk.
+struct StoredReplica<'a> {
+    store: &'a Arc<dyn Snapshot>,
+    view: &'a View,
+    name: &'a NamespaceName,
     node: NodeId,
-) -> Result<Option<Export>, DiskError> {
-    let fallback = Export::of_fallback(store, name, record)?;
-    let oldest = fallback.as_ref().filter(|copy| copy.id.namespace == record.id).map_or(1, |copy| copy.id.epoch.0);
-    for epoch in (oldest..=record.epoch.0).rev().map(Epoch) {
-        if let Some(export) = Export::stored(store, EpochId { namespace: record.id, epoch }, name, node)? {
-            return Ok(Some(export));
+    time_ms: u64,
+}
+
+impl StoredReplica<'_> {
+    /// Writes all that can be read. Returns whether nothing is damaged.
+    fn save(&self, writer: &mut Writer<impl Write>) -> Result<bool, DiskError> {
+        let Some((export, is_intact)) = self.newest()? else { return Ok(true) };
+        if self.write(&export, writer)? {
+            return Ok(is_intact);
         }
+        self.write(&export.readable(), writer)?;
+        Ok(false)
     }
-    Ok(fallback)
+
+    /// Returns the replica of the latest epoch, or the fallback copy if that is newer, and whether log and state are intact.
+    fn newest(&self) -> Result<Option<(Export, bool)>, DiskError> {
+        let record = self.record();
+        let fallback = Export::of_fallback(self.store, self.name, record)?;
+        let oldest =
+            fallback.as_ref().filter(|copy| copy.id.namespace == record.id).map_or(1, |copy| copy.id.epoch.0);
+        for epoch in (oldest..=record.epoch.0).rev().map(Epoch) {
+            let id = EpochId { namespace: record.id, epoch };
+            match Export::stored(self.store, id, self.name, self.node) {
+                Ok(None) => {}
+                Ok(Some(export)) => return Ok(Some((export, true))),
+                Err(MachineError::Store(error @ StoreError::Io { .. })) => return Err(error.into()),
+                Err(_) => {
+                    let export = fallback.unwrap_or_else(|| Export::salvaged(self.store, id).readable());
+                    return Ok(Some((export, false)));
+                }
+            }
+        }
+        Ok(fallback.map(|copy| (copy, true)))
+    }
+
+    /// Writes an export. Returns `false` if it was abandoned at a damaged row.
+    fn write(&self, export: &Export, writer: &mut Writer<impl Write>) -> Result<bool, DiskError> {
+        let saved = export.describe(self.view, (self.name, self.record()), self.node, vec![self.node], self.time_ms);
+        writer.write(&Frame::Begin(saved.into()))?;
+        let mut next = Some(Cursor::START);
+        while let Some(cursor) = next {
+            let (block, after) = match export.block(&cursor) {
+                Err(StoreError::Corrupt { .. }) => {
+                    writer.write(&Frame::Abandon)?;
+                    return Ok(false);
+                }
+                read => read?,
+            };
+            writer.write(&Frame::Block(block))?;
+            next = after;
+        }
+        writer.write(&Frame::End(writer.contents()))?;
+        Ok(true)
+    }
+
+    fn record(&self) -> &NamespaceRecord {
+        &self.view.namespaces[self.name].record
+    }
 }

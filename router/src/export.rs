@@ -43,7 +43,7 @@ enum Content {
     /// All rows of the replica.
     Exact,
     /// The records that are not damaged. Leases become deadlines, as at the end of a strong epoch, so the records fit both modes.
-    ForFallback,
+    Readable,
     /// So many blocks of a fallback copy.
     OfFallback(u64),
 }
@@ -165,7 +165,17 @@ impl Export {
             revision: self.timeline.revision,
             blocks: None,
         };
-        (copy, Export { content: Content::ForFallback, ..self })
+        (copy, self.readable())
+    }
+
+    /// Leaves out the damaged records, the leases and the history.
+    pub(crate) fn readable(mut self) -> Export {
+        if self.content == Content::Exact {
+            self.content = Content::Readable;
+            self.timeline.history_from = None;
+            self.timeline.gaps.clear();
+        }
+        self
     }
 
     /// Returns the state and the settings. The replica on `source` has all writes of the members in `covers`.

@@ -110,12 +110,15 @@ pub(super) enum EngineError {
 impl EngineError {
     /// Returns whether the engine has ended, so that repeating the step is useless.
     fn is_fatal(&self) -> bool {
-        use EngineError as E;
-        matches!(self, E::Strong(GroupError::Store(_) | GroupError::Stopped))
-            || matches!(
-                self,
-                E::Eventual(EventualReplicaError::Store(_) | EventualReplicaError::Stopped) | E::Store(_)
-            )
+        match self {
+            // A damaged row concerns one namespace. After a failed write, the committer stops the node.
+            EngineError::Store(error) => !matches!(error, StoreError::Corrupt { .. }),
+            EngineError::Strong(error) => matches!(error, GroupError::Store(_) | GroupError::Stopped),
+            EngineError::Eventual(error) => {
+                matches!(error, EventualReplicaError::Store(_) | EventualReplicaError::Stopped)
+            }
+            EngineError::NotTheBase { .. } | EngineError::LastCopy(_) => false,
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duet_client::{Client, Lease, NewNamespace};
 use duet_proto::{Mode, NamespaceId, NodeId, Phase, Role, WayInBug, portion::Shrunk};
-use duet_store::{Family, View, layout};
+use duet_store::{Family, Store, View, layout};
 use tokio::time::sleep;
 
 use super::{
@@ -134,6 +134,37 @@ pub fn run_outdated_and_full(seed: u64, planted: Option<Bug>) -> Result<(), Find
         }
         judge(&run).await?;
         run.finish().await
+    })
+}
+
+/// Dumps a disk with damaged states and a damaged record, and restores the dump.
+///
+/// # Errors
+/// If the dump hides the damage, or lacks readable records.
+pub fn run_damaged_dump(seed: u64) -> Result<(), Finding> {
+    let _small = Shrunk::by(seed);
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", None).await?;
+        drop(fill(&mut run, 3).await?);
+        let eventual = run.admin.namespace("to-strong").await.map_err(text)?;
+        run.world.shut_down(3).await;
+        damage_states(&run, NodeId(3)).await?;
+        let disk = run.world.copy_disk(3).ok_or("no disk")?;
+        check(disk.damage(Family::Data, &layout::data_key(eventual.id, b"key 5")), "a record is missing")?;
+
+        let file = tempfile::NamedTempFile::new().map_err(text)?;
+        let dumped = duet_router::save_disk(&disk.snapshot(), 0, file.as_file()).map_err(text);
+        let says_so = dumped.as_ref().is_err_and(|error| error.ends_with("restored-strong, to-eventual, to-strong"));
+        check(says_so, &format!("the dump of a damaged disk ends with {dumped:?}"))?;
+
+        let path = file.path().display().to_string();
+        for (name, ..) in NAMESPACES {
+            let copy = format!("{name}-2");
+            duet(&run.client, &["snapshot", "restore", &path, name, "--as"], &copy, None).await?;
+            run.reads(&copy, "key 6").await?;
+        }
+        run.world.stop();
+        Ok(())
     })
 }
 

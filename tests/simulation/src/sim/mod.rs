@@ -39,7 +39,7 @@ pub use clocks::run_ahead;
 pub use copies::run_copied;
 pub use disasters::{run_recovery, run_snapshots};
 pub use distant::{run_distant_copy, run_distant_switch, run_slow_links};
-pub use fallbacks::{run_outdated_and_full, run_outdated_survivors};
+pub use fallbacks::{run_damaged_dump, run_outdated_and_full, run_outdated_survivors};
 pub use http::run_http;
 pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};
 pub use lost_write::run_lost_write;

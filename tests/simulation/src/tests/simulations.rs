@@ -105,6 +105,7 @@ simulations! {
     recovery, first 1, all 12: |seed, bug| sim::run_recovery(seed, bug).map(scripted), [];
     outdated_survivors, first 1, all 8: |seed, bug| sim::run_outdated_survivors(seed, bug).map(scripted), [];
     outdated_and_full, first 1, all 3: |seed, bug| sim::run_outdated_and_full(seed, bug).map(scripted), [];
+    damaged_dump, first 1, all 2: |seed, _| sim::run_damaged_dump(seed).map(scripted), [];
     cut_off_old_backup, first 1, all 3: |seed, bug| sim::run_cut_off_old_backup(seed, bug).map(scripted), [];
     cut_off_save, first 1, all 6: |seed, bug| sim::run_cut_off_save(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
