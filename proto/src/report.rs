@@ -32,6 +32,8 @@ tagged! {
         optional 10 => conflicts: Vec<(NamespaceName, u64)>,
         /// The time of the last complete snapshot, in milliseconds since 1970.
         optional 11 => last_snapshot_ms: Option<u64>,
+        /// The reason why `storage` has earlier measurements, or lacks some.
+        optional 12 => storage_error: Option<String>,
     }
 }
 

@@ -36,6 +36,12 @@ pub(super) async fn answer(node: &Node, query: &Query) -> Result<Response, Error
 async fn report(node: &Node) -> NodeReport {
     let router = node.router();
     let (status, storage) = tokio::join!(node.status(), timeout(DISK_PATIENCE, router.storage(None)));
+    let (storage, storage_error) = match storage {
+        Ok(Ok(storage)) => (storage, None),
+        // The message could name a key.
+        Ok(Err(error)) => (router.last_storage(), Some(format!("the measurement fails with {}", error.code()))),
+        Err(_) => (router.last_storage(), Some("the measurement takes too long".into())),
+    };
     NodeReport {
         status,
         problems: if WayInBug::ReportsNoProblems.is_planted() { Vec::new() } else { node.problems() },
@@ -45,7 +51,8 @@ async fn report(node: &Node) -> NodeReport {
         nodes: router.nodes(),
         certificates: node.certificates().ends(),
         usage: router.usage(None),
-        storage: storage.ok().and_then(Result::ok).unwrap_or_else(|| router.last_storage()),
+        storage,
+        storage_error,
         conflicts: router.conflict_counts(),
         last_snapshot_ms: router.metrics().last_snapshot_ms,
         unknown: Default::default(),
@@ -82,6 +89,7 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         nodes: _,
         certificates: _,
         last_snapshot_ms: _,
+        storage_error: _,
         unknown: _,
     } = report;
     filter_status(client, status);

@@ -22,6 +22,9 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     let usage = parts(reports, |report| Ok(report.usage.clone()));
     let storage = parts(reports, |report| Ok(report.storage.clone()));
     cluster.add_usage(&usage, &storage);
+    for (node, error) in parts(reports, |report| report.storage_error.clone()) {
+        cluster.notes.extend(error.map(|why| format!("node {node} may show an outdated use of quotas: {why}")));
+    }
 
     let exists = cluster.exists;
     for report in answered() {
@@ -60,5 +63,19 @@ fn describe(problem: &Problem, cluster_exists: bool) -> Option<String> {
             Some(format!("{}, so the node refuses writes", problem.message))
         }
         _ => Some(problem.message.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_measurement_is_named() {
+        let me = NodeId(1);
+        let topology = Topology { cluster: "c".parse().unwrap(), me, nodes: vec![], namespaces: vec![], version: 1 };
+        let report = NodeReport { storage_error: Some("too slow".into()), ..NodeReport::default() };
+        let notes = assemble(&topology, &[(me, Ok(report))].into(), Duration::ZERO).notes;
+        assert!(notes.contains(&"node 1 may show an outdated use of quotas: too slow".into()), "{notes:?}");
     }
 }
