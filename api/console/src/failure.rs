@@ -36,7 +36,7 @@ impl From<ClientError> for Failure {
 /// Treats a feature that the cluster lacks as one without any data.
 pub(crate) fn if_supported<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     match result {
-        Err(error) if matches!(error.cluster(), Some(Error::NeedsUpgrade { .. })) => Ok(T::default()),
+        Err(error) if error.needs_upgrade() => Ok(T::default()),
         result => result,
     }
 }

@@ -240,7 +240,10 @@ pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 
 /// Implements a service. Each of the listed calls selects the namespace of a request and passes its message on.
 macro_rules! service {
-    ($service:path { $($name:ident($request:ty) -> $response:ty = |$api:ident, $namespace:ident, $message:ident| $call:expr;)* $(; $($rest:tt)*)? }) => {
+    ($service:path {
+        $($name:ident($request:ty) -> $response:ty = |$api:ident, $namespace:ident, $message:ident| $call:expr;)*
+        $(; $($rest:tt)*)?
+    }) => {
         #[tonic::async_trait]
         impl $service for Api {
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {

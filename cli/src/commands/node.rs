@@ -14,7 +14,6 @@ use duet_report::{
     collect,
     text::some_of,
 };
-use duet_transfer::continuity::is_unsupported;
 use serde_json::json;
 
 use crate::args::Node;
@@ -100,7 +99,7 @@ async fn stoppable(client: &Client, node: NodeId, printer: Printer) -> Result<Ex
         Ok(me) if me.certificate != Role::Admin => {
             return Err(Error::Unauthorized { needed: Role::Admin, has: me.certificate }.into());
         }
-        Err(error) if !is_unsupported(&error) => return Err(error.into()),
+        Err(error) if !error.needs_upgrade() => return Err(error.into()),
         _ => {}
     }
     let verdict = collect::stoppable(client, node).await?;

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    continuity::{is_unsupported, revision},
+    continuity::revision,
     export::{Exported, export_file},
     snapshot::{current_among, current_node, unexpected},
 };
@@ -108,7 +108,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     }
     let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
     if let Some(error) =
-        client.admin().note_backup(all.len() as u64).await.err().filter(|error| !is_unsupported(error))
+        client.admin().note_backup(all.len() as u64).await.err().filter(|error| !error.needs_upgrade())
     {
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }
@@ -161,7 +161,7 @@ async fn from_nodes<T>(
 /// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
 async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
     let me = match client.whoami().await {
-        Err(error) if is_unsupported(&error) => return Ok(Vec::new()),
+        Err(error) if error.needs_upgrade() => return Ok(Vec::new()),
         me => me?,
     };
     let Response::Rights(mut tables) =
@@ -317,7 +317,7 @@ async fn setting<T: Default>(
 ) -> Result<T, Failure> {
     match answer.await {
         // A cluster of this level has no such setting.
-        Err(error) if is_unsupported(&error) => Ok(T::default()),
+        Err(error) if error.needs_upgrade() => Ok(T::default()),
         // Without a majority, or without the right to see the settings, the records matter more.
         Err(error)
             if args.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>

@@ -74,7 +74,7 @@ pub(super) async fn has_safeguards(client: &Client) -> Result<bool, ClientError>
     let deadline = Instant::now() + START_TIME;
     loop {
         let info = match client.upgrade().await {
-            Err(error) if is_unsupported(&error) => return Ok(false),
+            Err(error) if error.needs_upgrade() => return Ok(false),
             info => info?,
         };
         let is_old =
@@ -138,13 +138,8 @@ pub(super) async fn once_supported<T>(change: impl AsyncFn() -> Result<T, Client
     let deadline = Instant::now() + START_TIME;
     loop {
         match change().await {
-            Err(error) if is_unsupported(&error) && Instant::now() < deadline => sleep(PAUSE).await,
+            Err(error) if error.needs_upgrade() && Instant::now() < deadline => sleep(PAUSE).await,
             changed => return changed,
         }
     }
-}
-
-/// Returns whether a node or the cluster is too old for a request.
-pub fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error.cluster(), Some(Error::NeedsUpgrade { .. }))
 }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, continue_revisions, has_safeguards, is_unsupported, once_supported},
+    continuity::{Access, START_TIME, continue_revisions, has_safeguards, once_supported},
     import::{Trust, import_file},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -273,7 +273,7 @@ async fn create(client: &Client, kept: &BackedUpNamespace) -> Result<(), ClientE
 /// Lets a namespace keep earlier values.
 async fn set_history(client: &Client, name: &NamespaceName, history: Retention) -> Result<(), Failure> {
     match once_supported(async || client.admin().set_history(name.as_str(), Some(history)).await).await {
-        Err(error) if is_unsupported(&error) => {
+        Err(error) if error.needs_upgrade() => {
             say(format!("{name} does not keep its history, unlike before: {error}"))
         }
         set => drop(set?),

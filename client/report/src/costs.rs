@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::{Client, ClientError, EachNode};
 use duet_proto::{
-    Error, NamespaceName, Op, Outcome, RecentClient, Retention,
+    NamespaceName, Op, Outcome, RecentClient, Retention,
     readable::{counted, quoted, span},
 };
 use duet_routing::Routed;
@@ -43,7 +43,7 @@ fn judge(
 
     for (error, question) in [(history.err(), "a history is lost"), (leases.err(), "leases and locks end")] {
         // A cluster that lacks a feature cannot lose it.
-        if let Some(error) = error.filter(|error| !matches!(error.cluster(), Some(Error::NeedsUpgrade { .. }))) {
+        if let Some(error) = error.filter(|error| !error.needs_upgrade()) {
             costs.push(format!("it is not known whether {question}: {error}"));
         }
     }

@@ -104,6 +104,12 @@ impl ClientError {
         }
     }
 
+    /// Returns whether the request needs a feature that the cluster or the node does not have yet.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        matches!(self, ClientError::Cluster(Error::NeedsUpgrade { .. }))
+    }
+
     /// Returns the cluster's error, if this is one.
     #[must_use]
     pub fn cluster(&self) -> Option<&Error> {

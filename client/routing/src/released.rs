@@ -23,7 +23,7 @@ pub(crate) fn after_a_change(error: ClientError) -> ClientError {
 /// Returns the default for a feature that the node lacks. Any other error stays.
 fn or_lacking<T: Default>(answer: Result<T, ClientError>) -> Result<T, ClientError> {
     match answer {
-        Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) => Ok(T::default()),
+        Err(error) if error.needs_upgrade() => Ok(T::default()),
         answer => answer,
     }
 }
