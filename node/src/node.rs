@@ -17,7 +17,7 @@ use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
     Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Problem, ProblemKind, Process, Request, recovery::Generation,
+    NodeStatus, Problem, ProblemKind, Process, Request, founding::ClusterIdentity, recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
@@ -158,6 +158,14 @@ impl WeakNode {
 }
 
 impl Sensors for WeakNode {
+    fn belong_to(&self, cluster: &ClusterIdentity) {
+        let Some(node) = self.inner.upgrade() else { return };
+        node.endpoint.peers().belong_to(cluster);
+        if let Some((forwarder, founding)) = node.forwarder.get().zip(cluster.founding.as_ref()) {
+            forwarder.belong_to(founding);
+        }
+    }
+
     fn fence(&self, generation: &Generation) {
         let Some(node) = self.inner.upgrade() else { return };
         node.endpoint.fence(generation);
@@ -207,6 +215,8 @@ impl Node {
         let boot = start.boot;
         let mut known_disk = settings::disk(start.disk, &store);
         known_disk.generation.clone_from(&start.generation);
+        // The router tells it, once it has read the catalog.
+        known_disk.cluster = None;
         let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
         let mut settings = Settings::new(&config, start, &build, process, seed);

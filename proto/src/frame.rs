@@ -14,12 +14,13 @@ use crate::{Error, Resource};
 /// on.
 pub const VERSION: u32 = 5;
 /// The same for the protocol between nodes.
-pub const PEER_VERSION: u32 = 3;
+pub const PEER_VERSION: u32 = 4;
 /// ALPN of connections from clients, the highest version first.
 pub const ALPN_CLIENT: [&[u8]; VERSION as usize] =
     [b"duet-client/5", b"duet-client/4", b"duet-client/3", b"duet-client/2", b"duet-client/1"];
 /// ALPN of connections between nodes, the highest version first.
-pub const ALPN_PEER: [&[u8]; PEER_VERSION as usize] = [b"duet-peer/3", b"duet-peer/2", b"duet-peer/1"];
+pub const ALPN_PEER: [&[u8]; PEER_VERSION as usize] =
+    [b"duet-peer/4", b"duet-peer/3", b"duet-peer/2", b"duet-peer/1"];
 /// The length of the header before a body, in bytes.
 pub const HEADER: usize = 4;
 
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn names_stand_for_versions() {
         assert_eq!(version_of(&ALPN_PEER, b"duet-peer/1"), Some(1));
-        assert_eq!(version_of(&ALPN_PEER, b"duet-peer/3"), Some(PEER_VERSION));
+        assert_eq!(version_of(&ALPN_PEER, b"duet-peer/4"), Some(PEER_VERSION));
         assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/5"), Some(VERSION));
         assert_eq!(version_of(&ALPN_CLIENT, b"duet-peer/1"), None);
     }

@@ -19,6 +19,7 @@ mod bounded;
 mod conflict;
 mod digest;
 mod error;
+pub mod founding;
 pub mod frame;
 mod freshness;
 mod hlc;

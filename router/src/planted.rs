@@ -80,6 +80,8 @@ pub enum Planted {
     ReadQuorumTooSmall,
     /// Keeps each conflict on the member that has found it.
     ConflictsNotSpread,
+    /// Takes each node with the name of the cluster for a peer.
+    NameIsIdentity,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Build, ClusterName, DiskId, Level, NodeId, recovery::Generation};
+use duet_proto::{Boot, Build, ClusterName, DiskId, Level, NodeId, founding::Founding, recovery::Generation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Batch, Family, Store, StoreError, View, layout};
@@ -35,6 +35,8 @@ pub struct Start {
     pub disk: DiskId,
     /// The founders of the cluster, if the node has founded it from this disk.
     pub founders: Option<Founders>,
+    /// The founding of the cluster, unless a released build has admitted this disk or used it first.
+    pub founding: Option<Founding>,
     /// The highest feature level that the cluster may have, as far as the disk knows. Builds that
     /// do not support it must not open the disk.
     pub level: Level,
@@ -95,11 +97,12 @@ pub fn open_node(
     };
     check_refusal(store)?;
     let founders = row(store, layout::FOUNDERS)?.map(|row| parse(layout::FOUNDERS, &row)).transpose()?;
+    let founding = row(store, layout::FOUNDING)?.map(|row| parse(layout::FOUNDING, &row)).transpose()?;
     let boot = Boot(read_u64(store, layout::BOOT)?.unwrap_or(0) + 1);
     put_u64(&mut batch, layout::BOOT, boot.0);
     store.write(batch)?;
     store.sync()?;
-    Ok(Start { boot, disk, founders, level, generation: read_generation(store)? })
+    Ok(Start { boot, disk, founders, founding, level, generation: read_generation(store)? })
 }
 
 /// Checks that the cluster has not refused the disk.
@@ -135,6 +138,16 @@ pub fn generation_batch(generation: &Generation) -> Result<Batch, StoreError> {
 pub fn founders_batch(founders: &Founders) -> Result<Batch, StoreError> {
     let mut batch = Batch::new();
     put(&mut batch, layout::FOUNDERS, Vec::new(), founders)?;
+    Ok(batch)
+}
+
+/// Returns a batch that binds the disk to a cluster.
+///
+/// # Errors
+/// If the founding cannot be encoded.
+pub fn founding_batch(founding: &Founding) -> Result<Batch, StoreError> {
+    let mut batch = Batch::new();
+    put(&mut batch, layout::FOUNDING, Vec::new(), founding)?;
     Ok(batch)
 }
 
@@ -234,6 +247,7 @@ mod tests {
                 boot: Boot(boot),
                 disk: DiskId(7),
                 founders: None,
+                founding: None,
                 level: Level::FIRST,
                 generation: Generation::default(),
             };

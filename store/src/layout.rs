@@ -34,6 +34,8 @@ pub const BOOT: &[u8] = b"boot";
 pub const CLOCK: &[u8] = b"clock";
 /// In `node`: the generation of the cluster, after a recovery.
 pub const GENERATION: &[u8] = b"generation";
+/// In `node`: the founding of the cluster that has admitted this disk.
+pub const FOUNDING: &[u8] = b"founding";
 /// In `node`, before the id of a namespace: the progress of its restore.
 pub const STAGED: &[u8] = b"staged/";
 /// In `node`, before the id of a namespace: the description of its fallback copy.

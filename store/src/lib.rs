@@ -65,8 +65,8 @@ pub use drivers::Drivers;
 pub use error::StoreError;
 pub use feed::{Commit, End, Feed, Feeds, Gap, Part, Prepared, Update, Wait};
 pub use identity::{
-    Founders, NodeIdentity, Start, check_refusal, founders_batch, generation_batch, level_batch, open_node,
-    read_identity, refusal_batch,
+    Founders, NodeIdentity, Start, check_refusal, founders_batch, founding_batch, generation_batch, level_batch,
+    open_node, read_identity, refusal_batch,
 };
 pub use page::scan_page;
 pub use prefetch::{prefetch, prefetch_soon};

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::{Build, DiskId, Process, recovery::Generation};
+use duet_proto::{Build, DiskId, Level, Process, founding::ClusterIdentity, frame::ALPN_PEER, recovery::Generation};
 use quinn::{
     ConnectionIdGenerator, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt, crypto::HmacKey,
 };
@@ -20,6 +20,11 @@ use crate::{Identity, Network, Tls};
 /// feature level. Simulations have nodes with builds of earlier levels.
 pub(crate) fn spoken<'a>(build: &Build, names: &'a [&'static [u8]]) -> &'a [&'static [u8]] {
     &names[names.len().saturating_sub(build.newest.0 as usize)..]
+}
+
+/// Returns the same for the protocol between nodes, whose version 4 came with feature level 5.
+pub(crate) fn spoken_to_peers(build: &Build) -> &'static [&'static [u8]] {
+    spoken(build, &ALPN_PEER[usize::from(build.newest < Level::TAGGED)..])
 }
 
 /// The configuration for [`Endpoint::start`](crate::Endpoint::start).
@@ -55,13 +60,21 @@ pub struct Disk {
     pub opened: u64,
     /// The generation of the cluster that it has recorded.
     pub generation: Generation,
+    /// Its cluster. With `None`, greetings wait for [`Peers::belong_to`](crate::Peers::belong_to).
+    pub cluster: Option<ClusterIdentity>,
     synced: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Disk {
     /// Describes a disk. `synced` returns the position up to which its log is durable.
     pub fn new(id: DiskId, opened: u64, synced: impl Fn() -> u64 + Send + Sync + 'static) -> Disk {
-        Disk { id, opened, generation: Generation::default(), synced: Arc::new(synced) }
+        Disk {
+            id,
+            opened,
+            generation: Generation::default(),
+            cluster: Some(ClusterIdentity::default()),
+            synced: Arc::new(synced),
+        }
     }
 
     pub(crate) fn synced(&self) -> u64 {

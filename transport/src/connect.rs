@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     ClusterName, NodeId,
+    founding::{Founding, GreetingFields},
     frame::{self, ALPN_CLIENT, Hello, Welcome, version_of},
     limits::{CLIENT_FRAME, INLINE_VALUE},
     recovery::Generation,
@@ -28,7 +29,6 @@ use crate::{
     config,
     departure::{Gate, Large, write_large},
     resolver::Resolver,
-    service::MAX_GREETING,
     tls,
     wire::{FrameReader, Outbox, Refused, UNMARKED, write_frame},
 };
@@ -134,7 +134,12 @@ struct Inner {
     absent: AbsentPorts,
     /// The latest generation of the cluster that a node has told.
     generation: watch::Sender<Generation>,
+    /// The only cluster that the connector of a node may reach.
+    founding: Mutex<Option<Founding>>,
 }
+
+/// The largest greeting of a node, with all founders and all survivors.
+const MAX_WELCOME: usize = 16 << 10;
 
 /// An endpoint, with a sign that its runtime still exists.
 #[derive(Debug)]
@@ -170,6 +175,7 @@ impl Connector {
             endpoints,
             absent,
             generation: watch::Sender::default(),
+            founding: Mutex::default(),
         }))
     }
 
@@ -189,6 +195,11 @@ impl Connector {
     /// Disconnects and refuses the lost nodes of a generation, unless a later one is known.
     pub fn fence(&self, generation: &Generation) {
         self.0.generation.send_if_modified(|known| known.advance(generation));
+    }
+
+    /// Refuses the nodes of other clusters with the same name.
+    pub fn belong_to(&self, founding: &Founding) {
+        *self.0.founding.lock() = Some(founding.clone());
     }
 
     /// Returns the identity of the client.
@@ -289,7 +300,7 @@ impl Connector {
         let protocol = tls::protocol(&connection.0).unwrap_or_default();
         let version = version_of(&ALPN_CLIENT, &protocol).ok_or(refused(Refusal::Version))?;
         let (mut send, receive) = connection.0.open_bi().await.map_err(failed)?;
-        let mut reader = FrameReader::new(receive, MAX_GREETING);
+        let mut reader = FrameReader::new(receive, MAX_WELCOME);
         let lost = |quic: &quinn::Connection| quic.close_reason().map_or(refused(Refusal::Malformed), failed);
         if write_frame(&mut send, frame::encode(&Hello { version })).await.is_err() {
             return Err(lost(&connection.0));
@@ -302,9 +313,25 @@ impl Connector {
         let greeting = match version {
             1 => frame::decode::<Hello>(&hello).map(|hello| (hello.version, None)),
             2 | 3 => frame::decode(&hello).map(timed),
-            _ => frame::decode(&hello)
+            4 => frame::decode(&hello)
                 .inspect(|(_, generation)| self.fence(generation))
                 .map(|(welcome, _)| timed(welcome)),
+            _ => {
+                let (welcome, generation, fields): (_, _, GreetingFields) =
+                    frame::decode(&hello).map_err(|_| refused(Refusal::Malformed))?;
+                if self
+                    .0
+                    .founding
+                    .lock()
+                    .as_ref()
+                    .zip(fields.founding)
+                    .is_some_and(|(ours, theirs)| !ours.is_same(&theirs))
+                {
+                    return Err(refused(Refusal::OtherFounding));
+                }
+                self.fence(&generation);
+                Ok(timed(welcome))
+            }
         };
         let server = found.node_id().unwrap_or_default();
         let generation = self.0.generation.clone();

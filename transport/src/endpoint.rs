@@ -239,8 +239,7 @@ impl Drop for Endpoint {
 
 /// Returns the configuration for incoming connections.
 fn server_config(tls: &Tls, limits: &Limits, build: &Build) -> Result<quinn::ServerConfig, TlsError> {
-    let mut server =
-        tls.server(&[config::spoken(build, &ALPN_PEER), config::spoken(build, &ALPN_CLIENT)].concat())?;
+    let mut server = tls.server(&[config::spoken_to_peers(build), config::spoken(build, &ALPN_CLIENT)].concat())?;
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
@@ -305,16 +304,18 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
     if identity.cluster != shared.me.cluster {
         return Err(Refusal::WrongCluster);
     }
-    let generation = shared.peers.generation();
-    if identity.node_id().is_some_and(|node| generation.is_lost(node)) {
-        return Err(Refusal::Lost);
-    }
+    shared.peers.knows_cluster().await;
     let protocol = tls::protocol(connection).unwrap_or_default();
     match (version_of(&ALPN_PEER, &protocol), version_of(&ALPN_CLIENT, &protocol), &identity.principal) {
         (Some(version), _, Principal::Node(node)) => shared.peers.admit(connection, *node, version).await,
         // Nodes are clients, too: for namespaces that they do not have, they ask a member.
         (_, Some(version), _) => {
-            let client = service::admit(&shared.service, connection, identity, version, &generation).await?;
+            let generation = shared.peers.generation();
+            if identity.node_id().is_some_and(|node| generation.is_lost(node)) {
+                return Err(Refusal::Lost);
+            }
+            let fields = shared.peers.greeting_fields();
+            let client = service::admit(&shared.service, connection, identity, version, &generation, &fields).await?;
             if shared.peers.generation() != generation {
                 return Err(Refusal::Recovered);
             }

@@ -75,6 +75,8 @@ refusals! {
     Lost = 19, "lost", "the node was declared lost, and the cluster has continued without it";
     /// The node has learned of a recovery, of which its next greeting tells.
     Recovered = 20, "recovered", "the cluster was recovered; connect again";
+    /// The node belongs to another cluster with the same name.
+    OtherFounding = 21, "other_founding", "the node belongs to another cluster with the same name; stop the nodes of the earlier one";
     /// The other side presented no certificate.
     NoCertificate = 256, "no_certificate", "the other side has no certificate";
     /// The certificate was issued by another authority.

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Role,
+    founding::GreetingFields,
     frame::{self, Hello, Welcome},
     limits::{self, CLIENT_FRAME, INLINE_VALUE},
     recovery::Generation,
@@ -465,6 +466,7 @@ pub(crate) async fn admit(
     identity: Identity,
     version: u32,
     generation: &Generation,
+    fields: &GreetingFields,
 ) -> Result<ClientConnection, Refusal> {
     let slot = service.slots.clone().try_acquire_owned().map_err(|_| Refusal::TooMany)?;
     let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
@@ -478,7 +480,8 @@ pub(crate) async fn admit(
     let greeting = match version {
         1 => frame::encode(&Hello { version }),
         2 | 3 => frame::encode(&welcome),
-        _ => frame::encode(&(welcome, generation)),
+        4 => frame::encode(&(welcome, generation)),
+        _ => frame::encode(&(welcome, generation, fields)),
     };
 
     // Larger requests arrive on streams of their own, which have limited memory.

@@ -14,7 +14,7 @@ use std::{
 
 use duet_proto::{
     Error, NamespaceId, NamespaceName, NodeId, NodeReport, Query, Request, Response, SessionId, Topology, Zone,
-    check_address, content, recovery::Generation,
+    check_address, content, founding::Founding, recovery::Generation,
 };
 use duet_transport::{Connector, Limits, Network, Tls, Udp};
 use futures::future::join_all;
@@ -261,6 +261,13 @@ impl Cluster {
     pub fn renew(&self, tls: Tls) -> Result<(), ClientError> {
         let Some(connector) = &self.pool.connector else { return Ok(()) };
         connector.renew(tls).map_err(|error| ClientError::Configuration { why: error.to_string() })
+    }
+
+    /// Sends nothing to other clusters with the same name.
+    pub fn belong_to(&self, founding: &Founding) {
+        if let Some(connector) = &self.pool.connector {
+            connector.belong_to(founding);
+        }
     }
 
     /// Sends nothing more to the lost nodes of a generation.

@@ -7,7 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    DataRequest, Error, NamespaceName, NodeId, Query, Request, Response, WayInBug, Zone, recovery::Generation,
+    DataRequest, Error, NamespaceName, NodeId, Query, Request, Response, WayInBug, Zone, founding::Founding,
+    recovery::Generation,
 };
 use duet_routing::{CallOptions, ClientError, Cluster, ClusterConfig, LocalNode, NamespaceHandle};
 use duet_transport::{BoxFuture, Network, Tls};
@@ -52,6 +53,11 @@ impl Forwarder {
     /// Uses another certificate for new connections.
     pub(crate) fn renew(&self, tls: Tls) -> Result<(), Error> {
         self.cluster.renew(tls).map_err(|error| self.cause(error))
+    }
+
+    /// Sends nothing to other clusters with the same name. They would trust this node's check of permissions.
+    pub(crate) fn belong_to(&self, founding: &Founding) {
+        self.cluster.belong_to(founding);
     }
 
     /// Sends nothing more to the lost nodes of a generation.

@@ -181,7 +181,8 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
     }
     match admin {
         Admin::CreateNamespace { name, mode, replicas, members, copies } => {
-            create(view, name, *mode, *replicas, members, *copies, away)
+            let new = NewNamespace { mode: *mode, replicas: *replicas, members, copies: *copies };
+            create(view, name, new, wall_ms, away)
         }
         Admin::DeleteNamespace { name } => delete(view, name),
         Admin::SetMembers { name, members } => placement::fix_members(view, name, members),
@@ -226,15 +227,21 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
     }
 }
 
+struct NewNamespace<'a> {
+    mode: Mode,
+    replicas: Option<u32>,
+    members: &'a [NodeId],
+    copies: u32,
+}
+
 fn create(
     view: &View,
     name: &NamespaceName,
-    mode: Mode,
-    replicas: Option<u32>,
-    members: &[NodeId],
-    copies: u32,
+    new: NewNamespace<'_>,
+    now_ms: u64,
     away: &[NodeId],
 ) -> Result<Plan, Error> {
+    let NewNamespace { mode, replicas, members, copies } = new;
     match view.namespace(name) {
         Some(entry) if matches!(entry.record.state, NamespaceState::Deleting { .. }) => {
             let why = format!(
@@ -262,7 +269,9 @@ fn create(
     };
     // Strong namespaces use the value after a switch.
     members::check_copies(copies, &members)?;
-    let record = NamespaceRecord::new(next.record.namespace, mode, members, copies);
+    let is_restored = view.stored_safeguards(name).restoring;
+    let id = if is_restored { restore::first_id(&next.record, now_ms) } else { next.record.namespace };
+    let record = NamespaceRecord::new(id, mode, members, copies);
     let after = Counters { namespace: NamespaceId(record.id.0 + 1), ..*next.record };
     let plan = Plan::new(Goal::Namespace(name.clone()));
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);

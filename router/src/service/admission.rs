@@ -26,8 +26,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, frame, limits};
-use duet_store::{Founders, founders_batch};
+use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, founding::Founding, frame, limits};
+use duet_store::{Batch, Founders, founders_batch};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -38,6 +38,7 @@ use tokio::{
 use super::{
     RouterState, calls,
     direct_reports::DirectReport,
+    identity,
     reconcile::{LATER, SOON, execute},
     system_group::refuse,
 };
@@ -80,6 +81,8 @@ enum Message {
     Report(Box<DirectReport>),
     /// A call, or its answer. From feature level 4 on.
     Call(calls::Message),
+    /// Like `Join`, with the founding of the cluster. `Join` follows it, for released builds.
+    JoinFounded(Started, Founding),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -162,6 +165,10 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
             Ok(Message::Found(founders)) if founders.get(&me) == Some(&start.disk) => {
                 return store_founders(router, founders).await;
             }
+            Ok(Message::JoinFounded(to, founding)) if to == start => {
+                identity::bind(router, founding, Batch::new()).await.map_err(|error| router.fatal(&error.into()))?;
+                return Ok(None);
+            }
             Ok(Message::Join(to)) if to == start => return Ok(None),
             Ok(Message::Never(to, why)) if to == start => return Err(refuse(router, why).await),
             Ok(_) => {}
@@ -172,7 +179,7 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
 
 /// Stores the list of founders before this node founds the cluster.
 async fn store_founders(router: &RouterState, founders: Founders) -> Result<Option<Founders>, Error> {
-    let kept = async { router.committer.submit(founders_batch(&founders)?).await };
+    let kept = async { identity::bind(router, Founding::from(&founders), founders_batch(&founders)?).await };
     kept.await.map_err(|error| router.fatal(&error.into()))?;
     tracing::info!(?founders, "all founders have started; creating the cluster");
     Ok(Some(founders))
@@ -228,6 +235,11 @@ pub(crate) async fn answer(router: &RouterState, founders: &Founders, mut link: 
 
             _ => continue,
         };
+        if let Message::Join(start) = &answer
+            && let Some(founding) = identity::current(router).founding
+        {
+            let _ = link.out.try_send((Some(from), frame::encode(&Message::JoinFounded(start.clone(), founding))));
+        }
         // The open calls may hold all room in the channel, and only this loop polls them. The node asks again.
         let _ = link.out.try_send((Some(from), frame::encode(&answer)));
     }

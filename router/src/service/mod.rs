@@ -7,7 +7,7 @@
 //! | `config`, `state` | the configuration, and the parts of a running router |
 //! | `local_catalog`, `local_view` | transactions on the catalog, and the catalog as this node has applied it |
 //! | `administration` | the changes that administrators ask for |
-//! | `registration`, `generations` | the standing of this node, and the nodes that are lost |
+//! | `identity`, `registration`, `generations` | the cluster of this node, its standing there, and the nodes that are lost |
 //! | `dispatch`, `epoch_check` | the way of a request to a replica, also during a switch |
 //! | `freshness`, `read_quorum` | reads that choose their freshness |
 //! | `conflicts` | the lists of conflicts |
@@ -45,6 +45,7 @@ mod fallbacks;
 mod feature_level;
 mod freshness;
 mod generations;
+mod identity;
 mod local_catalog;
 mod local_view;
 mod metrics;

@@ -5,7 +5,10 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use duet_engine_eventual::MachineGossip;
-use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, Problem, recovery::Generation};
+use duet_proto::{
+    Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, Problem, founding::ClusterIdentity,
+    recovery::Generation,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +36,8 @@ pub trait Sensors: Send + Sync {
     fn requests(&self) -> Vec<(NamespaceName, u64)>;
     /// Disconnects and refuses the lost nodes of a generation.
     fn fence(&self, generation: &Generation);
+    /// Disconnects and refuses the nodes of other clusters.
+    fn belong_to(&self, cluster: &ClusterIdentity);
 }
 
 #[derive(Default)]

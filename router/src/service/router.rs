@@ -14,8 +14,8 @@ use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, monitor, placement_driver,
-    recovery, reservations, snapshots, storage, switch_status, tie_breaker, timestamps::Timestamps,
+    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity, monitor,
+    placement_driver, recovery, reservations, snapshots, storage, switch_status, tie_breaker, timestamps::Timestamps,
 };
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
@@ -60,6 +60,7 @@ impl Router {
     pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
         sensors.fence(&self.state.generations.latest());
         let _ = self.state.monitor.sensors.set(Box::new(sensors));
+        identity::publish(&self.state);
     }
 
     /// Returns all nodes that have started, as this one sees them.

@@ -10,9 +10,10 @@ use duet_store::{Committer, NodeClock};
 
 use super::{
     Config, PeerLink, calls::Calls, captures::Captures, conflicts::ConflictLists, direct_reports::DirectReports,
-    freshness::Trackers, generations::Generations, local_catalog::LocalCatalog, metrics::Counters, monitor::Monitor,
-    reconcile::EngineError, registration::Registration, reservations::QuotaReservations, staging::BlockTurn,
-    storage::Meters, survey::SurveyedSizes, timestamps::Timestamps, wakeups::Wakeups,
+    freshness::Trackers, generations::Generations, identity::StoredFounding, local_catalog::LocalCatalog,
+    metrics::Counters, monitor::Monitor, reconcile::EngineError, registration::Registration,
+    reservations::QuotaReservations, staging::BlockTurn, storage::Meters, survey::SurveyedSizes,
+    timestamps::Timestamps, wakeups::Wakeups,
 };
 use crate::{Planted, catalog::View};
 
@@ -26,6 +27,7 @@ pub(crate) struct RouterState {
 
     // This node in its cluster.
     pub(super) catalog: Arc<LocalCatalog>,
+    pub(super) founding: StoredFounding,
     pub(super) registration: Registration,
     pub(super) generations: Arc<Generations>,
     pub(super) monitor: Arc<Monitor>,
@@ -69,6 +71,7 @@ impl RouterState {
         let wakeups = Arc::new(Wakeups::default());
         RouterState {
             catalog: LocalCatalog::new(&config, &strong, &clock, &committer, &generations, &wakeups),
+            founding: StoredFounding::new(&config.start),
             registration: Registration::new(config.start.level),
             generations,
             monitor,

@@ -6,7 +6,7 @@ use duet_store::{Founders, refusal_batch};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    RouterState, audit,
+    RouterState, audit, identity,
     reconcile::{CAMPAIGNS, PLAN_TIMEOUT, SOON, Track},
 };
 use crate::catalog::plan::{self, Registration};
@@ -34,6 +34,7 @@ pub(super) async fn follow(router: &RouterState) -> Error {
         if let Err(error) = router.catalog.catch_up(u64::MAX) {
             return error;
         }
+        identity::publish(router);
         if changes.changed().await.is_none() {
             return Error::Unavailable { node: router.config.me, why: "the engine has stopped".into() };
         }

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
-    Build, DiskId, Level, NodeId, Process,
+    Build, DiskId, Error, Level, NodeId, Process,
+    founding::{Affiliation, GreetingFields},
     frame::{self, ALPN_PEER, Hello, version_of},
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -82,10 +83,11 @@ struct DiskGreeting {
 
 /// What a peer has said about itself. The first release says nothing, and the disk is known from
 /// protocol version 3 on.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Introduction {
     pub(super) process: Option<Process>,
     pub(super) start: Option<Beginning>,
+    pub(super) affiliation: Affiliation,
     /// Whether it accepts a stream for each flow.
     pub(super) all_flows: bool,
 }
@@ -133,7 +135,7 @@ impl PeerTls {
     }
 
     fn config(tls: &Tls, limits: &Limits, build: &Build) -> Result<quinn::ClientConfig, TlsError> {
-        let mut client = tls.client(config::spoken(build, &ALPN_PEER))?;
+        let mut client = tls.client(config::spoken_to_peers(build))?;
         client.transport_config(config::transport(limits, config::signals(build)));
         Ok(client)
     }
@@ -181,7 +183,11 @@ impl Inner {
             return frame::encode(&greeting);
         }
         let Beginning { disk, opened, registered, .. } = self.start();
-        frame::encode(&(greeting, DiskGreeting { disk, opened, registered, known: self.disks().positions() }))
+        let disk = DiskGreeting { disk, opened, registered, known: self.disks().positions() };
+        match version {
+            3 => frame::encode(&(greeting, disk)),
+            _ => frame::encode(&(greeting, disk, self.greeting_fields())),
+        }
     }
 
     /// Checks a greeting in protocol version 1, which only the first release speaks.
@@ -194,15 +200,17 @@ impl Inner {
 
     /// Checks the greeting of a peer whose certificate names `node`.
     async fn check(&self, greeting: &[u8], version: u32, node: NodeId) -> Result<Introduction, Refusal> {
-        let (theirs, disk): (Greeting, _) = match version {
-            ..3 => (frame::decode(greeting).map_err(|_| Refusal::Malformed)?, None),
-            _ => frame::decode(greeting).map(|(all, disk)| (all, Some(disk))).map_err(|_| Refusal::Malformed)?,
-        };
+        let (theirs, disk, affiliation) = read_greeting(greeting, version).map_err(|_| Refusal::Malformed)?;
         if theirs.version != version {
             return Err(Refusal::Version);
         }
         if theirs.node != node {
             return Err(Refusal::ClaimedId);
+        }
+        // This comes first, because each later refusal can end a node.
+        self.check_affiliation(node, &affiliation)?;
+        if self.state().generation.is_lost(node) {
+            return Err(Refusal::Lost);
         }
         let ours = &self.config.build;
         if !ours.supports(theirs.level) {
@@ -224,6 +232,7 @@ impl Inner {
         Ok(Introduction {
             process: Some(theirs.process),
             start,
+            affiliation,
             all_flows: theirs.build.newest >= Level::DISTANT_SITES,
         })
     }
@@ -341,12 +350,8 @@ impl Inner {
     }
 
     async fn greet(self: &Arc<Self>, node: NodeId, connecting: quinn::Connecting) -> Result<(), Refusal> {
-        let reason = |e: ConnectionError| {
-            let refusal = Refusal::of(&e).unwrap_or(Refusal::Timeout);
-            self.learn_from_refusal(refusal);
-            refusal
-        };
-        let connection = connecting.await.map_err(reason)?;
+        let refusal_of = |error: ConnectionError| Refusal::of(&error).unwrap_or(Refusal::Timeout);
+        let connection = connecting.await.map_err(refusal_of)?;
         let greeting = async {
             let identity = tls::remote_identity(&connection, &self.config.tls.revoked())?;
             if identity.cluster != self.config.cluster {
@@ -360,6 +365,14 @@ impl Inner {
             }
             let protocol = tls::protocol(&connection).unwrap_or_default();
             let version = version_of(&ALPN_PEER, &protocol).ok_or(Refusal::Version)?;
+            let reason = |error| {
+                let refusal = refusal_of(error);
+                // A released node refuses without regard to the founding. From level 5 on, it is of another cluster.
+                if version >= 4 || *self.level.borrow() < Level::TAGGED {
+                    self.learn_from_refusal(refusal);
+                }
+                refusal
+            };
             let (mut send, receive) = connection.open_bi().await.map_err(reason)?;
             let hello = if version == 1 {
                 frame::encode(&PeerHello { version, node: self.config.me })
@@ -384,6 +397,23 @@ impl Inner {
         }
         result
     }
+}
+
+/// Reads a greeting of protocol version 2 or later.
+fn read_greeting(bytes: &[u8], version: u32) -> Result<(Greeting, Option<DiskGreeting>, Affiliation), Error> {
+    Ok(match version {
+        ..3 => (frame::decode(bytes)?, None, Affiliation::Unknown),
+        3 => {
+            let (greeting, disk): (Greeting, DiskGreeting) = frame::decode(bytes)?;
+            let has_catalog = disk.registered || greeting.level > Level::FIRST;
+            let affiliation = if has_catalog { Affiliation::Released(disk.disk) } else { Affiliation::Unknown };
+            (greeting, Some(disk), affiliation)
+        }
+        _ => {
+            let (greeting, disk, fields): (_, _, GreetingFields) = frame::decode(bytes)?;
+            (greeting, Some(disk), fields.founding.map_or(Affiliation::Unknown, Affiliation::Founded))
+        }
+    })
 }
 
 /// Sends an empty stream, and waits until the other side acknowledges it. Returns `false` if the

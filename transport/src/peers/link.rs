@@ -9,7 +9,9 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Flow, NodeId, Process, frame,
+    Flow, NodeId, Process,
+    founding::Affiliation,
+    frame,
     limits::{NODES, PEER_FRAME},
 };
 use quinn::Connection;
@@ -72,6 +74,8 @@ pub(super) struct Peer {
     pub(super) addresses: Vec<String>,
     /// The start that its last greeting described.
     pub(super) start: Option<Beginning>,
+    /// Its cluster, by the same greeting.
+    pub(super) affiliation: Affiliation,
     /// The remote address of its last connection.
     pub(super) seen: Option<SocketAddr>,
     pub(super) streams: Streams,
@@ -170,12 +174,14 @@ impl Inner {
         node: NodeId,
         connection: Connection,
         called: bool,
-        Introduction { process, start, all_flows }: Introduction,
+        Introduction { process, start, affiliation, all_flows }: Introduction,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         if state.stopped {
             return Err(Refusal::Stopping);
         }
+        // This node may have joined a cluster during the greeting.
+        self.check_affiliation(node, &affiliation)?;
         if state.generation.is_lost(node) {
             return Err(Refusal::Lost);
         }
@@ -188,6 +194,7 @@ impl Inner {
         let peer = state.peers.entry(node).or_default();
         peer.seen = Some(connection.remote_address());
         peer.start = start;
+        peer.affiliation = affiliation;
         peer.streams.set_all_accepted(all_flows);
         config::allow_streams(&connection, peer.streams.queues().len());
         self.distances.note(node, connection.rtt());

@@ -23,7 +23,9 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Build, ClusterName, DiskId, Flow, Level, NodeId, PeerStatus, Process, RoundTrips, limits::PEER_FRAME,
+    Build, ClusterName, DiskId, Flow, Level, NodeId, PeerStatus, Process, RoundTrips,
+    founding::{Affiliation, ClusterIdentity, GreetingFields},
+    limits::PEER_FRAME,
     recovery::Generation,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -176,6 +178,8 @@ struct Inner {
     sorters: [OnceLock<Sorter>; Lane::ALL.len()],
     signals: mpsc::Sender<(NodeId, Bytes)>,
     signal_outlet: Mutex<Option<Outlet>>,
+    /// The cluster of this node, once it has read its disk.
+    cluster: watch::Sender<Option<ClusterIdentity>>,
     /// The feature level that every peer must support.
     level: watch::Sender<Level>,
     /// The reason why this build cannot take part in the cluster, if a peer has given one.
@@ -219,6 +223,7 @@ impl Peers {
         let (signals, signal_outlet) = mpsc::channel(SIGNALS);
         Peers(Arc::new(Inner {
             state: Mutex::new(State { generation: config.disk.generation.clone(), ..State::default() }),
+            cluster: watch::Sender::new(config.disk.cluster.clone()),
             config,
             resolver,
             incoming,
@@ -325,6 +330,34 @@ impl Peers {
         let lost = state.peers.iter().filter(|(node, _)| state.generation.is_lost(**node));
         lost.flat_map(|(_, peer)| &peer.links).for_each(|link| Refusal::Lost.close(&link.connection));
         is_later
+    }
+
+    /// Disconnects and refuses the nodes of other clusters.
+    pub fn belong_to(&self, cluster: &ClusterIdentity) {
+        let before = self.0.cluster.send_replace(Some(cluster.clone()));
+        if cluster.founding.is_none() || before.is_some_and(|before| before.founding.is_some()) {
+            return;
+        }
+        for (node, peer) in &self.0.state().peers {
+            let has_other_disk = peer.start.is_some_and(|start| cluster.disks.get(node) != Some(&start.disk));
+            let refusal = match &peer.affiliation {
+                affiliation if cluster.is_foreign(*node, affiliation) => Refusal::OtherFounding,
+                // It may have joined another cluster since its greeting, so both must greet again.
+                Affiliation::Unknown if has_other_disk => Refusal::Done,
+                _ => continue,
+            };
+            peer.links.iter().for_each(|link| refusal.close(&link.connection));
+        }
+    }
+
+    /// Waits until this node knows whether it belongs to a cluster.
+    pub(crate) async fn knows_cluster(&self) {
+        // This has the sender, so the wait cannot fail.
+        self.0.cluster.subscribe().wait_for(Option::is_some).await.ok();
+    }
+
+    pub(crate) fn greeting_fields(&self) -> GreetingFields {
+        self.0.greeting_fields()
     }
 
     /// Tells the peers from now on that the catalog contains this start of the node.
@@ -508,6 +541,17 @@ impl Inner {
     /// Locks the known positions. Whoever needs both locks takes this one first.
     fn disks(&self) -> MutexGuard<'_, Disks> {
         self.disks.lock()
+    }
+
+    fn greeting_fields(&self) -> GreetingFields {
+        let founding = self.cluster.borrow().as_ref().and_then(|cluster| cluster.founding.clone());
+        GreetingFields { founding, ..GreetingFields::default() }
+    }
+
+    /// Refuses a node of another cluster.
+    fn check_affiliation(&self, node: NodeId, affiliation: &Affiliation) -> Result<(), Refusal> {
+        let is_foreign = self.cluster.borrow().as_ref().is_some_and(|cluster| cluster.is_foreign(node, affiliation));
+        if is_foreign { Err(Refusal::OtherFounding) } else { Ok(()) }
     }
 
     /// Returns this start of the node.

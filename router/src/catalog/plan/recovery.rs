@@ -7,7 +7,7 @@ use duet_proto::{
     revision,
 };
 
-use super::{Goal, NAMESPACES_AT_ONCE, Plan, counters, members, nodes, switch};
+use super::{Goal, NAMESPACES_AT_ONCE, Plan, counters, members, nodes, restore, switch};
 use crate::catalog::{Counters, Electorate, Key, NamespaceRecord, NamespaceState, View};
 
 /// The ids of namespaces, and the versions of members, that only the lost nodes may have given out.
@@ -22,7 +22,7 @@ pub(crate) fn repair(view: &View, generation: &Generation, all: &[Copies], now_m
     if view.generation.as_ref().map_or(0, |known| known.record.number) < generation.number {
         let after = Counters {
             node: next.record.node.max(generation.first_new),
-            namespace: NamespaceId(next.record.namespace.0 + GAP),
+            namespace: NamespaceId(restore::first_id(&next.record, now_ms).0 + GAP),
         };
         return Ok(plan.replace(Key::Generation, view.generation.as_ref(), generation).replace(
             Key::Next,

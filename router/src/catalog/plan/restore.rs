@@ -37,7 +37,7 @@ pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan
     check(Resource::Namespaces, namespaces as usize, limits::NAMESPACES)?;
     let next = counters(view)?;
     let count = namespaces.max(1);
-    let first = next.record.namespace;
+    let first = first_id(&next.record, began_ms);
     let after = Counters { namespace: NamespaceId(first.0 + u64::from(count)), ..*next.record };
     Ok((
         Plan::new(Goal::Done).put(Key::Restore(first), &Reservation { ids: count, began_ms }).replace(
@@ -47,6 +47,12 @@ pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan
         ),
         first,
     ))
+}
+
+/// Returns the id for a restored namespace. It is made of the time, so it is above those of the saved cluster, too. Otherwise
+/// a cursor or a session from there could fit another history here.
+pub(super) fn first_id(next: &Counters, now_ms: u64) -> NamespaceId {
+    next.namespace.max(NamespaceId(now_ms))
 }
 
 /// Plans a sign of life of the restore that has reserved an id.

@@ -246,7 +246,7 @@ async fn judge(run: &Run) -> Result<(), String> {
 fn has_no_fallback(world: &World, node: u32) -> Result<(), String> {
     let disk = world.copy_disk(node).ok_or("no disk")?;
     let descriptions = layout::prefix_range(layout::FALLBACK);
-    let blocks = [0, u32::MAX].map(|id| layout::fallback_block_key(NamespaceId(id.into()), 0)).into();
+    let blocks = [0, 1 << 48].map(|id| layout::fallback_block_key(NamespaceId(id), 0)).into();
     for (family, (from, to)) in [(Family::Node, descriptions), (Family::Namespace, blocks)] {
         let is_empty = disk.scan(family, &from, Some(&to)).map_err(text)?.next().is_none();
         check(is_empty, &format!("node {node} has a fallback copy"))?;

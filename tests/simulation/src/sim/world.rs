@@ -80,6 +80,8 @@ pub struct World {
 pub(super) struct Machine {
     /// The identity of its node. A copy has that of another machine.
     identity: NodeId,
+    /// The founders in its configuration.
+    founders: BTreeMap<NodeId, String>,
     disk: Arc<MemoryStore>,
     tls: Tls,
     pub(super) clock: Arc<Clock>,
@@ -155,6 +157,7 @@ impl World {
         };
         net.set_default(calm.clone());
         let build = plan.build();
+        let founders = first_nodes(plan.nodes);
         let (mut machines, disks) = (BTreeMap::new(), Disks::default());
         for id in 1..=plan.nodes {
             let tls = tls(&mut authority, &cluster, Principal::Node(NodeId(id)))?;
@@ -162,9 +165,9 @@ impl World {
             let disk = MemoryStore::new();
             disks.put(NodeId(id), disk.clone());
             let (identity, build) = (NodeId(id), build.clone());
-            machines.insert(id, Machine { identity, disk, tls, clock, node: None, starts: 0, build });
+            let founders = founders.clone();
+            machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
         }
-        let founders = machines.keys().map(|id| (NodeId(*id), address(*id).to_string())).collect();
         let rng = ChaCha8Rng::seed_from_u64(plan.seed ^ 0x5eed);
         let sync = plan.sync;
         let mut world = World {
@@ -236,11 +239,11 @@ impl World {
 
     pub(super) async fn boot(&mut self, id: u32) -> Result<(), String> {
         let seed: u64 = self.rng.random();
-        let founders = self.founders.clone();
         let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.node.is_none()) else {
             return Ok(());
         };
-        let mut config = Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), founders);
+        let mut config =
+            Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), machine.founders.clone());
         config.timing.dead_after = self.dead_after.unwrap_or(config.timing.dead_after);
         if let Some(zone) = self.zones.chars().cycle().nth(id as usize - 1) {
             config.site = Site { zone: zone.to_string().parse().ok(), tie_breaker: zone == 't' };
@@ -282,8 +285,19 @@ impl World {
         let tls = tls(&mut self.authority, &self.cluster, Principal::Node(identity))?;
         let (disk, clock, build) = (MemoryStore::new(), Clock::new(self.began, 0), Build::new("new"));
         self.disks.put(identity, disk.clone());
-        self.machines.insert(id, Machine { identity, disk, tls, clock, node: None, starts: 0, build });
+        let founders = self.founders.clone();
+        self.machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
         self.boot(id).await
+    }
+
+    /// Founds another cluster on the first machines, with empty disks and the same name and authority. New clients use that one.
+    pub(super) async fn found_again(&mut self, nodes: u32) -> Result<(), String> {
+        self.founders = first_nodes(nodes);
+        self.watch = Watch::default();
+        for id in 1..=nodes {
+            self.add(id, NodeId(id)).await?;
+        }
+        Ok(())
     }
 
     /// Returns etcd's API of the nodes.
@@ -299,6 +313,7 @@ impl World {
         let Some(machine) = self.machines.get(&original) else { return Err(format!("there is no node {original}")) };
         let copy = Machine {
             identity: machine.identity,
+            founders: machine.founders.clone(),
             disk: machine.disk.copy(),
             tls: machine.tls.clone(),
             clock: machine.clock.clone(),
@@ -624,6 +639,10 @@ impl World {
 enum Step {
     Fault(Fault),
     Undo(Undo),
+}
+
+fn first_nodes(count: u32) -> BTreeMap<NodeId, String> {
+    (1..=count).map(|id| (NodeId(id), address(id).to_string())).collect()
 }
 
 pub(super) fn client_address(number: u32) -> IpAddr {

@@ -1,0 +1,104 @@
+//! The identity of a cluster. A name and an authority are none, because a cluster for a restore reuses both.
+//!
+//! Each disk has a random id, so the disks of the founders tell one founding from all others. Every release has stored them,
+//! so an upgraded cluster has its identity without a migration.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{DiskId, NodeId, tagged::tagged};
+
+/// The founders of a cluster with their disks. A catalog lacks the disk of a founder that never registered itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founding(pub BTreeMap<NodeId, Option<DiskId>>);
+
+impl Founding {
+    /// Returns whether both describe the same cluster. All catalogs of a cluster have the founder that registered first.
+    #[must_use]
+    pub fn is_same(&self, other: &Founding) -> bool {
+        let mut common = self.0.values().zip(other.0.values()).filter_map(|(one, other)| one.zip(*other)).peekable();
+        self.0.keys().eq(other.0.keys()) && common.peek().is_some() && common.all(|(one, other)| one == other)
+    }
+}
+
+impl From<&BTreeMap<NodeId, DiskId>> for Founding {
+    fn from(founders: &BTreeMap<NodeId, DiskId>) -> Founding {
+        Founding(founders.iter().map(|(node, disk)| (*node, Some(*disk))).collect())
+    }
+}
+
+tagged! {
+    /// The end of a node's greeting, for peers and for clients, in the protocols of feature level 5.
+    pub struct GreetingFields {
+        /// The founding of its cluster. A node with an empty disk has none.
+        optional 1 => founding: Option<Founding>,
+    }
+}
+
+/// The knowledge by which a node tells its peers from the nodes of other clusters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterIdentity {
+    /// The founding, once this node belongs to a cluster.
+    pub founding: Option<Founding>,
+    /// The disks of the founders, and of all nodes in its catalog.
+    pub disks: BTreeMap<NodeId, DiskId>,
+    /// Whether this node has founded the cluster with a build that tells the founding.
+    pub is_new: bool,
+}
+
+/// The cluster to which a peer belongs, by its greeting.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Affiliation {
+    /// None so far, or the peer is too old to show it.
+    #[default]
+    Unknown,
+    /// The cluster with this founding.
+    Founded(Founding),
+    /// Some cluster. A released build tells only its own disk.
+    Released(DiskId),
+}
+
+impl ClusterIdentity {
+    /// Returns whether a node belongs to another cluster.
+    #[must_use]
+    pub fn is_foreign(&self, node: NodeId, affiliation: &Affiliation) -> bool {
+        match affiliation {
+            Affiliation::Unknown => false,
+            Affiliation::Founded(theirs) => self.founding.as_ref().is_some_and(|ours| !ours.is_same(theirs)),
+            // During an upgrade, a released node may have joined while this one was down.
+            Affiliation::Released(disk) => self.disks.get(&node).map_or(self.is_new, |known| known != disk),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the founding of the nodes from 1 on. The disk 0 is unknown.
+    fn founding(disks: &[u64]) -> Founding {
+        Founding((1..).zip(disks).map(|(node, disk)| (NodeId(node), (*disk > 0).then_some(DiskId(*disk)))).collect())
+    }
+
+    #[test]
+    fn a_founding_is_known_by_a_part_of_its_disks() {
+        let ours = founding(&[7, 8, 0]);
+        assert!(ours.is_same(&founding(&[7, 0, 9])));
+        for other in [&[7, 5, 9][..], &[0, 0, 9], &[7], &[7, 8, 9, 10]] {
+            assert!(!ours.is_same(&founding(other)), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_released_node_is_known_by_its_disk() {
+        let disks = [(NodeId(1), DiskId(7))].into();
+        let upgraded = ClusterIdentity { founding: Some(founding(&[7])), disks, is_new: false };
+        assert!(!upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(7))));
+        assert!(upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(8))));
+
+        let stranger = Affiliation::Released(DiskId(9));
+        assert!(!upgraded.is_foreign(NodeId(2), &stranger));
+        assert!(ClusterIdentity { is_new: true, ..upgraded }.is_foreign(NodeId(2), &stranger));
+    }
+}
