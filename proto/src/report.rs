@@ -34,6 +34,8 @@ tagged! {
         optional 11 => last_snapshot_ms: Option<u64>,
         /// The reason why `storage` has earlier measurements, or lacks some.
         optional 12 => storage_error: Option<String>,
+        /// The namespaces that serve no clients because of a restore, each with the reason.
+        optional 13 => held_back: Vec<(NamespaceName, String)>,
     }
 }
 

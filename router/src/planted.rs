@@ -82,6 +82,8 @@ pub enum Planted {
     ConflictsNotSpread,
     /// Takes each node with the name of the cluster for a peer.
     NameIsIdentity,
+    /// Lets a restored namespace serve while the replaced one may still have a quorum.
+    SuccessorWithoutFence,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -94,7 +94,7 @@ async fn reports(client: &Client) -> Result<(Topology, Reports), ClientError> {
 }
 
 /// Returns the report with the newest catalog.
-fn newest(reports: &Reports) -> Option<&NodeReport> {
+pub(crate) fn newest(reports: &Reports) -> Option<&NodeReport> {
     reports.values().flatten().max_by_key(|report| report.topology.as_ref().map(|topology| topology.version))
 }
 

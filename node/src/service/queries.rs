@@ -55,6 +55,7 @@ async fn report(node: &Node) -> NodeReport {
         storage_error,
         conflicts: router.conflict_counts(),
         last_snapshot_ms: router.metrics().last_snapshot_ms,
+        held_back: router.held_back(),
         unknown: Default::default(),
     }
 }
@@ -83,6 +84,7 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         usage,
         storage,
         conflicts,
+        held_back,
         problems: _,
         upgrade: _,
         peers: _,
@@ -98,6 +100,7 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
     }
     usage.retain(|usage| client.sees(&usage.namespace));
     storage.retain(|storage| client.sees(&storage.namespace));
+    held_back.retain(|(name, _)| client.sees(name));
     conflicts.retain(|(name, _)| client.sees(name));
 }
 

@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     BuildRecord, ClusterLevel, Counters, Extension, LastRevision, NamespaceRecord, NodePlacement, NodeRecord,
-    Reservation, Secret,
+    Predecessor, Reservation, Secret,
 };
 
 const VERSION: u8 = 2;
@@ -70,6 +70,7 @@ impl CatalogRecord for NamespacePolicy {}
 impl CatalogRecord for NamespaceSettings {}
 impl CatalogRecord for NodePlacement {}
 impl CatalogRecord for NodeRecord {}
+impl CatalogRecord for Predecessor {}
 impl CatalogRecord for Reservation {}
 impl CatalogRecord for RightsTable {}
 impl CatalogRecord for Safeguards {}

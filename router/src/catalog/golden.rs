@@ -24,6 +24,7 @@ impl Runner for Codec {
 
         let show = match Key::decode(key.as_bytes()).ok_or("the key is unknown")? {
             Key::Settings(_) => show::<NamespaceSettings>,
+            Key::Predecessor(_) => show::<Predecessor>,
             Key::Next => show::<Counters>,
             Key::Node(_) => show::<NodeRecord>,
             Key::Namespace(_) => show::<NamespaceRecord>,

@@ -48,6 +48,8 @@ pub(crate) enum Key {
     LastSnapshot,
     /// `c/generation`.
     Generation,
+    /// `f/…`.
+    Predecessor(NamespaceName),
 }
 
 impl Key {
@@ -72,6 +74,7 @@ impl Key {
             Key::Restore(first) => format!("t/{:020}", first.0).into(),
             Key::LastSnapshot => Bytes::from_static(b"c/snapshot"),
             Key::Generation => Bytes::from_static(b"c/generation"),
+            Key::Predecessor(name) => format!("f/{name}").into(),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -100,6 +103,7 @@ impl Key {
             ("t/", id) => Key::Restore(id.parse().ok()?),
             ("c/", "snapshot") => Key::LastSnapshot,
             ("c/", "generation") => Key::Generation,
+            ("f/", name) => Key::Predecessor(name.parse().ok()?),
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),

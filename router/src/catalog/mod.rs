@@ -23,7 +23,7 @@ pub(crate) use self::{
     keys::Key,
     records::{
         Base, BuildRecord, ClusterLevel, Counters, Electorate, Extension, Held, LastRevision, NamespaceRecord,
-        NodePlacement, NodeRecord, NodeState, Reservation, Restored, StepRecord, Switch,
+        NodePlacement, NodeRecord, NodeState, Predecessor, Reservation, Restored, StepRecord, Switch,
     },
     view::{namespace_info, phase},
 };

@@ -9,6 +9,7 @@ pub(crate) mod level;
 mod members;
 pub(crate) mod nodes;
 pub(crate) mod placement;
+pub(crate) mod predecessor;
 pub(crate) mod recovery;
 pub(crate) mod restore;
 mod safeguards;
@@ -294,11 +295,9 @@ fn delete(view: &View, name: &NamespaceName) -> Result<Plan, Error> {
     let plan = Plan::new(Goal::Gone(name.clone(), entry.record.id));
     match &entry.record.state {
         NamespaceState::Deleting { .. } => Ok(plan),
-        state => {
+        _ => {
             let members: Vec<_> = entry.record.involved().into_iter().collect();
-            // While a group changes its members, any one of them could be its only voter.
-            let moving = matches!(state, NamespaceState::Moving { .. });
-            let copies = if moving { 1 } else { members.len() as u32 / 2 + 1 };
+            let copies = entry.record.least_quorum();
             let state = NamespaceState::Deleting { gone: Vec::new() };
             let record = NamespaceRecord { members, copies, state, owed: Vec::new(), ..copy(entry) };
             Ok(plan.replace(Key::Namespace(name.clone()), Some(entry), &record))

@@ -173,6 +173,17 @@ pub struct Extension {
     pub recoveries: Vec<Recovered>,
 }
 
+/// A strong namespace that a restore has replaced. No namespace with its name serves while it could still have a quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// Its id.
+    pub id: NamespaceId,
+    /// The nodes that have not reported the removal of their replica.
+    pub members: Vec<NodeId>,
+    /// The least number of them that could acknowledge a write.
+    pub quorum: u32,
+}
+
 /// A running restore. Each renewal writes the entry again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
@@ -371,6 +382,17 @@ impl NamespaceRecord {
         };
         let before = self.before().iter().flat_map(|electorate| &electorate.nodes);
         self.members.iter().chain(to).chain(also).chain(before).copied().collect()
+    }
+
+    /// Returns the least number of [involved](Self::involved) nodes that could form a quorum.
+    #[must_use]
+    pub fn least_quorum(&self) -> u32 {
+        match self.state {
+            NamespaceState::Deleting { .. } => self.copies,
+            // While a group changes its members, any one of them could be its only voter.
+            NamespaceState::Moving { .. } => 1,
+            _ => self.involved().len() as u32 / 2 + 1,
+        }
     }
 
     /// Returns the members that the current change leads to, or the current ones.

@@ -15,7 +15,7 @@ use imbl::OrdMap;
 
 use super::{
     BuildRecord, CatalogRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord,
-    NamespaceState, NodePlacement, NodeRecord, NodeState, Reservation, Secret, decode,
+    NamespaceState, NodePlacement, NodeRecord, NodeState, Predecessor, Reservation, Secret, decode,
     released_settings::{self, ReleasedSettings},
 };
 
@@ -66,6 +66,8 @@ pub struct View {
     pub balance_held: bool,
     /// The running restores, by their first reserved id.
     pub restores: OrdMap<NamespaceId, Entry<Reservation>>,
+    /// The replaced namespaces whose end is not confirmed yet, from feature level 5 on.
+    pub predecessors: OrdMap<NamespaceName, Entry<Predecessor>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
     /// The generation of the cluster, after a recovery.
@@ -115,6 +117,7 @@ impl View {
         match key {
             Key::Namespace(name) | Key::Safeguards(name) => self.id(name),
             Key::Settings(id) | Key::History(id) | Key::Policy(id) | Key::DiskQuota(id) => Some(*id),
+            Key::Predecessor(name) => self.predecessors.get(name).map(|entry| entry.record.id),
             _ => None,
         }
     }
@@ -140,6 +143,7 @@ impl View {
             Key::DiskQuota(id) => set_in(&mut self.released.disk_quotas, id, value),
             Key::Revision(id) => set_in(&mut self.revisions, id, value),
             Key::Restore(first) => set_in(&mut self.restores, first, value),
+            Key::Predecessor(name) => set_in(&mut self.predecessors, name, value),
             Key::Rights(id) => self.replace_rights(id, value),
             Key::BalanceHeld => {
                 self.balance_held = value.is_some();

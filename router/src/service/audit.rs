@@ -60,7 +60,7 @@ pub(super) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Req
 
 fn own_step(router: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
     let (name, action) = match plan.keys().next().and_then(|key| Key::decode(key)) {
-        Some(Key::Namespace(name)) => (Some(name), "report replica"),
+        Some(Key::Namespace(name) | Key::Predecessor(name)) => (Some(name), "report replica"),
         Some(Key::Revision(id)) => (view.by_id.get(&id).cloned(), "report replica"),
         Some(Key::Level) => (None, "advance level"),
         _ => (None, "register node"),

@@ -103,6 +103,11 @@ pub(super) async fn ask(router: &RouterState, to: NodeId, question: Question, de
     timeout_at(deadline, call).await.ok()?
 }
 
+/// Returns whether a node answers. An empty transfer is a question without an effect, which every build knows.
+pub(super) async fn answers(router: &RouterState, node: NodeId, deadline: Instant) -> bool {
+    ask(router, node, Question::Transfer(Vec::new()), deadline).await.is_some()
+}
+
 /// Like [`ask`], without an answer.
 pub(super) async fn notify(router: &RouterState, to: NodeId, question: Question) {
     if to == router.config.me {

@@ -20,7 +20,7 @@ use super::{
     reconcile::has_current_replica,
     reservations, sessions, storage, watch,
 };
-use crate::catalog::{NamespaceRecord, NamespaceState, View};
+use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::predecessor};
 
 /// A held request is tried again after this time, even without a notification.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -95,6 +95,11 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     }
     if !serves(router, &record) {
         return Err(Error::NotHere { members: view.members(&record) });
+    }
+    if let Some(earlier) = predecessor::awaited(&view, name)
+        && !router.has_planted(crate::Planted::SuccessorWithoutFence)
+    {
+        return Err(changing(name, &predecessor::explain(&earlier)));
     }
     let token = match check_epoch(router, &record, request)? {
         EpochCheck::Serve(token) => token,

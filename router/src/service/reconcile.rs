@@ -198,6 +198,9 @@ async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut T
             fallbacks::keep_replaced(router, &view, id).await?;
             remove_replicas(router, id).await?;
             router.eventual.purge(id).await?;
+            if let Some(plan) = plan::predecessor::replica_removed(&router.view(), id, me) {
+                return Ok(Pace::settled(execute(router, &plan).await));
+            }
         }
         return Ok(Pace::Settled);
     };

@@ -259,6 +259,12 @@ impl Router {
         served.map(|(name, entry)| (name.clone(), self.state.requests.conflicts.count(entry.record.id))).collect()
     }
 
+    /// Returns the namespaces that serve no clients because of a restore, each with the reason.
+    #[must_use]
+    pub fn held_back(&self) -> Vec<(NamespaceName, String)> {
+        snapshots::held_back(&self.view())
+    }
+
     /// Returns the gate, which decides the requests of clients by this router's view.
     #[must_use]
     pub fn gate(&self) -> &Arc<Gate> {

@@ -4,22 +4,28 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_engine_strong::machine::Command;
 use duet_proto::{
-    Error, NamespaceId, Requester, Stamp,
+    Error, NamespaceId, NamespaceName, Requester, Stamp,
     audit::AuditEvent,
     planted_bug,
     readable::moment,
-    snapshot::{RESTORE_LEASE_MS, SnapshotAnswer as Answer, SnapshotRequest as Request},
+    snapshot::{Publication, RESTORE_LEASE_MS, SnapshotAnswer as Answer, SnapshotRequest as Request},
 };
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
-use super::{Router, RouterState, audit, captures, monitor, staging, voters};
+use super::{Router, RouterState, audit, calls, captures, monitor, staging, voters};
 use crate::{
-    catalog::{View, plan::restore},
+    catalog::{
+        View,
+        plan::{predecessor, restore},
+    },
     export::{self, CATALOG},
 };
 
 /// The time between two searches for saves and restores that have gone silent.
 const CLEAN_UP: Duration = Duration::from_secs(5);
+/// The time for which a restore waits for a member of the namespace that it replaces.
+const MEMBER_PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) async fn answer(
     handle: &Router,
@@ -90,31 +96,12 @@ pub(super) async fn answer(
         }
         Request::Place { name, members, staged } => {
             router.catalog.refresh(deadline).await?;
+            check_replaceable(router, name, deadline).await?;
             let view = router.view();
             return restore::place(&view, name, *members, staged, &monitor::away(router, &view)).map(Answer::Members);
         }
         Request::Load { id, number, block } => staging::load(router, *id, *number, block.clone(), deadline).await?,
-        Request::Publish(new) => {
-            let detail = Some(format!(
-                "{} as of {}, digest {}",
-                new.saved.name,
-                moment(new.saved.time_ms),
-                new.contents.summary.digest
-            ));
-            let publish = |view: &View| {
-                let now_ms = router.clock.now_ms();
-                let mut revision = restore::next_revision(view, new, now_ms);
-                planted_bug!(router, RestoresKeepRevisions, revision = new.saved.timeline.revision);
-                restore::publish(view, new, revision, now_ms)
-            };
-            audit::change(
-                router,
-                AuditEvent { detail, ..event(Some(&new.name), "restore snapshot") },
-                deadline,
-                publish,
-            )
-            .await?;
-        }
+        Request::Publish(new) => publish(router, event(Some(&new.name), "restore snapshot"), new, deadline).await?,
         Request::RestoreSettings { header, replace_rights } => {
             audit::change(router, event(None, "restore settings"), deadline, |view| {
                 restore::settings(view, header, *replace_rights)
@@ -126,6 +113,57 @@ pub(super) async fn answer(
         }
     }
     Ok(Answer::Done)
+}
+
+/// Gives a loaded namespace its name, and waits until it serves.
+async fn publish(router: &RouterState, event: AuditEvent, new: &Publication, deadline: Instant) -> Result<(), Error> {
+    router.catalog.refresh(deadline).await?;
+    if router.view().by_id(new.id).is_none() {
+        check_replaceable(router, &new.name, deadline).await?;
+    }
+
+    let time = moment(new.saved.time_ms);
+    let detail = Some(format!("{} as of {time}, digest {}", new.saved.name, new.contents.summary.digest));
+    let plan = |view: &View| {
+        let now_ms = router.clock.now_ms();
+        let mut revision = restore::next_revision(view, new, now_ms);
+        planted_bug!(router, RestoresKeepRevisions, revision = new.saved.timeline.revision);
+        restore::publish(view, new, revision, now_ms)
+    };
+    audit::change(router, AuditEvent { detail, ..event }, deadline, plan).await?;
+
+    router.catalog.view.until(deadline, |view| predecessor::awaited(view, &new.name).is_none()).await;
+    let Some(earlier) = predecessor::awaited(&router.view(), &new.name) else { return Ok(()) };
+    let why = format!("{} is restored, but does not serve yet: {}", new.name, predecessor::explain(&earlier));
+    Err(Error::OutcomeUnknown { why })
+}
+
+/// Refuses to replace a namespace if too few members answer to end it. Its successor could not serve.
+async fn check_replaceable(router: &RouterState, name: &NamespaceName, deadline: Instant) -> Result<(), Error> {
+    let Some(mut earlier) = predecessor::of(&router.view(), name) else { return Ok(()) };
+    let deadline = deadline.min(Instant::now() + MEMBER_PATIENCE + router.catalog.margin());
+    let ask = |node| async move { calls::answers(router, node, deadline).await.then_some(node) };
+    let mut answers = FuturesUnordered::from_iter(earlier.members.iter().copied().map(ask));
+    while let Some(answered) = answers.next().await {
+        earlier.members.retain(|member| Some(*member) != answered);
+        if earlier.members.len() < earlier.quorum as usize {
+            return Ok(());
+        }
+    }
+    Err(Error::InvalidRequest { why: format!("{name} cannot be replaced now: {}", predecessor::explain(&earlier)) })
+}
+
+/// Returns the namespaces that serve no clients because of a restore, each with the reason.
+pub(super) fn held_back(view: &View) -> Vec<(NamespaceName, String)> {
+    let mut held = Vec::new();
+    for name in view.predecessors.keys() {
+        held.extend(predecessor::awaited(view, name).map(|earlier| (name.clone(), predecessor::explain(&earlier))));
+    }
+    for (name, _) in view.safeguards.iter().filter(|(_, entry)| entry.record.restoring) {
+        held.push((name.clone(), "it is being restored; if duet restore was interrupted, run it again".into()));
+    }
+    held.retain(|(name, _)| view.namespace(name).is_some());
+    held
 }
 
 /// Ends the saves and restores whose clients have gone. Runs until the router ends.

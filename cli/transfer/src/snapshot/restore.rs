@@ -9,7 +9,7 @@ use duet_cli_common::{
 };
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
-    DataRequest, Error, NamespaceId, NamespaceName, NodeId, Op, Request, RightsTable,
+    Error, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
     snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::text::some_of;
@@ -33,7 +33,12 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     let admin = patient(client);
     let selected = if args.namespaces.is_empty() { &header.namespaces } else { &args.namespaces };
     let existing = BTreeMap::from_iter(
-        admin.namespaces().await?.into_iter().filter(|info| !info.name.is_system()).map(|info| (info.name, info.id)),
+        admin
+            .namespaces()
+            .await?
+            .into_iter()
+            .filter(|info| !info.name.is_system())
+            .map(|info| (info.name.clone(), info)),
     );
     let taken = Vec::from_iter(
         selected.iter().map(|name| args.rename.as_ref().unwrap_or(name)).filter(|name| existing.contains_key(name)),
@@ -79,7 +84,7 @@ struct Restorer<'a> {
     admin: Admin,
     args: &'a RestoreSnapshot,
     header: &'a Header,
-    existing: BTreeMap<NamespaceName, NamespaceId>,
+    existing: BTreeMap<NamespaceName, NamespaceInfo>,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
     count: u32,
     reservations: Vec<Reservation>,
@@ -113,10 +118,8 @@ impl Restorer<'_> {
             })?;
             listing.add(&new.name, &new.saved, new.contents);
         }
-        if let Some(last) = loaded.last() {
-            self.announce(last).await;
-        }
         self.report_rights(&loaded).await;
+        self.announce(&loaded).await?;
         Ok(listing)
     }
 
@@ -160,7 +163,7 @@ impl Restorer<'_> {
         let absent = members.iter().copied().filter(|node| self.failed.contains_key(node)).collect();
         Ok(Some(Publication {
             id,
-            replaces: self.existing.get(&name).copied(),
+            replaces: self.existing.get(&name).map(|info| info.id),
             name,
             replace_rights: self.args.replace_rights,
             saved,
@@ -213,15 +216,41 @@ impl Restorer<'_> {
         Ok(first)
     }
 
-    /// Lets each node read the catalog up to the last namespace, so that none serves a replaced one after this command.
-    async fn announce(&self, last: &Publication) {
-        let mut read = DataRequest::new(last.name.clone(), Op::Batch { actions: Vec::new() });
-        read.options.namespace_id = Some(last.id);
-        let request = Request::Data(read);
-        let nodes = BTreeSet::from_iter(
-            self.client.topology().await.iter().flat_map(|topology| &topology.nodes).map(|node| node.id),
-        );
-        join_all(nodes.into_iter().map(|node| self.client.routing().ask(node, request.clone()))).await;
+    /// Lets each node read the catalog. Fails if a node that is cut off still takes writes for a replaced eventual namespace.
+    async fn announce(&self, loaded: &[Publication]) -> Result<(), Failure> {
+        let replaced = loaded.iter().filter_map(|new| self.existing.get(&new.name));
+        let eventual = Vec::from_iter(replaced.filter(|info| info.mode == Mode::Eventual));
+        let nodes = Vec::from_iter(self.client.topology().await?.nodes.iter().map(|node| node.id));
+        let known = join_all(nodes.iter().map(|node| self.known_namespaces(*node))).await;
+
+        let mut outdated = Vec::new();
+        for (node, known) in nodes.into_iter().zip(known) {
+            let may_serve = |info: &NamespaceInfo| {
+                info.members.contains(&node) && known.as_ref().is_none_or(|known| known.contains(&info.id))
+            };
+            let names = Vec::from_iter(eventual.iter().filter(|info| may_serve(info)).map(|info| &info.name));
+            let effect =
+                format!("it serves the earlier data of {}, and its writes there will be dropped", some_of(&names));
+            match known {
+                _ if names.is_empty() => {}
+                Some(_) => outdated.push(format!("node {node} is cut off: {effect}")),
+                None => say(format!("warning: node {node} does not answer; if it runs, {effect}")),
+            }
+        }
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::incomplete(format!("all namespaces are restored, but {}", outdated.join("; "))))
+    }
+
+    /// Returns the namespaces that a node knows once it has tried to read the catalog, or `None` if it is silent.
+    async fn known_namespaces(&self, node: NodeId) -> Option<BTreeSet<NamespaceId>> {
+        let routing = self.client.routing();
+        let all = match routing.ask_for(node, duet_proto::Admin::ListNamespaces.into(), content!(Namespaces)).await {
+            Ok(all) => all,
+            Err(_) => routing.ask_for(node, Query::Topology.into(), content!(Topology)).await.ok()?.namespaces,
+        };
+        Some(all.iter().map(|info| info.id).collect())
     }
 
     /// Says which saved users are back, and which are not.

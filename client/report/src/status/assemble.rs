@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_proto::{NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology, readable::span};
 
 use super::Report;
-use crate::{Reports, statuses};
+use crate::{Reports, collect::newest, statuses};
 
 /// Compares the reports of all nodes. `now` counts from 1970.
 pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) -> Report {
@@ -31,6 +31,9 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
         let lines = report.problems.iter().filter_map(|problem| describe(problem, exists));
         cluster.add_problems(lines.map(|line| format!("node {}: {line}", report.status.node)));
     }
+
+    let held_back = newest(reports).into_iter().flat_map(|report| &report.held_back);
+    cluster.add_problems(held_back.map(|(name, why)| format!("{name} serves no clients: {why}")));
 
     cluster.last_snapshot_ms = answered().filter_map(|report| report.last_snapshot_ms).max();
     if let Some(time_ms) = cluster.last_snapshot_ms {

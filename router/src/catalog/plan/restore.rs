@@ -14,13 +14,14 @@ use duet_proto::{
 };
 
 use super::{
-    Goal, Plan, check, checked_members, counters, invalid, level, placement, protect, settings, user_namespaces,
+    Goal, Plan, check, checked_members, counters, invalid, level, placement, predecessor, protect, settings,
+    user_namespaces,
 };
 use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
 
 /// The saved time can advance that of the cluster, so it may be only this far ahead, in milliseconds.
 const AHEAD_MS: u64 = 60_000;
-/// The time for which the members of a replaced namespace may still give out lock tokens, in milliseconds.
+/// The time by which the lock tokens of a replaced namespace may be ahead of this clock, in milliseconds.
 const OVERLAP_MS: u64 = 2000;
 
 /// Plans the note that a snapshot is complete.
@@ -145,6 +146,7 @@ pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64
     if let Some(old) = view.id(name) {
         plan = plan.compare(Key::Rights(old), view.realms.get(&old).map(|entry| entry.stamp));
         plan = plan.if_same_settings(view, old).delete_settings(old);
+        plan = predecessor::await_end(plan, view, name);
     }
     let rights = own_rights(view, new)?;
     if rights.revision > 0 {

@@ -111,11 +111,15 @@ impl World {
 
     /// Cuts half of the clients from these nodes, or connects them again.
     fn mislead_clients(&self, from: &[u32], cut: bool) {
-        for client in (1..=self.clients.div_ceil(2)).map(client_address) {
-            for node in from.iter().map(|id| address(*id).ip()) {
-                for (from, to) in [(client, node), (node, client)] {
-                    if cut { self.net.block(from, to) } else { self.net.unblock(from, to) }
-                }
+        (1..=self.clients.div_ceil(2)).for_each(|client| self.cut_client(client, from, cut));
+    }
+
+    /// Cuts a client from these nodes, or connects it again.
+    pub(super) fn cut_client(&self, number: u32, from: &[u32], cut: bool) {
+        let client = client_address(number);
+        for node in from.iter().map(|id| address(*id).ip()) {
+            for (from, to) in [(client, node), (node, client)] {
+                if cut { self.net.block(from, to) } else { self.net.unblock(from, to) }
             }
         }
     }

@@ -111,6 +111,7 @@ planted! {
     a_report_without_problems: sick_disk, WayIn::ReportsNoProblems, ["beside a sick disk"];
     a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_name_that_counts_as_an_identity: earlier_cluster, Router::NameIsIdentity, ["two clusters meet"];
+    a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 

@@ -109,6 +109,7 @@ simulations! {
     cut_off_old_backup, first 1, all 3: |seed, bug| sim::run_cut_off_old_backup(seed, bug).map(scripted), [];
     cut_off_save, first 1, all 6: |seed, bug| sim::run_cut_off_save(seed, bug).map(scripted), [];
     earlier_cluster, first 1, all 8: |seed, bug| sim::run_earlier_cluster(seed, bug).map(scripted), [];
+    split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }
