@@ -22,6 +22,8 @@ pub struct Settings {
     pub recording: Recording,
     /// Whether switches of its mode are refused.
     pub pinned: bool,
+    /// Whether its deletion, and its replacement by a restore, are refused.
+    pub protected: bool,
     /// The rules by which it is placed.
     pub placement: Placement,
 }
@@ -77,6 +79,11 @@ impl SettingsChange {
         SettingsChange(SettingsPatch { pinned: Some(pinned), ..self.0 })
     }
 
+    /// Forbids or allows the deletion of the namespace, and its replacement by a restore.
+    pub fn protected(self, protected: bool) -> SettingsChange {
+        SettingsChange(SettingsPatch { protected: Some(protected), ..self.0 })
+    }
+
     /// Lets the cluster choose the nodes for the replicas, or fixes them.
     pub fn automatic(self, automatic: bool) -> SettingsChange {
         SettingsChange(SettingsPatch { automatic: Some(automatic), ..self.0 })
@@ -130,6 +137,7 @@ impl Settings {
             disk_quota: settings.max_disk,
             recording: settings.policy().recording,
             pinned: settings.pinned,
+            protected: settings.protected,
             placement: settings.placement(),
         }
     }

@@ -274,9 +274,9 @@ impl Admin {
     /// Returns whether the request can change something.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        use SnapshotRequest::{Describe, Frontier, Open, Read};
+        use SnapshotRequest::{Describe, Frontier, Open, Read, Supplement};
         if let Admin::Snapshot(request) = self {
-            return !matches!(**request, Describe | Frontier(_) | Open { .. } | Read(_));
+            return !matches!(**request, Describe | Supplement | Frontier(_) | Open { .. } | Read(_));
         }
         !matches!(
             self,

@@ -84,6 +84,8 @@ settings! {
     11 => automatic: bool, in Placement;
     /// The zone in which the leader should be.
     12 => leader_zone: Option<Zone>, in LeaderZone;
+    /// Whether its deletion and its replacement are refused.
+    13 => protected: bool, in Protection;
 }
 
 /// Settings that share a feature level, a permission, and an entry in the audit log.
@@ -103,6 +105,8 @@ pub enum SettingGroup {
     LeaderZone,
     /// The choice of nodes.
     Placement,
+    /// The protection against deletion.
+    Protection,
 }
 
 impl SettingGroup {
@@ -115,6 +119,7 @@ impl SettingGroup {
             SettingGroup::DiskQuota => (Level::DISK_QUOTAS, "quotas of disk space"),
             SettingGroup::Pin => (Level::SAFEGUARDS, "pins"),
             SettingGroup::LeaderZone | SettingGroup::Placement => (Level::PLACEMENT, "moves of replicas"),
+            SettingGroup::Protection => (Level::TAGGED, "protected namespaces"),
         }
     }
 }

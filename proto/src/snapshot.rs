@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterName, DefaultQuota, Digest, Epoch, History, Hlc, LeaseId, Mode, NamespaceId, NamespaceInfo, NamespaceName,
-    NamespacePolicy, NodeId, Record, RightsTable, Stamp, Summary, Token, Zone, recovery::Recovered,
+    ClusterName, DefaultQuota, Digest, Epoch, Error, History, Hlc, LeaseId, Mode, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespacePolicy, NodeId, Record, RightsTable, Stamp, Summary, Token, Zone, recovery::Recovered,
+    tagged::tagged,
 };
 
 /// A restore that is not renewed for this long is given up, in milliseconds.
@@ -29,6 +30,14 @@ pub struct Header {
     pub default_quotas: Vec<DefaultQuota>,
     /// The namespaces, in order. One that is deleted during the save is missing later.
     pub namespaces: Vec<NamespaceName>,
+}
+
+tagged! {
+    /// The facts that format 1 has no place for. They follow the header.
+    pub struct Supplement {
+        /// The protected namespaces.
+        optional 1 => protected: Vec<NamespaceName>,
+    }
 }
 
 /// A namespace without its rows.
@@ -54,6 +63,23 @@ pub struct SavedNamespace {
     pub may_lack: Vec<NodeId>,
     /// Its revisions.
     pub timeline: SavedTimeline,
+}
+
+impl SavedNamespace {
+    /// Checks that this may replace a namespace that is pinned to a mode.
+    ///
+    /// # Errors
+    /// If it was saved in the other mode.
+    pub fn check_mode(&self, name: &NamespaceName, pinned: Mode) -> Result<(), Error> {
+        if self.mode == pinned {
+            return Ok(());
+        }
+        let saved = self.mode;
+        let why = format!(
+            "{name} is pinned to {pinned}, but was saved as {saved}; to allow that, run: duet ns unpin {name}"
+        );
+        Err(Error::InvalidRequest { why })
+    }
 }
 
 /// The settings of a namespace.
@@ -223,6 +249,8 @@ pub enum SnapshotRequest {
     },
     /// Ends a restore. The nodes delete its unpublished data.
     End(NamespaceId),
+    /// Returns the supplement of the header. From protocol 5 on.
+    Supplement,
 }
 
 /// A namespace that is loaded.
@@ -263,6 +291,8 @@ pub enum SnapshotAnswer {
     Begun(NamespaceId),
     /// To `Place`.
     Members(Vec<NodeId>),
+    /// To `Supplement`.
+    Supplement(Supplement),
 }
 
 /// A replica that a node keeps as of one moment.

@@ -10,7 +10,7 @@ use duet_store::{Overlay, Snapshot, StoreError, read_identity, records};
 
 use crate::{
     catalog::{NamespaceRecord, View},
-    export::{CATALOG, Cursor, Export, header},
+    export::{CATALOG, Cursor, Export, header, supplement},
 };
 
 /// The reason why a disk cannot be saved.
@@ -52,7 +52,7 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Re
         view.apply(&key, record.live().map(|value| (record.stamp, &value[..])));
     }
     let header = header(&view, identity.cluster, catalog.state.last.hlc, time_ms);
-    let mut writer = Writer::new(out, &header)?;
+    let mut writer = Writer::new(out, &header, &supplement(&view))?;
     let mut damaged = Vec::new();
     for name in &header.namespaces {
         let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms };

@@ -9,7 +9,7 @@ use duet_gate::Policy;
 use duet_proto::{
     Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Mode, NamespaceId,
     NamespaceName, NodeId, Record, Stamp,
-    snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings},
+    snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
 use duet_snapshot::block;
 use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
@@ -305,4 +305,10 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
         default_quotas: view.defaults().to_vec(),
         namespaces: complete.map(|(name, _)| name.clone()).collect(),
     }
+}
+
+/// Returns the supplement of the header.
+pub(crate) fn supplement(view: &View) -> Supplement {
+    let protected = view.namespaces.iter().filter(|(_, entry)| view.settings_of(entry.record.id).protected);
+    Supplement { protected: protected.map(|(name, _)| name.clone()).collect(), ..Supplement::default() }
 }

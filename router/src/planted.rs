@@ -84,6 +84,8 @@ pub enum Planted {
     NameIsIdentity,
     /// Lets a restored namespace serve while the replaced one may still have a quorum.
     SuccessorWithoutFence,
+    /// Lets the holder of a lease renew it after a restore, with the locks that it had at the save.
+    RestoredLeasesRenewed,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

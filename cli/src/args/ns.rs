@@ -56,6 +56,16 @@ pub(crate) enum Ns {
         /// Name of the namespace
         name: NamespaceName,
     },
+    /// Forbid to delete a namespace, or to replace it by a restore
+    Protect {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
+    /// Allow to delete or replace a protected namespace again
+    Unprotect {
+        /// Name of the namespace
+        name: NamespaceName,
+    },
     /// Compare the data of all replicas of a namespace; the exit code is 5 if it differs
     Verify(Verify),
     /// Give up the writes that only a lost replica has, so that the namespace stops waiting for it

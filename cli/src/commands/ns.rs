@@ -8,7 +8,7 @@ use duet_cli_common::{
     output::{Printer, counted, label, on_terminal, span, table},
     prompt::confirm,
 };
-use duet_client::{Client, ClientError, NewNamespace, SwitchInfo};
+use duet_client::{Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
 use duet_proto::{
     KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
     Retention, Safeguards,
@@ -64,6 +64,8 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
         Ns::Place(args) => super::balance::place(client, &args, printer).await,
         Ns::Pin { name } => pin(client, &name, true, printer).await,
         Ns::Unpin { name } => pin(client, &name, false, printer).await,
+        Ns::Protect { name } => protect(client, &name, true, printer).await,
+        Ns::Unprotect { name } => protect(client, &name, false, printer).await,
         Ns::Quota(args) => quotas::quota(client, &args, printer).await,
         Ns::DefaultQuota(args) => quotas::default_quota(client, &args, printer).await,
         Ns::Record(args) => quotas::record(client, &args, printer).await,
@@ -129,6 +131,11 @@ async fn pin(client: &Client, name: &NamespaceName, pinned: bool, printer: Print
     printer.answer(&json!({ "namespace": name, "pinned": pinned }), String::new)
 }
 
+async fn protect(client: &Client, name: &NamespaceName, protected: bool, printer: Printer) -> Result<(), Failure> {
+    client.admin().change_settings(name.as_str(), SettingsChange::default().protected(protected)).await?;
+    printer.answer(&json!({ "namespace": name, "protected": protected }), String::new)
+}
+
 /// The failure of a deletion, with the nodes that it waits for.
 async fn unfinished(client: &Client, name: &NamespaceName, error: ClientError) -> Failure {
     let mut failure = Failure::from(error);
@@ -181,6 +188,7 @@ struct Shown<'a> {
     #[serde(flatten)]
     info: Document<'a>,
     pinned: bool,
+    protected: bool,
     restoring: bool,
     agreed: bool,
     converged: Option<bool>,
@@ -209,6 +217,7 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
     let shown = Shown {
         info: Document::of(info),
         pinned,
+        protected: client.admin().settings(name.as_str()).await?.protected,
         restoring,
         agreed: row.is_none_or(|row| row.agreed),
         converged: row.and_then(|row| row.converged),
@@ -230,6 +239,10 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
             .map_or(String::new(), |why| format!("\nthe namespace is {}: {why}\n", word(info.phase)));
         if pinned {
             text += &format!("\nthe namespace is pinned to its mode; duet ns unpin {name} allows switches\n");
+        }
+        if shown.protected {
+            text +=
+                &format!("\nthe namespace is protected; duet ns unprotect {name} allows to delete or replace it\n");
         }
         if restoring {
             text += "\nthe namespace is being restored, and serves only the role admin; \

@@ -75,6 +75,8 @@ pub(super) struct BackedUpNamespace {
     pub(super) closed: bool,
     #[serde(default)]
     pub(super) pinned: bool,
+    #[serde(default)]
+    pub(super) protected: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader_zone: Option<duet_client::Zone>,
     /// The revision of a strong namespace when its last record was read.
@@ -129,11 +131,14 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         }
         let closed = is_closed(&tables, &info.name);
         let pinned = safeguards.pinned;
+        let is_protected = async { admin.settings(info.name.as_str()).await.map(|settings| settings.protected) };
+        let protected = setting(args, &info.name, "protection", is_protected).await?;
         list.namespaces.push(BackedUpNamespace {
             terms,
             disk_quota,
             closed,
             pinned,
+            protected,
             ..keep(client, args, info, node).await?
         });
     }
@@ -233,6 +238,7 @@ async fn keep(
         leased: done.leased,
         closed: false,
         pinned: false,
+        protected: false,
         leader_zone: placement.leader_zone,
         revision,
         incomplete,

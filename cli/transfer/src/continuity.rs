@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_cli_common::{connection::open, failure::Failure, output::say};
-use duet_client::{Client, ClientError, Namespace};
+use duet_client::{Client, ClientError, Namespace, SettingsChange};
 use duet_proto::{Error, Level, Mode, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
 use duet_report::text::escape;
 use duet_routing::Routed;
@@ -142,4 +142,14 @@ pub(super) async fn once_supported<T>(change: impl AsyncFn() -> Result<T, Client
             changed => return changed,
         }
     }
+}
+
+/// Protects a restored namespace, as it was when it was saved.
+pub(crate) async fn protect(client: &Client, name: &NamespaceName) -> Result<(), Failure> {
+    let change = SettingsChange::default().protected(true);
+    let protected =
+        once_supported(async || client.admin().change_settings(name.as_str(), change.clone()).await).await;
+    protected
+        .map(drop)
+        .map_err(|error| Failure::from(error).context(format!("{name} is restored, but not protected")))
 }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, continue_revisions, has_safeguards, once_supported},
+    continuity::{Access, START_TIME, continue_revisions, has_safeguards, once_supported, protect},
     import::{Trust, import_file},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -160,6 +160,9 @@ impl Restorer<'_> {
                 admin.set_pinned(name.as_str(), true).await?;
             }
             admin.set_restoring(name.as_str(), false).await?;
+            if kept.protected {
+                protect(client, name).await?;
+            }
         }
         say(format!("{name}: {}", counted(kept.records, "record")));
         Ok(())

@@ -153,6 +153,16 @@ pub fn prepare(
     batch
 }
 
+/// Returns whether a lease comes from a file, and no entry of the log has renewed it. Returns `None` if the view has no state
+/// of the epoch.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn is_restored_lease(view: &dyn View, id: EpochId, lease: LeaseId) -> Result<Option<bool>, StoreError> {
+    let found: Option<Lease> = get(view, &lease_key(id.namespace, lease))?;
+    Ok(state_of(view, id)?.map(|_| found.is_some_and(|found| found.renewed == FOUNDED.index)))
+}
+
 /// Returns whether [`prepare`] has written the state with which a new group begins.
 pub(crate) fn is_prepared(view: &dyn View, id: EpochId) -> Result<bool, StoreError> {
     Ok(view.get(duet_store::Family::Namespace, &gaps_key(id.namespace))?.is_some() && state_of(view, id)?.is_some())

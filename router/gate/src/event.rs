@@ -156,6 +156,7 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
 pub fn describe_setting(group: SettingGroup, new: &NamespaceSettings) -> (&'static str, Option<String>) {
     let (action, detail) = match group {
         SettingGroup::Pin => return (if new.pinned { "pin" } else { "unpin" }, None),
+        SettingGroup::Protection => return (if new.protected { "protect" } else { "unprotect" }, None),
         SettingGroup::History => {
             let kept = match new.retention {
                 Some(Retention::Millis(ms)) => span(ms),

@@ -290,12 +290,14 @@ fn create(
 }
 
 fn delete(view: &View, name: &NamespaceName) -> Result<Plan, Error> {
-    protect(name)?;
+    refuse_system(name)?;
     let entry = find(view, name)?;
     let plan = Plan::new(Goal::Gone(name.clone(), entry.record.id));
     match &entry.record.state {
         NamespaceState::Deleting { .. } => Ok(plan),
         _ => {
+            safeguards::check_unprotected(view, name)?;
+            let plan = plan.if_same_settings(view, entry.record.id);
             let members: Vec<_> = entry.record.involved().into_iter().collect();
             let copies = entry.record.least_quorum();
             let state = NamespaceState::Deleting { gone: Vec::new() };
@@ -468,7 +470,7 @@ fn user_namespaces(view: &View) -> usize {
 }
 
 /// Refuses direct changes of the system namespace.
-pub(crate) fn protect(name: &NamespaceName) -> Result<(), Error> {
+pub(crate) fn refuse_system(name: &NamespaceName) -> Result<(), Error> {
     if name.is_system() {
         Err(invalid(format!("{name} contains the catalog and cannot be changed directly; use duet ns and duet node")))
     } else {

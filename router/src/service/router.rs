@@ -93,7 +93,7 @@ impl Router {
             Box::pin(self.state.catalog.needs(Level::CLOCKS, &what, deadline)).await?;
         }
         if request.op.is_write() {
-            plan::protect(&request.namespace)?;
+            plan::refuse_system(&request.namespace)?;
         }
         if self.state.config.site.tie_breaker {
             tie_breaker::redirect(&self.state, request)?;

@@ -54,6 +54,7 @@ pub(super) async fn answer(
                 handle.topology().namespaces,
             ));
         }
+        Request::Supplement => return Ok(Answer::Supplement(export::supplement(&router.view()))),
         Request::Frontier(name) => return captures::frontier(router, name).map(Answer::Frontier),
         Request::Open { name, history, local, frontiers } => {
             return Ok(Answer::Opened(

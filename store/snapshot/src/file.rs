@@ -5,14 +5,16 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use duet_proto::{
     frame, limits,
-    snapshot::{Contents, Header, SavedNamespace},
+    snapshot::{Contents, Header, SavedNamespace, Supplement},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Error, Fault, check::Checker, ensure};
 
 const MAGIC: &[u8] = b"DUETSNAP";
-const VERSION: u32 = 1;
+/// The formats without and with a supplement. Release 0.3.0 reads the first one, so a file has that if it can.
+const PLAIN: u32 = 1;
+const SUPPLEMENTED: u32 = 2;
 
 /// A part of a file after its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,10 +45,14 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// If `out` fails.
-    pub fn new(out: W, header: &Header) -> Result<Writer<W>, Error> {
+    pub fn new(out: W, header: &Header, supplement: &Supplement) -> Result<Writer<W>, Error> {
         let mut writer = Writer { out, checker: Checker::new(header), checksum: 0, written: 0 };
-        writer.put(&[MAGIC, &VERSION.to_be_bytes()].concat())?;
+        let format = if *supplement == Supplement::default() { PLAIN } else { SUPPLEMENTED };
+        writer.put(&[MAGIC, &format.to_be_bytes()].concat())?;
         writer.put_frame(&frame::encode(header))?;
+        if format == SUPPLEMENTED {
+            writer.put_frame(&frame::encode(supplement))?;
+        }
         Ok(writer)
     }
 
@@ -91,6 +97,7 @@ impl<W: Write> Writer<W> {
 #[derive(Debug)]
 pub struct Reader<R> {
     input: Input<R>,
+    supplement: Supplement,
     checker: Checker,
 }
 
@@ -112,11 +119,13 @@ impl<R: Read> Reader<R> {
         if magic.is_empty() || !MAGIC.starts_with(&magic) {
             return Err(Error::Foreign(kind_of(&magic)));
         }
-        let header = match input.number()? {
-            VERSION => input.frame()?,
+        let (header, supplement) = match input.number()? {
+            PLAIN => (input.frame()?, Supplement::default()),
+            SUPPLEMENTED => (input.frame()?, input.frame()?),
             other => return Err(Error::Version(other)),
         };
-        Ok((Reader { input, checker: Checker::new(&header) }, header))
+        supplement.unknown.check("field").map_err(|_| Error::Version(SUPPLEMENTED))?;
+        Ok((Reader { input, supplement, checker: Checker::new(&header) }, header))
     }
 
     /// Reads and checks the next frame.
@@ -132,6 +141,11 @@ impl<R: Read> Reader<R> {
             .and(ensure(!continues, "other data follows its end"))
             .map_err(|fault| Error::Damaged(offset, fault))?;
         Ok(frame)
+    }
+
+    /// Returns the supplement of the header.
+    pub fn supplement(&self) -> &Supplement {
+        &self.supplement
     }
 
     /// Returns the number of bytes that were read.

@@ -18,7 +18,7 @@ fn read(bytes: &[u8]) -> Result<(Header, Vec<Frame>), Error> {
 /// Writes frames with right checksums, whatever they contain.
 fn forge(header: &Header, bodies: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut writer = Writer::new(&mut bytes, header).unwrap();
+    let mut writer = Writer::new(&mut bytes, header, &Default::default()).unwrap();
     bodies.into_iter().for_each(|body| writer.put_frame(body.as_ref()).unwrap());
     bytes
 }

@@ -14,7 +14,7 @@ use duet_cli_common::{
     failure::{Failure, about},
     output::{moment, say},
 };
-use duet_proto::snapshot::{Header, SavedNamespace};
+use duet_proto::snapshot::{Header, SavedNamespace, Supplement};
 use duet_snapshot::{Error, Frame, Reader};
 
 use crate::args::SaveSnapshot;
@@ -56,6 +56,10 @@ impl Input {
                 _ => {}
             }
         }
+    }
+
+    pub(super) fn supplement(&self) -> &Supplement {
+        self.reader.supplement()
     }
 
     pub(super) fn size(&self) -> u64 {

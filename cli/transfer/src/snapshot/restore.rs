@@ -19,7 +19,10 @@ use futures::future::join_all;
 use tokio::task::JoinSet;
 
 use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
-use crate::{args::RestoreSnapshot, continuity::has_safeguards};
+use crate::{
+    args::RestoreSnapshot,
+    continuity::{has_safeguards, protect},
+};
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printer) -> Result<(), Failure> {
@@ -118,6 +121,11 @@ impl Restorer<'_> {
             })?;
             listing.add(&new.name, &new.saved, new.contents);
         }
+        for new in
+            loaded.iter().filter(|new| new.name == new.saved.name && input.supplement().protected.contains(&new.name))
+        {
+            protect(self.client, &new.name).await?;
+        }
         self.report_rights(&loaded).await;
         self.announce(&loaded).await?;
         Ok(listing)
@@ -150,6 +158,12 @@ impl Restorer<'_> {
     async fn load(&mut self, saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
         let id = self.reserve().await?;
         let name = self.args.rename.as_ref().unwrap_or(&saved.name).clone();
+        if let Some(present) = self.existing.get(&name).filter(|present| present.mode != saved.mode) {
+            if self.admin.safeguards(name.as_str()).await?.pinned {
+                saved.check_mode(&name, present.mode)?;
+            }
+            say(format!("{name} becomes {}, as it was saved", saved.mode));
+        }
         let place = SnapshotRequest::Place {
             name: name.clone(),
             members: saved.settings.replication.members,

@@ -29,7 +29,7 @@ const ATTEMPTS: usize = 3;
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) -> Result<(), Failure> {
     let mut sources = Sources::new(client, args.history, args.local);
-    let (mut header, all) = match sources.describe().await {
+    let (mut header, mut supplement, all) = match sources.describe().await {
         // The node may have failed just after it proved to be current.
         Err(_) if !sources.lacks_catalog => sources.describe().await?,
         described => described?,
@@ -38,13 +38,15 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
         return Err(Error::NamespaceNotFound { name: name.clone() }.into());
     }
     header.namespaces.retain(|name| args.namespaces.is_empty() || args.namespaces.contains(name));
+    supplement.protected.retain(|name| header.namespaces.contains(name));
     let mut all = BTreeMap::from_iter(
         all.into_iter()
             .filter(|info| !info.name.is_system() && info.phase != Phase::Deleting)
             .map(|info| (info.name.clone(), info)),
     );
     let mut output = Output::create(args, &header)?;
-    let writer = Writer::new(BufWriter::new(output.file.try_clone()?), &header).map_err(failed(&output.path))?;
+    let writer =
+        Writer::new(BufWriter::new(output.file.try_clone()?), &header, &supplement).map_err(failed(&output.path))?;
     let mut doubts = Vec::new();
     if sources.lacks_catalog {
         doubts.push("the catalog has no quorum, so new namespaces and settings may be missing".to_owned());

@@ -9,7 +9,7 @@ use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
 use duet_proto::{
     Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
-    snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest},
+    snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::past::nodes;
 use duet_routing::Routed;
@@ -83,7 +83,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the header and the namespaces, as a current node knows them. Without one, the newest catalog has to do.
-    pub(super) async fn describe(&mut self) -> Result<(Header, Vec<NamespaceInfo>), ClientError> {
+    pub(super) async fn describe(&mut self) -> Result<(Header, Supplement, Vec<NamespaceInfo>), ClientError> {
         let asked = match current_node(self.client).await {
             _ if WayInBug::SavesFromAnyNode.is_planted() => vec![NodeId(1)],
             Ok(node) => {
@@ -102,14 +102,20 @@ impl<'a> Sources<'a> {
         let mut errors = Vec::new();
         for (node, answer) in asked.into_iter().zip(answers) {
             match answer {
-                Ok(SnapshotAnswer::Description(header, all)) => descriptions.push((header, all)),
+                Ok(SnapshotAnswer::Description(header, all)) => descriptions.push((node, header, all)),
                 other => {
                     self.avoid(node);
                     errors.extend(other.err());
                 }
             }
         }
-        descriptions.into_iter().max_by_key(|(header, _)| header.last_timestamp).ok_or_else(|| most_telling(errors))
+        let newest = descriptions.into_iter().max_by_key(|(_, header, _)| header.last_timestamp);
+        let (node, header, all) = newest.ok_or_else(|| most_telling(errors))?;
+        match ask(&admin, Some(node), SnapshotRequest::Supplement).await {
+            Ok(SnapshotAnswer::Supplement(supplement)) => Ok((header, supplement, all)),
+            Err(error) if error.needs_upgrade() => Ok((header, Supplement::default(), all)),
+            other => Err(other.err().unwrap_or_else(unexpected)),
+        }
     }
 
     /// Lets members capture a namespace until one has all of it. Otherwise returns the best capture.

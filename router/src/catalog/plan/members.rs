@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_engine_eventual::{Change, Frontier};
 use duet_proto::{Error, Level, Mode, NamespaceName, NodeId, limits};
 
-use super::{Goal, Plan, changing, copy, find, invalid, protect};
+use super::{Goal, Plan, changing, copy, find, invalid, refuse_system};
 use crate::catalog::{Electorate, Entry, Key, NamespaceRecord, NamespaceState, View};
 
 /// Earlier sets of members for which a change may wait at the same time.
@@ -61,7 +61,7 @@ pub(super) fn check_enough(copies: u32, nodes: &[NodeId]) -> Result<(), Error> {
 
 /// Plans another value of `copies`.
 pub(super) fn set_copies(view: &View, name: &NamespaceName, copies: u32) -> Result<Plan, Error> {
-    protect(name)?;
+    refuse_system(name)?;
     let entry = find(view, name)?;
     let nodes = target(&entry.record).nodes;
     check_copies(copies, &nodes)?;

@@ -2,7 +2,7 @@
 
 use duet_proto::{Error, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits};
 
-use super::{Goal, Plan, changing, check, copy, find, invalid, members, protect, set_members, settings};
+use super::{Goal, Plan, changing, check, copy, find, invalid, members, refuse_system, set_members, settings};
 use crate::{
     catalog::{Electorate, Entry, Key, NamespaceRecord, View},
     placement::same_zone,
@@ -57,7 +57,7 @@ pub(super) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]
 
 /// Plans the members that an operator has named. The placement driver no longer changes them.
 pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId]) -> Result<Plan, Error> {
-    protect(name)?;
+    refuse_system(name)?;
     let entry = find(view, name)?;
     let mut record = copy(entry);
     record.extension.wanted = None;

@@ -14,8 +14,8 @@ use duet_proto::{
 };
 
 use super::{
-    Goal, Plan, check, checked_members, counters, invalid, level, placement, predecessor, protect, settings,
-    user_namespaces,
+    Goal, Plan, check, checked_members, counters, invalid, level, placement, predecessor, refuse_system, safeguards,
+    settings, user_namespaces,
 };
 use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
 
@@ -97,7 +97,8 @@ pub(crate) fn place(
     staged: &BTreeMap<NodeId, u32>,
     away: &[NodeId],
 ) -> Result<Vec<NodeId>, Error> {
-    protect(name)?;
+    refuse_system(name)?;
+    safeguards::check_unprotected(view, name)?;
     if let Some(fixed) = fixed(view, name) {
         return Ok(fixed.target().to_vec());
     }
@@ -123,8 +124,7 @@ pub(crate) fn next_revision(view: &View, new: &Publication, now_ms: u64) -> u64 
 pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<Plan, Error> {
     let id = new.id;
     let name = &new.name;
-    let saved = &new.saved.settings;
-    protect(name)?;
+    refuse_system(name)?;
     let old = view.namespace(name);
     match view.id(name) {
         Some(old) if old == id => return Ok(Plan::new(Goal::Done)),
@@ -135,6 +135,9 @@ pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64
         _ if view.by_id(id).is_some() => return Err(invalid(format!("the id {id} has another name already"))),
         Some(_) => {}
         None => check(Resource::Namespaces, user_namespaces(view) + 1, limits::NAMESPACES)?,
+    }
+    if let Some(old) = old {
+        check_replacement(view, &old.record, new)?;
     }
     let before = view.stored_safeguards(name);
     let safeguards = Safeguards { restoring: false, first_revision: revision, ..before };
@@ -153,10 +156,44 @@ pub(crate) fn publish(view: &View, new: &Publication, revision: u64, now_ms: u64
         plan = plan.put(Key::Rights(id), &rights);
     }
 
-    let placement = Placement { automatic: fixed(view, name).is_none(), leader_zone: saved.leader_zone.clone() };
-    let restored =
-        NamespaceSettings::of_parts(saved.history, saved.policy, saved.disk_quota, saved.pinned, placement);
-    Ok(settings::store(plan, view, name, id, &restored))
+    Ok(settings::store(plan, view, name, id, &restored_settings(view, new)))
+}
+
+/// Refuses a replacement that a safeguard forbids.
+fn check_replacement(view: &View, old: &NamespaceRecord, new: &Publication) -> Result<(), Error> {
+    // A recovery replaces a namespace by all that is left of it.
+    if recovered(view, old, &new.saved).is_none() {
+        safeguards::check_unprotected(view, &new.name)?;
+    }
+    if view.settings_of(old.id).pinned { new.saved.check_mode(&new.name, old.mode) } else { Ok(()) }
+}
+
+/// Returns the saved settings, with the safeguards of the replaced namespace. A copy is recorded as its original is now.
+fn restored_settings(view: &View, new: &Publication) -> NamespaceSettings {
+    let of = |name| view.id(name).map(|id| view.settings_of(id).clone()).unwrap_or_default();
+    let present = of(&new.name);
+    let original = of(&new.saved.name);
+
+    let parts = &new.saved.settings;
+    let placement = Placement { automatic: fixed(view, &new.name).is_none(), leader_zone: parts.leader_zone.clone() };
+    let saved = NamespaceSettings::of_parts(parts.history, parts.policy, parts.disk_quota, parts.pinned, placement);
+    // All fields are named, so the compiler asks whether a new one is a safeguard.
+    NamespaceSettings {
+        retention: present.retention.or(saved.retention),
+        max_bytes: present.max_bytes.or(saved.max_bytes),
+        max_keys: present.max_keys.or(saved.max_keys),
+        max_requests: present.max_requests.or(saved.max_requests),
+        max_watches: present.max_watches.or(saved.max_watches),
+        max_disk: present.max_disk.or(saved.max_disk),
+        recorded: saved.recorded.max(present.recorded).max(original.recorded),
+        when_full: saved.when_full.max(present.when_full).max(original.when_full),
+        pinned: present.pinned || saved.pinned,
+        protected: present.protected,
+        leader_zone: present.leader_zone.or(saved.leader_zone),
+        automatic: saved.automatic,
+        compact_to: saved.compact_to,
+        unknown: present.unknown,
+    }
 }
 
 fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<NamespaceRecord, Error> {
@@ -222,12 +259,15 @@ fn next_epoch(saved: &SavedNamespace, old: Option<&NamespaceRecord>) -> Option<E
         .map(Epoch)
 }
 
-/// Returns the rights table of a restored namespace. If it was closed, it stays closed.
+/// Returns the rights table of a restored namespace. If it or its original was closed, it stays closed.
 fn own_rights(view: &View, new: &Publication) -> Result<RightsTable, Error> {
     let settings = &new.saved.settings;
     let pattern = Pattern::new(new.name.as_str())?;
-    let present = view.id(&new.name).and_then(|id| view.rights_table(id)).cloned().unwrap_or_default();
-    let mut table = chosen(&present, &settings.rights, new.replace_rights);
+    let of = |name| view.id(name).and_then(|id| view.rights_table(id)).cloned().unwrap_or_default();
+    let present = of(&new.name);
+    let of_original = chosen(&of(&new.saved.name), &settings.rights, new.replace_rights);
+    let mut table = chosen(&present, &of_original, new.replace_rights);
+    table.closed |= of_original.closed;
     table.closed |=
         settings.rights.closed || settings.cluster_closed && !view.cluster().is_some_and(|cluster| cluster.closed);
     table.roles.values_mut().flatten().for_each(|grant| grant.namespaces = pattern.clone());

@@ -2,7 +2,7 @@
 
 use duet_proto::{Error, Level, Mode, NamespaceName, Safeguards, revision};
 
-use super::{Goal, Plan, changing, find, invalid, level, protect};
+use super::{Goal, Plan, changing, find, invalid, level, refuse_system};
 use crate::catalog::{Key, NamespaceState, View};
 
 /// The revision of an eventual namespace may be this far ahead of the cluster's time, in milliseconds. It stands still until
@@ -48,6 +48,16 @@ pub(super) fn unless_pinned(plan: Plan, view: &View, name: &NamespaceName) -> Re
     Ok(plan.compare(Key::Safeguards(name.clone()), view.safeguards.get(name).map(|entry| entry.stamp)))
 }
 
+/// Refuses to delete or replace a protected namespace.
+pub(super) fn check_unprotected(view: &View, name: &NamespaceName) -> Result<(), Error> {
+    if view.namespace(name).is_some_and(|entry| view.settings_of(entry.record.id).protected) {
+        return Err(invalid(format!(
+            "{name} is protected; to delete or replace it, first run: duet ns unprotect {name}"
+        )));
+    }
+    Ok(())
+}
+
 /// Adds to a plan that the tokens of a rights table's users end.
 pub(super) fn end_tokens(plan: Plan, view: &View, name: &NamespaceName) -> Plan {
     if view.cluster_level().level < Level::SAFEGUARDS {
@@ -59,7 +69,7 @@ pub(super) fn end_tokens(plan: Plan, view: &View, name: &NamespaceName) -> Plan 
 }
 
 fn change(view: &View, name: &NamespaceName, change: impl FnOnce(Safeguards) -> Safeguards) -> Result<Plan, Error> {
-    protect(name)?;
+    refuse_system(name)?;
     let namespace = view.namespace(name);
     // The end of the deletion would take the entry with it.
     if namespace.is_some_and(|entry| matches!(entry.record.state, NamespaceState::Deleting { .. })) {

@@ -9,13 +9,13 @@ use duet_proto::{
     SettingsPatch, limits,
 };
 
-use super::{Goal, Plan, changing, find, invalid, level, protect};
+use super::{Goal, Plan, changing, find, invalid, level, refuse_system};
 use crate::catalog::{Key, NamespaceState, View, released_settings};
 
 /// Plans a patch. If one of its values is refused, nothing changes.
 pub(super) fn change(view: &View, name: &NamespaceName, patch: &SettingsPatch) -> Result<Plan, Error> {
     patch.unknown.check("setting")?;
-    protect(name)?;
+    refuse_system(name)?;
     let record = &find(view, name)?.record;
     let before = view.settings_of(record.id);
     for group in before.changed_by(patch) {
@@ -25,6 +25,9 @@ pub(super) fn change(view: &View, name: &NamespaceName, patch: &SettingsPatch) -
 
     if let Some(Some(Retention::Millis(0) | Retention::Revisions(0))) = patch.retention {
         return Err(invalid("a history has at least one millisecond or one revision".into()));
+    }
+    if patch.protected == Some(true) && matches!(record.state, NamespaceState::Deleting { .. }) {
+        return Err(invalid(format!("{name} is being deleted already")));
     }
     match (&record.state, patch.pinned) {
         (NamespaceState::Switching(_), Some(true)) => {

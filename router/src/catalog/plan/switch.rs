@@ -28,7 +28,7 @@ use std::{
 use duet_engine_eventual::Frontier;
 use duet_proto::{BaseInfo, Epoch, Error, Mode, NamespaceName, NodeId, SwitchPast, planted_bug};
 
-use super::{Goal, Plan, changing, copy, find, invalid, members, protect};
+use super::{Goal, Plan, changing, copy, find, invalid, members, refuse_system};
 use crate::{
     Planted,
     catalog::{Base, Entry, Held, Key, NamespaceRecord, NamespaceState, StepRecord, Switch, View},
@@ -94,7 +94,7 @@ pub(crate) struct ReportTime {
 
 /// Plans a switch to another mode.
 pub(super) fn request(view: &View, name: &NamespaceName, to: Mode, without: &[NodeId]) -> Result<Plan, Error> {
-    protect(name)?;
+    refuse_system(name)?;
     let entry = find(view, name)?;
     let record = &entry.record;
     let without = checked_without(record, to, without)?;

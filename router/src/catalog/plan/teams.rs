@@ -3,7 +3,7 @@
 use duet_gate::Policy;
 use duet_proto::{Error, Level, NamespaceId, NamespaceName, PasswordHash, RightsChange, RightsTable};
 
-use super::{Goal, Plan, find, level, protect, safeguards};
+use super::{Goal, Plan, find, level, refuse_system, safeguards};
 use crate::catalog::{Key, View};
 
 /// Plans a change of the rights table of a namespace, or of the cluster.
@@ -50,7 +50,7 @@ fn delete_everywhere(plan: Plan, view: &View, user: &str, change: &RightsChange)
 fn begin(view: &View, name: Option<&NamespaceName>, goal: Goal) -> Result<(NamespaceId, Plan), Error> {
     level::needs(view, Level::TEAMS, "permissions and quotas")?;
     let Some(name) = name else { return Ok((NamespaceId::SYSTEM, Plan::new(goal))) };
-    protect(name)?;
+    refuse_system(name)?;
     let entry = find(view, name)?;
     Ok((entry.record.id, Plan::new(goal).compare(Key::Namespace(name.clone()), Some(entry.stamp))))
 }

@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use duet_client::{Client, Namespace, NewNamespace};
-use duet_proto::{NodeId, Role};
+use duet_client::{Client, Namespace, NewNamespace, SettingsChange};
+use duet_proto::{Mode, NodeId, Retention, Role};
 use tokio::time::sleep;
 
 use super::{
@@ -34,8 +34,7 @@ pub fn run_split_replacement(seed: u64, planted: Option<Bug>) -> Result<(), Find
         // The restore is refused, and the namespace serves on.
         run.world.cut(&FAR, false, true);
         sleep(Duration::from_secs(15)).await;
-        let refused = saved.replace(&operator).await;
-        check(refused.as_ref().is_err_and(|why| why.contains("nothing was restored")), &format!("{refused:?}"))?;
+        is_refused(saved.replace(&operator).await, "orders cannot be replaced now")?;
         until(async || far.put("kept", "v").await.map_err(text)).await?;
 
         if seed % 3 == 2 {
@@ -50,8 +49,7 @@ pub fn run_split_replacement(seed: u64, planted: Option<Bug>) -> Result<(), Find
         run.world.cut(&FAR, false, false);
         sleep(Duration::from_secs(5)).await;
         FAR.iter().for_each(|node| run.world.set_sync(*node, Some(Duration::from_secs(3600))));
-        let unfinished = saved.replace(&operator).await;
-        check(unfinished.as_ref().is_err_and(|why| why.contains("does not serve yet")), &format!("{unfinished:?}"))?;
+        is_refused(saved.replace(&operator).await, "does not serve yet")?;
         run.world.cut(&FAR, false, true);
         for node in FAR {
             run.world.set_sync(node, None);
@@ -74,6 +72,60 @@ pub fn run_split_replacement(seed: u64, planted: Option<Bug>) -> Result<(), Find
         check(kept.is_none(), "the replaced data is still served")?;
         run.finish().await
     })
+}
+
+/// Restores a snapshot from before some safeguards were set, and before a lock was released.
+///
+/// # Errors
+/// If a safeguard is lost, or the released lock stays.
+pub fn run_older_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        run.create("jobs", NewNamespace::strong()).await?;
+        run.create("orders", NewNamespace::eventual()).await?;
+        let stranger = run.world.client(2, Role::Client).await?;
+        let operator = run.client.clone();
+        let jobs = operator.namespace("jobs").map_err(text)?;
+        let lease = jobs.lease(Duration::from_secs(5)).await.map_err(text)?;
+        lease.put("lock", "held").await.map_err(text)?;
+        let saved = Saved::take(&operator).await?;
+
+        // After the save, the lock is released, and the operator takes precautions.
+        jobs.delete("lock").await.map_err(text)?;
+        run.admin.switch_mode("orders", Mode::Strong, Vec::new()).await.map_err(text)?;
+        let change = SettingsChange::default().pinned(true).max_keys(Some(50)).history(Some(Retention::Revisions(9)));
+        until(async || run.admin.change_settings("orders", change.clone()).await.map_err(text)).await?;
+        duet(&operator, &["grant", "--closed", "--yes"], "orders", None).await?;
+        duet(&operator, &["ns", "protect"], "jobs", None).await?;
+        let protected = Saved::take(&operator).await?;
+
+        is_refused(run.admin.delete_namespace("jobs").await.map_err(text), "jobs is protected")?;
+        is_refused(saved.replace(&operator).await, "jobs is protected")?;
+        duet(&operator, &["ns", "unprotect"], "jobs", None).await?;
+        is_refused(saved.replace(&operator).await, "orders is pinned")?;
+        check(matches!(jobs.get("lock").await, Ok(None)), "a refused restore has changed data")?;
+
+        let file = saved.file.display().to_string();
+        duet(&operator, &["snapshot", "restore", &file, "orders", "--as"], "copy", None).await?;
+        let read = stranger.namespace("copy").map_err(text)?.get("first").await;
+        check(read.is_err(), "the copy of a closed namespace is open")?;
+
+        duet(&operator, &["ns", "unpin"], "orders", None).await?;
+        let before = run.admin.settings("orders").await.map_err(text)?;
+        saved.replace(&operator).await?;
+        let after = run.admin.settings("orders").await.map_err(text)?;
+        check(after == before, &format!("a restore has changed {before:?} to {after:?}"))?;
+        until(async || check(matches!(jobs.get("lock").await, Ok(None)), "a released lock is held again")).await?;
+        check(lease.is_lost(), "a holder relies on a lease from before the restore")?;
+
+        protected.replace(&operator).await?;
+        check(run.admin.settings("jobs").await.map_err(text)?.protected, "a snapshot lacks a protection")?;
+        run.finish().await
+    })
+}
+
+fn is_refused(result: Result<(), String>, reason: &str) -> Result<(), String> {
+    check(result.as_ref().is_err_and(|why| why.contains(reason)), &format!("expected {reason:?}, but got {result:?}"))
 }
 
 /// Returns an administrator that does not reach some nodes.

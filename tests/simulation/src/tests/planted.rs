@@ -112,6 +112,7 @@ planted! {
     a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_name_that_counts_as_an_identity: earlier_cluster, Router::NameIsIdentity, ["two clusters meet"];
     a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
+    a_restored_lease_that_is_renewed: older_snapshot, Router::RestoredLeasesRenewed, ["a released lock"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 
