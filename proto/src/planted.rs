@@ -28,6 +28,8 @@ pub enum WayInBug {
     ReportsNoProblems,
     /// Asks the survivors to delete a namespace that has only fallback copies, as `duet recover` of 0.3.0 does.
     RecoversWithoutFallbacks,
+    /// Continues an etcd watch that began in the future, although a recovery has skipped its revision.
+    FutureRevisionsUnchecked,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

@@ -513,6 +513,16 @@ impl Follower {
             // The revisions of two epochs cannot be compared, and changes between them have none.
             return self.compacted(None).await;
         }
+        if let WatchPosition::Revision { epoch, revision } = self.cursor.place
+            && (revision + 1..=now.revision).contains(&self.first.saturating_sub(1))
+            && !duet_proto::WayInBug::FutureRevisionsUnchecked.is_planted()
+        {
+            // The client was ahead of this member. The members must confirm that no recovery or restore has skipped its revision.
+            self.cursor.place = WatchPosition::Revision { epoch, revision: self.first - 1 };
+            self.cursor.local = None;
+            self.report.notify_one();
+            return Ok(());
+        }
         self.cursor = page.next;
         let mut events = Vec::with_capacity(page.events.len());
         let mut stamps = Vec::new();

@@ -175,6 +175,18 @@ impl Run<'_> {
         reached.map_err(|_| self.unavailable("it does not have the latest changes yet"))
     }
 
+    /// Waits until the store has a revision of this epoch that the feed has. Only the store shows the jumps before it.
+    async fn await_stored(&self, epoch: Epoch, revision: u64, deadline: Instant) -> Result<(), Error> {
+        let stored = || self.router.strong.timeline(self.record.id).map_err(|error| error.at(self.router.config.me));
+        while epoch == self.record.epoch && stored()?.is_some_and(|timeline| timeline.revision < revision) {
+            if Instant::now() >= deadline || self.has_moved() {
+                return Err(self.unavailable("it has not stored the latest changes yet"));
+            }
+            sleep(DISK_WAIT).await;
+        }
+        Ok(())
+    }
+
     /// Returns whether the namespace has changed since the request began. The watcher then asks again,
     /// maybe another member.
     fn has_moved(&self) -> bool {
@@ -218,6 +230,7 @@ impl Run<'_> {
                 // This member may be behind the one that has answered before.
                 self.reach(&cursor.place, deadline).await?;
                 // A recovery may have jumped over the revision meanwhile.
+                self.await_stored(*epoch, *revision, deadline).await?;
                 self.check_compacted(*epoch, *revision)?;
                 Ok(Resumed::At(self.feed.find(&cursor.place)))
             }

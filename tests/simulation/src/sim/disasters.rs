@@ -3,11 +3,15 @@
 use std::{cell::Cell, time::Duration};
 
 use duet_client::{Client, Namespace, NewNamespace};
+use duet_etcd::wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion};
+use duet_front::Caller;
 use duet_proto::{Error, KeyRange, Mode, NodeId, Retention, Role, portion::Shrunk};
 use duet_store::{Family, View, layout};
+use futures::{StreamExt, stream::BoxStream};
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
+use tonic::{Request, Status};
 
 use super::{
     Bug, Finding, duet,
@@ -102,6 +106,27 @@ async fn check_risen(client: &Client, before: [u64; 3]) -> Result<(), String> {
         matches!(past.as_ref().map_err(|error| error.cluster()), Err(Some(Error::Compacted { .. }))),
         &format!("a revision that was given up reads {past:?}"),
     )
+}
+
+/// Continues an etcd watch of the first namespace on a node, after a revision that the node may lack.
+async fn watch_with_etcd(
+    run: &Run,
+    node: u32,
+    known: u64,
+) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, String> {
+    let service = run.world.etcd().lock().get(&node).cloned().ok_or("the node is down")?;
+    until(async || {
+        let create =
+            WatchCreateRequest { key: "after".into(), start_revision: known as i64 + 1, ..Default::default() };
+        let mut request = Request::new(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        request.extensions_mut().insert(Caller::new(([10, 0, 2, 1], 2379).into(), "a".parse().ok()));
+        let mut answers = service.watch(request).await.boxed();
+        match answers.next().await {
+            Some(Ok(created)) if !created.canceled => Ok(answers),
+            other => Err(format!("an etcd watch begins with {other:?}")),
+        }
+    })
+    .await
 }
 
 async fn switch_both(run: &Run) -> Result<(), String> {
@@ -247,6 +272,7 @@ pub fn run_recovery(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         for node in survivors {
             run.world.boot(*node).await?;
         }
+        let mut moved_watcher = watch_with_etcd(&run, survivors[0], before[0]).await?;
         drop(recover(Some(some_time(&mut rng, 6000))).await);
         recover(None).await?;
         check(run.members("gone").await.is_err(), "a namespace without a copy still exists")?;
@@ -257,6 +283,9 @@ pub fn run_recovery(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 
         let event = tokio::time::timeout(super::RECOVERY, watcher).await.map_err(text)?.map_err(text)?;
         check(matches!(event, Some(Err(_))), &format!("a watcher that knows lost writes continues with {event:?}"))?;
+        let answer = tokio::time::timeout(super::RECOVERY, moved_watcher.next()).await;
+        let is_compacted = matches!(&answer, Ok(Some(Ok(answer))) if answer.compact_revision > 0);
+        check(is_compacted, &format!("an etcd watcher that knows lost writes continues with {answer:?}"))?;
 
         for node in lost {
             run.world.boot(*node).await?;
