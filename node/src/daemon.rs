@@ -15,7 +15,7 @@ use std::{
 use duet_engine_strong::Offload;
 use duet_proto::Build;
 use duet_store::{
-    Committer, Store, StoreError, SystemClock, WallClock, check_refusal,
+    Committer, Store, StoreError, SystemClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
 use duet_transport::{Part, Revoked, Tls, TlsError, Udp};
@@ -292,7 +292,7 @@ pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
     let current = config.data_dir.join("db/CURRENT");
     fs::metadata(&current)
         .map_err(|error| format!("there is no store in `data_dir`: {}: {error}", current.display()))?;
-    Ok(duet_router::save_disk(&open_store(config)?.snapshot(), SystemClock.now_ms(), io::stdout().lock())?)
+    Ok(duet_router::save_disk(&open_store(config)?.snapshot(), io::stdout().lock())?)
 }
 
 /// The parts of a node that SIGHUP can change.

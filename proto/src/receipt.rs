@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Attributes, Body, Element, Epoch, Expiry, KeyRange, NodeId, Record, Stamp, escape, frame,
     row::{self, Part, RECEIPTS, Slot, Writer},
+    unescape,
 };
 
 /// The size of the end of a receipt's key: the writer, and a byte that is no slot.
@@ -49,6 +50,15 @@ pub fn key(element: &Element, id: &[u8], writer: Writer) -> Bytes {
     key.put_u32(writer.epoch.0);
     key.put_u8(u8::MAX);
     key.into()
+}
+
+/// Returns the id of the addition in the key of a receipt.
+#[must_use]
+pub fn id(key: &[u8]) -> Option<Bytes> {
+    let (_key, rest) = unescape(key.strip_prefix(RECEIPTS)?)?;
+    let (_kind, rest) = rest.split_first()?;
+    let (_name, rest) = unescape(rest)?;
+    unescape(rest).map(|(id, _)| id.into_owned().into())
 }
 
 /// Returns the receipts of all writers for the same addition as one receipt.

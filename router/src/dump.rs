@@ -33,11 +33,12 @@ pub enum DiskError {
     Damaged(Vec<String>),
 }
 
-/// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes.
+/// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes. Its
+/// time is that of the last write on the disk.
 ///
 /// # Errors
 /// [`DiskError`].
-pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Result<(), DiskError> {
+pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskError> {
     let identity = read_identity(&**store)?.ok_or(DiskError::Blank)?;
     let catalog = strong::Image::applied(&**store, CATALOG, false)?.ok_or(DiskError::Blank)?;
     let mut view = View::default();
@@ -51,11 +52,17 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, time_ms: u64, out: impl Write) -> Re
         let record = record.map_err(|error| MachineError::Record { key: key.clone(), error })?;
         view.apply(&key, record.live().map(|value| (record.stamp, &value[..])));
     }
-    let header = header(&view, identity.cluster, catalog.state.last.hlc, time_ms);
+    let last = catalog.state.last.hlc;
+    let mut header = header(&view, identity.cluster, last, last.millis());
+    for name in &header.namespaces {
+        let newest = StoredReplica { store, view: &view, name, node: identity.node, time_ms: 0 }.newest()?;
+        header.time_ms = header.time_ms.max(newest.map_or(0, |(export, _)| export.last.hlc.millis()));
+    }
+
     let mut writer = Writer::new(out, &header, &supplement(&view))?;
     let mut damaged = Vec::new();
     for name in &header.namespaces {
-        let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms };
+        let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms: header.time_ms };
         if !replica.save(&mut writer)? {
             damaged.push(name.to_string());
         }

@@ -27,7 +27,7 @@ pub(crate) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, ep
 pub(crate) struct Export {
     pub(crate) store: Arc<dyn Snapshot>,
     pub(crate) id: EpochId,
-    last: Stamp,
+    pub(crate) last: Stamp,
     /// Only an eventual replica has one.
     pub(crate) frontier: Option<Frontier>,
     pub(crate) digest: Option<Digest>,

@@ -96,11 +96,20 @@ pub(super) async fn change(
     deadline: Instant,
     mut plan: impl FnMut(&View) -> Result<Plan, Error>,
 ) -> Result<(), Error> {
+    change_in_steps(router, deadline, |view| Ok((plan(view)?, event.clone()))).await
+}
+
+/// Like [`change`], with an entry of its own for each transaction.
+pub(super) async fn change_in_steps(
+    router: &RouterState,
+    deadline: Instant,
+    mut step: impl FnMut(&View) -> Result<(Plan, AuditEvent), Error>,
+) -> Result<(), Error> {
     let _turn = router.catalog.turn().await;
     loop {
         router.catalog.refresh(deadline).await?;
-        let plan = plan(&router.view())?;
-        let Some(op) = with_entries(&plan, vec![event.clone()]) else { return Ok(()) };
+        let (plan, event) = step(&router.view())?;
+        let Some(op) = with_entries(&plan, vec![event]) else { return Ok(()) };
         if router.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
             return Ok(());
         }

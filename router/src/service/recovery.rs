@@ -65,17 +65,12 @@ pub(super) async fn answer(
             join_all(steps).await;
         }
         RecoveryRequest::Repair(copies) => {
-            let lost = Vec::from_iter(
-                view.active().map(|(node, _)| node.0).filter(|node| generation.is_lost(NodeId(*node))),
-            );
-            let event = AuditEvent {
-                detail: Some(format!("generation {}, lost nodes {lost:?}", generation.number)),
-                ..router.gate().event(requester, None, "recover")
+            let step = |view: &View| {
+                let (plan, step) = plan::recovery::repair(view, &generation, copies, router.clock.now_ms())?;
+                let detail = Some(format!("generation {}, {step}", generation.number));
+                Ok((plan, AuditEvent { detail, ..router.gate().event(requester, None, "recover") }))
             };
-            audit::change(router, event, deadline, |view| {
-                plan::recovery::repair(view, &generation, copies, router.clock.now_ms())
-            })
-            .await?;
+            audit::change_in_steps(router, deadline, step).await?;
         }
     }
     Ok(Response::Done)

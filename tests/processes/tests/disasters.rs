@@ -165,6 +165,11 @@ async fn a_survivor_continues_and_the_majority_that_wakes_up_is_refused() -> Res
         let missed = duet(cluster, &format!("recover --compare {}", dump(cluster, 2)?), 0)?;
         assert_eq!(missed, "e\tput counter\tn\t+3\ns\tput\tbrief\t1\ns\tdel\tdeleted\ns\tput\tonly\t2\n");
 
+        // The time of a dump is that of its data, and each step of the recovery has its own entry.
+        let verify = || duet(cluster, &format!("-o json snapshot verify {}", dump(cluster, 2)?), 0);
+        assert_eq!(verify()?, verify()?);
+        expect(cluster, &[("audit", "lost nodes [2, 3]"), ("audit", "remove node 3")])?;
+
         // Its machine joins as a new node.
         assert_eq!(cluster.replace(2)?, 101);
         expect(cluster, &[("get s old", "3")])

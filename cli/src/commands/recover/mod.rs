@@ -4,6 +4,7 @@
 mod compare;
 mod fallback;
 mod losses;
+mod lost_writes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

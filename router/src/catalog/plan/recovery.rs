@@ -15,8 +15,13 @@ const GAP: u64 = 1000;
 /// The recoveries that an entry lists.
 const RECOVERIES: usize = 4;
 
-/// Plans the next transaction of a recovery. It changes nothing if there is none.
-pub(crate) fn repair(view: &View, generation: &Generation, all: &[Copies], now_ms: u64) -> Result<Plan, Error> {
+/// Plans the next transaction of a recovery. It changes nothing if there is none. The text names the step.
+pub(crate) fn repair(
+    view: &View,
+    generation: &Generation,
+    all: &[Copies],
+    now_ms: u64,
+) -> Result<(Plan, String), Error> {
     let mut plan = Plan::new(Goal::Again);
     let next = counters(view)?;
     if view.generation.as_ref().map_or(0, |known| known.record.number) < generation.number {
@@ -24,11 +29,10 @@ pub(crate) fn repair(view: &View, generation: &Generation, all: &[Copies], now_m
             node: next.record.node.max(generation.first_new),
             namespace: NamespaceId(restore::first_id(&next.record, now_ms).0 + GAP),
         };
-        return Ok(plan.replace(Key::Generation, view.generation.as_ref(), generation).replace(
-            Key::Next,
-            Some(next),
-            &after,
-        ));
+        let plan = plan.replace(Key::Generation, view.generation.as_ref(), generation);
+        let lost =
+            Vec::from_iter(view.active().map(|(node, _)| node.0).filter(|node| generation.is_lost(NodeId(*node))));
+        return Ok((plan.replace(Key::Next, Some(next), &after), format!("lost nodes {lost:?}")));
     }
     let due = all.iter().filter_map(|copies| {
         let (name, record) = view.by_id(copies.namespace)?;
@@ -37,19 +41,26 @@ pub(crate) fn repair(view: &View, generation: &Generation, all: &[Copies], now_m
             && !matches!(record.state, NamespaceState::Deleting { .. }))
         .then_some((name, copies))
     });
+    let mut names = Vec::new();
     for (name, copies) in due.take(NAMESPACES_AT_ONCE) {
+        names.push(name.as_str());
         let entry = &view.namespaces[name];
         plan = plan.replace(Key::Namespace(name.clone()), Some(entry), &repaired(&entry.record, generation, copies));
         if copies.whole.is_empty() {
             plan = plan.note_revision(copies.namespace, revision::above(view.last_revision(name), now_ms));
         }
     }
-    if !plan.then.is_empty() {
-        return Ok(plan);
+    if !names.is_empty() {
+        return Ok((plan, format!("repair {}", names.join(", "))));
     }
     let known = view.namespace(&NamespaceName::system()).into_iter().flat_map(|system| &system.record.members);
-    let removal = known.filter(|node| generation.is_lost(**node)).find_map(|node| nodes::remove(view, *node).ok());
-    Ok(removal.map_or(plan, |removal| Plan { goal: Goal::Again, ..removal }))
+    for node in known.filter(|node| generation.is_lost(**node)) {
+        if let Ok(removal) = nodes::remove(view, *node) {
+            let step = if removal.goal == Goal::Again { "give up the deleted replicas of" } else { "remove" };
+            return Ok((Plan { goal: Goal::Again, ..removal }, format!("{step} node {node}")));
+        }
+    }
+    Ok((plan, String::new()))
 }
 
 fn repaired(before: &NamespaceRecord, generation: &Generation, copies: &Copies) -> NamespaceRecord {
