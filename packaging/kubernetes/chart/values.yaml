@@ -54,6 +54,8 @@ snapshots:
   claim: ""
   keep: 28
   history: false
+  # A save is stopped after this time, so that the next one can begin.
+  deadlineSeconds: 18000
 
 # A pod with the administrator's certificate, for `kubectl exec` and the console.
 admin: true

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufReader, IsTerminal},
+    num::NonZero,
     os::{
         fd::AsFd,
         unix::fs::{DirBuilderExt, OpenOptionsExt},
@@ -140,25 +141,32 @@ impl Output {
         File::open(self.path.with_file_name(".")).and_then(|folder| folder.sync_all()).map_err(about(&self.path))
     }
 
-    /// Deletes the oldest files whose names differ from this one's only in their time. An incomplete snapshot does not
-    /// count, and stays until `keep` complete ones are newer.
-    pub(super) fn prune(&self, folder: &Path, keep: usize) -> Result<(), Failure> {
+    /// Deletes the files beyond `--keep` whose names differ from this one's only in their time. Incomplete snapshots have a
+    /// count of their own, so they push no complete one out.
+    pub(super) fn prune(&self, args: &SaveSnapshot) -> Result<(), Failure> {
+        let Some(keep) = args.keep.map(NonZero::get) else { return Ok(()) };
         let pattern = |path: &Path| {
             let (cluster, time) = path.file_name()?.to_str()?.rsplit_once('-')?;
+            let time = time.strip_suffix(&format!(".{INCOMPLETE}")).unwrap_or(time);
             Some((cluster.to_owned(), time.replace(|c: char| c.is_ascii_digit(), "0")))
         };
-        let all = fs::read_dir(folder).map_err(about(folder))?.flatten().map(|entry| entry.path());
-        let patterns = [pattern(&self.path), pattern(&self.path.with_added_extension(INCOMPLETE))];
-        let mut others = Vec::from_iter(all.filter(|path| *path != self.path && patterns.contains(&pattern(path))));
-        others.sort();
-        let mut complete = 1;
-        for old in others.iter().rev() {
-            if complete < keep {
-                complete += usize::from(pattern(old) == patterns[0]);
-                continue;
+        let all = fs::read_dir(&args.file).map_err(about(&args.file))?.flatten().map(|entry| entry.path());
+        let mut all = Vec::from_iter(all.filter(|path| pattern(path) == pattern(&self.path)));
+        // The new file is the latest one, whatever the clocks have said.
+        all.sort_by_key(|path| (*path == self.path, path.clone()));
+
+        let mut complete = 0;
+        let mut incomplete = 0;
+        for path in all.iter().rev() {
+            let is_complete = path.extension().is_none_or(|extension| extension != INCOMPLETE);
+            if complete == keep || !is_complete && incomplete == keep {
+                fs::remove_file(path).map_err(about(path))?;
+                say(format!("deleted {}", path.display()));
+            } else if is_complete {
+                complete += 1;
+            } else {
+                incomplete += 1;
             }
-            fs::remove_file(old).map_err(about(old))?;
-            say(format!("deleted {}", old.display()));
         }
         Ok(())
     }

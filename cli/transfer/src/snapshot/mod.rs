@@ -7,7 +7,7 @@ mod save;
 mod source;
 mod sources;
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use duet_cli_common::{
     failure::Failure,
@@ -18,7 +18,7 @@ use duet_proto::{
     ClusterName, Epoch, Mode, NamespaceName, NodeId, Response,
     snapshot::{Contents, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
-use duet_report::past::nodes;
+use duet_report::{past::nodes, text::some_of};
 use duet_routing::Routed;
 use duet_snapshot::Frame;
 use serde::Serialize;
@@ -61,6 +61,7 @@ pub fn verify(file: &Path, printer: Printer) -> Result<(), Failure> {
         }
     }
     listing.file_bytes = input.size();
+    listing.warn_of_missing(&header);
     printer.answer(&listing, || listing.render("verified"))
 }
 
@@ -130,6 +131,14 @@ impl Listing {
             covers: saved.covers.clone(),
             may_lack: saved.may_lack.clone(),
         });
+    }
+
+    fn warn_of_missing(&self, header: &Header) {
+        let listed = BTreeSet::from_iter(self.namespaces.iter().map(|one| &one.name));
+        let missing = Vec::from_iter(header.namespaces.iter().filter(|name| !listed.contains(name)));
+        if !missing.is_empty() {
+            say(format!("warning: the snapshot lacks {}, which existed when the save began", some_of(&missing)));
+        }
     }
 
     fn render(&self, done: &str) -> String {

@@ -126,6 +126,9 @@ impl Restorer<'_> {
         {
             protect(self.client, &new.name).await?;
         }
+        if self.args.namespaces.is_empty() {
+            listing.warn_of_missing(self.header);
+        }
         self.report_rights(&loaded).await;
         self.announce(&loaded).await?;
         Ok(listing)

@@ -1,7 +1,7 @@
 //! `duet snapshot save`. If the member of a namespace fails, the namespace begins again with another one.
 //!
 //! A snapshot that may lack acknowledged changes is *incomplete*. It is still written, because it may be the last one that can be
-//! had. But it gets another name, replaces no other file, and lets the command fail.
+//! had. But it gets another name, replaces no complete file, and lets the command fail.
 
 use std::{collections::BTreeMap, fs::File, io::BufWriter, time::Duration};
 
@@ -45,6 +45,8 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
             .map(|info| (info.name.clone(), info)),
     );
     let mut output = Output::create(args, &header)?;
+    // A lower count must make room on a full volume.
+    output.prune(args)?;
     let writer =
         Writer::new(BufWriter::new(output.file.try_clone()?), &header, &supplement).map_err(failed(&output.path))?;
     let mut doubts = Vec::new();
@@ -52,16 +54,18 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
         doubts.push("the catalog has no quorum, so new namespaces and settings may be missing".to_owned());
     }
     let mut saver = Saver { client, sources, doubts, writer, listing: Listing::new(&output.path, &header) };
+    let mut last_failure = None;
     for info in header.namespaces.iter().filter_map(|name| all.remove(name)) {
-        match saver.save(info).await {
-            Err(failure) if args.local && args.namespaces.is_empty() && failure.exit == Exit::Unreachable => {
-                say(format!("warning: {failure}; it is left out"))
-            }
-            Err(failure) if failure.class.is_some() && !args.local => {
-                return Err(Failure { message: format!("{failure}; --local takes what is left"), ..failure });
-            }
-            saved => saved?,
+        let Err(failure) = saver.save(info).await else { continue };
+        let is_of_namespace = if args.local { failure.exit == Exit::Unreachable } else { failure.class.is_some() };
+        if !is_of_namespace || !args.namespaces.is_empty() {
+            return Err(with_advice(failure, args));
         }
+        saver.doubts.push(format!("{failure}; it is left out"));
+        last_failure = Some(failure);
+    }
+    if let Some(failure) = last_failure.filter(|_| saver.listing.namespaces.is_empty() && !args.local) {
+        return Err(with_advice(failure, args));
     }
     let mut listing = saver.listing;
     listing.file_bytes = saver.writer.finish().map_err(failed(&output.path))?;
@@ -69,6 +73,7 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
     if !saver.doubts.is_empty() && !args.local {
         output.mark_incomplete();
         output.complete()?;
+        output.prune(args)?;
         let place = if args.file == *"-" { "the pipe".into() } else { output.path.display().to_string() };
         let doubts = some_of(&saver.doubts);
         return Err(Failure::incomplete(format!(
@@ -85,12 +90,19 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
             say(format!("warning: the snapshot is whole, but the cluster could not note it: {error}"));
         }
     }
-    args.keep.map_or(Ok(()), |keep| output.prune(&args.file, keep.get()))?;
+    output.prune(args)?;
     if args.file == *"-" {
         say(listing.render("saved"));
         return Ok(());
     }
     printer.answer(&listing, || listing.render("saved"))
+}
+
+fn with_advice(mut failure: Failure, args: &SaveSnapshot) -> Failure {
+    if failure.class.is_some() && !args.local {
+        failure.message += "; duet snapshot save FILE --local takes what is left";
+    }
+    failure
 }
 
 struct Saver<'a> {

@@ -12,6 +12,8 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # Otherwise one pod that stays pending would prevent all later snapshots.
+      activeDeadlineSeconds: {{ .deadlineSeconds | default 18000 | int }}
       template:
         metadata:
           labels: {{- $labels | nindent 12 }}

@@ -78,6 +78,20 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         until(save).await?;
         let found = files(&kept)?;
         check(found.len() == 1 && found != complete, &format!("a complete save has left {found:?}"))?;
+
+        // A namespace without a replica stops no other one, and incomplete files do not pile up.
+        run.create("alone", NewNamespace { members: vec![NodeId(lonely)], ..NewNamespace::strong() }).await?;
+        run.world.crash(lonely);
+        for _ in 0..2 {
+            let result = save().await;
+            let says_so = result.as_ref().is_err_and(|error| error.contains("no replica can save alone"));
+            check(says_so, &format!("a save without a namespace ends with {result:?}"))?;
+        }
+        run.world.boot(lonely).await?;
+        let both = files(&kept)?;
+        check(both.len() == 2 && both[0] == found[0], &format!("two incomplete saves have left {both:?}"))?;
+        let file = kept.join(&both[1]).display().to_string();
+        duet(&operator, &["snapshot", "restore", &file, "busy", "--as"], "busy-3", None).await?;
         run.finish().await
     })
 }
