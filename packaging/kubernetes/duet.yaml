@@ -132,7 +132,12 @@ spec:
             - name: tls
               mountPath: /etc/duet/tls
               readOnly: true
+            # `duet import` copies a snapshot of etcd there, and `duet rewind` its changes.
+            - name: tmp
+              mountPath: /tmp
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: tls
           secret:
             secretName: duet-admin

@@ -5,7 +5,7 @@ use std::{cell::RefCell, path::Path};
 use super::{
     Sink, csv,
     csv::{Csv, Hints},
-    env, etcd,
+    env,
     fault::{Fault, Halt},
     input::{Input, Source},
     json,
@@ -38,11 +38,7 @@ impl Form {
             Form::Tsv(form) => tsv::read(input, form, sink)?,
             Form::Csv(form) => csv::read(input, form, sink)?,
             Form::Env => env::read(input, sink)?,
-            Form::Snapshot => {
-                let why = "this is a snapshot of etcd, which cannot be read from a pipe or an archive; \
-                           name the unpacked file";
-                return Err(Fault::new(why).into());
-            }
+            Form::Snapshot => return Err(Fault::new("a snapshot of etcd is no text").into()),
         }
         Ok(Findings::default())
     }
@@ -163,7 +159,6 @@ pub(super) fn recognize(path: &Path, source: &Source, told: Told) -> Result<Form
     let line = head.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
     let tab = separator.unwrap_or(b'\t');
     match name {
-        _ if etcd::is_snapshot(head) => Ok(Form::Snapshot),
         _ if head.len() > 1 && head[..2].contains(&0) => {
             Err(Fault::new("the file is UTF-16 without a byte order mark").decode("iconv -f UTF-16LE -t UTF-8"))
         }

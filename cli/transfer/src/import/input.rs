@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, Chain, Cursor, Read},
+    io::{self, BufRead, Chain, Cursor, Read, Seek},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -44,7 +44,7 @@ pub(super) enum Source {
     Pipe(PathBuf),
     /// The text of a pipe that has ended.
     Memory(Bytes, Coding),
-    /// A regular file that is a snapshot of etcd.
+    /// A snapshot of etcd.
     Snapshot(Arc<Snapshot>),
 }
 
@@ -290,6 +290,16 @@ impl Input {
                 return Ok(Source::Memory(self.buffer.into(), self.coding));
             }
         }
+    }
+
+    /// Copies all bytes into a file without a name, for a form that is not read in order.
+    pub(super) fn into_temporary_file(mut self) -> Result<File, Fault> {
+        let copied = tempfile::tempfile().and_then(|mut file| {
+            io::copy(&mut self.buffer.as_slice().chain(&mut self.from), &mut file)?;
+            file.rewind().map(|()| file)
+        });
+        let folder = std::env::temp_dir();
+        copied.map_err(|error| Fault::new(format!("cannot copy it to {} (TMPDIR): {error}", folder.display())))
     }
 
     /// The beginning of a file, up to 64 KiB. Would wait for more of a pipe.

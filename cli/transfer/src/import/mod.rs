@@ -280,14 +280,18 @@ impl Job {
                     input.release();
                     return Ok((form, Findings::default(), Some(input), plain));
                 }
+            }
+            let form = if etcd::is_snapshot(input.head()?) {
+                let file =
+                    if is_file && plain { std::fs::File::open(&self.file)? } else { input.into_temporary_file()? };
+                source = Source::Snapshot(Arc::new(Snapshot::open(file)?));
+                Form::Snapshot
+            } else {
                 if !is_file {
                     source = input.into_memory()?;
                 }
-            }
-            let form = form::recognize(&self.file, &source, self.told)?;
-            if form == Form::Snapshot && is_file && plain {
-                source = Source::Snapshot(Arc::new(Snapshot::open(&self.file)?));
-            }
+                form::recognize(&self.file, &source, self.told)?
+            };
             let findings = check(&source, form)?;
             Ok((if findings.dialect.is_some() { Form::Json(findings.dialect) } else { form }, findings, None, plain))
         })();

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{EtcdApi, until};
+use duet_processes::{EtcdApi, go_program, until};
 use serde_json::json;
 
 use super::{Site, base64, post};
@@ -258,5 +258,31 @@ fn save_snapshot(endpoint: &str, user: &str, file: &Path) -> Result<()> {
     save.env("ETCDCTL_API", "3").args(["--dial-timeout=60s", "--endpoints", endpoint]);
     let saved = save.args(["--user", &format!("{user}:secret"), "snapshot", "save"]).arg(file).output()?;
     ensure!(saved.status.success(), "{saved:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn an_etcd_with_a_bumped_revision_is_imported_from_a_pipe() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("etcd.db");
+    let restored = folder.path().join("restored");
+    let etcd = EtcdApi::etcd()?;
+    let address = etcd.endpoints().remove(0);
+    post(&[], &format!("http://{address}"), "kv/put", &json!({ "key": base64("a"), "value": base64("1") }))?;
+    let mut save = Command::new("etcdctl");
+    save.env("ETCDCTL_API", "3").args(["--dial-timeout=60s", "--endpoints", &address]);
+    let saved = save.args(["snapshot", "save"]).arg(&file).output()?;
+    ensure!(saved.status.success(), "{saved:?}");
+
+    let mut restore = Command::new(go_program("etcdutl")?);
+    restore.args(["snapshot", "restore", "--bump-revision", "1000", "--mark-compacted", "--data-dir"]);
+    let bumped = restore.arg(&restored).arg(&file).output()?;
+    ensure!(bumped.status.success(), "{bumped:?}");
+
+    let mut import = Command::new(duet_processes::binary("duet")?);
+    import.args(["import", "shop", "-", "--dry-run"]).stdin(fs::File::open(restored.join("member/snap/db"))?);
+    let imported = import.output()?;
+    ensure!(imported.stdout == b"{\"key\":\"a\",\"value\":\"1\"}\n", "{imported:?}");
     Ok(())
 }

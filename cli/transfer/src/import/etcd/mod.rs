@@ -9,7 +9,6 @@ use std::{
     collections::{BTreeMap, HashMap},
     fs::File,
     io::Read,
-    path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -58,8 +57,7 @@ struct Change {
 
 impl Snapshot {
     /// Checks a file, and finds its present keys.
-    pub(super) fn open(path: &Path) -> Result<Snapshot, Fault> {
-        let file = File::open(path)?;
+    pub(super) fn open(file: File) -> Result<Snapshot, Fault> {
         check_hash(&file)?;
         let database = Database::open(file)?;
         let mut leases = BTreeMap::new();
@@ -75,7 +73,8 @@ impl Snapshot {
             revision = revision.max(revision_of(&key)?);
             let length = value.len();
             let change = decode::<KeyValue>(value)?;
-            if key.len() > CHANGE_KEY {
+            // A restore with `--bump-revision` leaves a change without a key, which only carries the revision.
+            if key.len() > CHANGE_KEY || change.key.is_empty() {
                 present.remove(&change.key);
             } else {
                 present.insert(change.key, Change { has_lease: change.lease != 0, offset, length });
