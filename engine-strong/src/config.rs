@@ -7,7 +7,7 @@ use std::{
 };
 
 use duet_proto::{Boot, Level, NodeId, RoundTrips};
-use duet_store::Feeds;
+use duet_store::{DiskLatencies, Feeds};
 
 /// The settings of one node's strong engine.
 #[derive(Clone, Debug)]
@@ -65,6 +65,8 @@ pub struct Config {
     pub journal: Arc<crate::Journal>,
     /// The round trips to distant nodes. Each timeout that waits for such a node is four of them longer.
     pub round_trips: RoundTrips,
+    /// The slow disks of all nodes.
+    pub disks: Arc<DiskLatencies>,
     /// The seed of the election timeouts.
     pub seed: u64,
     /// The bug that the simulation has planted.
@@ -119,6 +121,7 @@ impl Config {
             feeds: Arc::default(),
             journal: Arc::default(),
             round_trips: RoundTrips::default(),
+            disks: Arc::default(),
             seed: u64::from(node.0) << 32 ^ boot.0,
             planted: None,
         }

@@ -22,6 +22,8 @@ pub enum Planted {
     DeadlinesEndEarly,
     /// Sends the messages of all groups in one flow, so that heartbeats wait behind entries.
     HeartbeatsBehindEntries,
+    /// Hands the leadership to a node whose disk is as slow as the own one.
+    HandsOverToAnyNode,
 }
 
 impl Config {

@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use duet_proto::{Boot, NodeId, frame};
 use duet_router::View;
-use duet_store::{NodeClock, Reading, Standing};
+use duet_store::{NodeClock, Standing};
 use duet_transport::SendError;
 use prometheus_client::{
     collector::Collector,
@@ -22,24 +22,14 @@ use prometheus_client::{
     metrics::gauge::ConstGauge,
     registry::Unit,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{Node, config::Resolved};
+use crate::{Node, config::Resolved, signals::Signal};
 
 /// The pause between two questions.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The pause while this node does not know the time of the cluster.
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
-
-/// A signal between nodes, in postcard. New variants are added at the end.
-#[derive(Debug, Serialize, Deserialize)]
-enum Signal {
-    /// Asks for the clocks of a node. It repeats the time in its answer.
-    Ask { sent_ms: u64 },
-    /// The answer.
-    Tell { sent_ms: u64, reading: Reading },
-}
 
 /// Asks the peers for their clocks, and answers them. Never ends.
 pub(crate) async fn compare(node: Node) -> String {
@@ -63,6 +53,7 @@ pub(crate) async fn compare(node: Node) -> String {
                         clock.compare();
                     }
                 }
+                Ok(Signal::SlowDisk { latency_ms }) => node.disks().note(from, Duration::from_millis(latency_ms)),
                 // A later build may know other signals.
                 Err(_) => {}
             },

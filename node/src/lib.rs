@@ -46,6 +46,7 @@ mod rotate;
 mod scrub;
 mod service;
 mod settings;
+mod signals;
 mod status_line;
 pub mod systemd;
 mod term;

@@ -22,7 +22,8 @@ use duet_proto::{
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
 use duet_store::{
-    Committer, DiskGuard, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, stored_size,
+    Committer, DiskGuard, DiskLatencies, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node,
+    stored_size,
 };
 use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
@@ -45,13 +46,11 @@ use crate::{
     quic, scrub,
     service::{Forwarder, Service},
     settings::{self, Settings},
-    wiring,
+    signals, wiring,
 };
 
-/// If one sync takes longer than this, the node is sick: clients should use another one, but a restart is too early.
+/// If one sync takes longer than this, the node is sick: clients should use a better one, but a restart is too early.
 const SLOW_DISK_TIME: Duration = Duration::from_secs(2);
-/// If one sync takes longer than this, the disk counts as hanging.
-const HANGING_DISK_TIME: Duration = Duration::from_secs(10);
 /// The greatest number of late writes that the metrics count for one namespace.
 const MAX_LATE_COUNTED: usize = 10_000;
 /// The time for which metrics and the status line wait for the engines.
@@ -116,6 +115,7 @@ struct Inner {
     committer: Committer,
     clock: Arc<NodeClock>,
     disk: DiskGuard,
+    disks: Arc<DiskLatencies>,
     endpoint: Endpoint,
     strong: StrongHandle,
     eventual: EventualHandle,
@@ -237,6 +237,7 @@ impl Node {
         let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let settings = settings.follow(endpoint.peers().round_trips());
+        let disks = settings.strong.disks.clone();
         let drivers = drivers.unwrap_or(DRIVERS);
         let (link, strong_pumps) = wiring::strong(endpoint.peers(), drivers);
         let (strong, strong_driver) = StrongEngine::start(
@@ -292,6 +293,7 @@ impl Node {
                 committer,
                 clock,
                 disk,
+                disks,
                 endpoint,
                 strong,
                 eventual,
@@ -321,6 +323,7 @@ impl Node {
         node.run("the router", follow.map(|error| error.to_string()));
         node.run("the cluster's feature level", keep_out_old_builds(node.clone()));
         node.run("the comparison of clocks", clocks::compare(node.clone()));
+        node.run("the report of a slow disk", signals::report_slow_disk(node.clone()));
         node.run("the node's identity", stop_if_copied(node.clone()));
         node.run("the node's disk", refuse_old_disk(node.clone()));
         node.run("the store", {
@@ -387,12 +390,36 @@ impl Node {
     /// # Errors
     /// The part that has failed.
     pub fn healthy(&self) -> Result<(), String> {
-        self.fault(HANGING_DISK_TIME).map_or(Ok(()), |problem| Err(problem.message))
+        self.fault(DiskLatencies::HANGING).map_or(Ok(()), |problem| Err(problem.message))
     }
 
-    /// Returns the reason if the node cannot store writes now.
-    pub(crate) fn sickness(&self) -> Option<String> {
-        self.fault(SLOW_DISK_TIME).map(|problem| problem.message)
+    /// Returns the reason if writes should go to another node, or to another member of a namespace.
+    pub(crate) fn sickness(&self, namespace: Option<&NamespaceName>) -> Option<String> {
+        self.disk_problem(namespace).filter(|problem| problem.unready).map(|problem| problem.message)
+    }
+
+    /// Returns the fault of the node or its disk. A disk that is only slow sends no clients away unless another node has a better one.
+    fn disk_problem(&self, namespace: Option<&NamespaceName>) -> Option<Problem> {
+        let problem = self.fault(SLOW_DISK_TIME)?;
+        let view = self.router().view();
+        let entry = namespace.and_then(|name| view.namespace(name));
+        // A tie-breaker would send the clients back.
+        let serves = |node: NodeId| {
+            entry.is_none_or(|entry| entry.record.members.contains(&node))
+                && !view.placement_of(node).site.tie_breaker
+        };
+        let waited = self.inner.committer.under_way();
+        let mut others = self.endpoint().peers().connected().into_iter();
+        let has_better = others.any(|node| serves(node) && self.disks().is_better(node, waited));
+        Some(Problem { unready: has_better || self.healthy().is_err(), ..problem })
+    }
+
+    pub(crate) fn disks(&self) -> &DiskLatencies {
+        &self.inner.disks
+    }
+
+    pub(crate) fn disk_latency(&self) -> Duration {
+        self.inner.committer.latency()
     }
 
     /// Returns all problems of the node, the most basic one first. Readiness, the report and the placement driver follow
@@ -401,7 +428,7 @@ impl Node {
         use ProblemKind::{Certificate, DiskFull, Memory, Stopping};
         let inner = &*self.inner;
         let found = [
-            self.fault(SLOW_DISK_TIME),
+            self.disk_problem(None),
             inner.stopping.load(Ordering::Relaxed).then(|| Problem::new(Stopping, "stopping")),
             inner.certificates.usable().err().map(|why| Problem::new(Certificate, why)),
             self.catalog_problem(),
@@ -618,7 +645,7 @@ impl Node {
     pub(crate) fn admit(&self, request: &Request) -> Result<(), Error> {
         let why = match self.inner.stopping.load(Ordering::Relaxed) {
             true => Some("it is stopping".into()),
-            false => request.is_write().then(|| self.sickness()).flatten(),
+            false => request.is_write().then(|| self.sickness(request.data().map(|data| &data.namespace))).flatten(),
         };
         why.map_or(Ok(()), |why| {
             Err(Error::Unavailable { node: self.inner.config.node, why: format!("{why}; use another node") })

@@ -29,6 +29,9 @@ use crate::{Batch, Edit, Family, Store, StoreError};
 /// without a limit would keep its first batch waiting.
 const GROUP_BYTES: usize = 8 << 20;
 
+/// The last sync predicts the next one for this many times its own duration. That outlasts an election.
+const LATENCY_MEMORY: u32 = 15;
+
 type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 enum Job {
@@ -87,6 +90,8 @@ struct Shared {
     held: [AtomicU64; 16],
     /// The beginning of the sync in progress.
     sync_began: Mutex<Option<Instant>>,
+    /// The beginning and the duration of the last sync.
+    last_sync: Mutex<Option<(Instant, Duration)>>,
     activity: Arc<Activity>,
 }
 
@@ -293,6 +298,13 @@ impl Committer {
         self.shared.sync_began().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
+    /// Returns the expected duration of a sync: that of the last one, or of the one in progress if that is longer.
+    #[must_use]
+    pub fn latency(&self) -> Duration {
+        let last = self.shared.last_sync.lock().filter(|(began, took)| began.elapsed() < *took * LATENCY_MEMORY);
+        self.under_way().max(last.map_or(Duration::ZERO, |(_, took)| took))
+    }
+
     /// Returns the activity of the namespaces, in which the committer notes their writes.
     #[must_use]
     pub fn activity(&self) -> Arc<Activity> {
@@ -403,7 +415,8 @@ impl Worker {
             self.shared.fail(error);
         }
         let duration = started.elapsed();
-        *self.shared.sync_began() = None;
+        let sync = self.shared.sync_began().take().map(|began| (began, began.elapsed()));
+        *self.shared.last_sync.lock() = sync;
         let count = completions.len() as u64;
         let bucket = |figure: u64| (figure.max(1).next_power_of_two().ilog2() as usize).min(15);
         let ms = bucket((duration.as_micros() as u64).div_ceil(1000));

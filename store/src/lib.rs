@@ -43,6 +43,7 @@ mod drivers;
 mod error;
 mod feed;
 mod identity;
+mod latencies;
 pub mod layout;
 pub mod memory;
 mod page;
@@ -68,6 +69,7 @@ pub use identity::{
     Founders, NodeIdentity, Start, check_refusal, founders_batch, founding_batch, generation_batch, level_batch,
     open_node, read_identity, refusal_batch,
 };
+pub use latencies::DiskLatencies;
 pub use page::scan_page;
 pub use prefetch::{prefetch, prefetch_soon};
 pub use records::{Found, Overlay, Records, plain_records, records};

@@ -39,7 +39,8 @@ impl ElectionTimer {
     /// Advances Raft's clock by one tick. raft-rs fixes the range of its timeout, so some ticks count only for heartbeats.
     /// The shortest timeout is then longer by `margin`.
     pub(super) fn tick(&mut self, raw: &mut RawNode<Log>, config: &Config, margin: Duration) {
-        self.owed += margin;
+        // The rest of an earlier, larger margin must not stop the clock.
+        self.owed = self.owed.min(config.tick * config.election.start + margin) + margin;
         if let Some(rest) = self.owed.checked_sub(config.tick * config.election.start + margin) {
             self.owed = rest;
             raw.raft.election_elapsed = raw.raft.election_elapsed.saturating_sub(1);

@@ -359,6 +359,7 @@ impl Group {
         let margin = cx.peers.group_margin(self.conf());
         self.check_all = true;
         if !self.asleep && !self.applier.is_installing() {
+            let margin = margin + self.disk_margin(cx.config);
             self.election.tick(&mut self.raw, cx.config, margin);
             self.seek_leader(cx);
         }

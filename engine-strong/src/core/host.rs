@@ -825,9 +825,14 @@ impl Host {
 
     // --- the end of leaderships and of the node
 
-    /// Hands all leaderships over, because the disk of this node does not answer.
-    pub(crate) fn hand_over(&mut self, now: Instant) {
-        self.end_leaderships(now, Group::hand_over);
+    /// Hands leaderships to nodes with better disks, because a sync of this node has taken `waited` so far.
+    pub(crate) fn hand_over(&mut self, now: Instant, waited: std::time::Duration) {
+        self.end_leaderships(now, |group, cx| {
+            let config = cx.config;
+            group.hand_over(cx, |node| {
+                config.disks.is_better(node, waited) || config.has_planted(crate::Planted::HandsOverToAnyNode)
+            })
+        });
     }
 
     /// Hands all leaderships over, because the node is stopping. Returns whether some are still in

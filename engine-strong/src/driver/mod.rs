@@ -380,11 +380,11 @@ impl Driver {
         if hangs && !self.disk_hangs && self.index == 0 {
             tracing::warn!(
                 ms = waited.as_millis() as u64,
-                "the disk does not answer; handing leadership over to other nodes"
+                "the disk does not answer; handing leadership over to other nodes, if theirs are faster"
             );
         }
         if hangs {
-            self.host.hand_over(now);
+            self.host.hand_over(now, waited);
         }
         self.disk_hangs = hangs;
     }

@@ -84,7 +84,7 @@ impl Host for NodeHost {
     }
 
     fn sickness(&self) -> Option<String> {
-        self.node.upgrade().ok()?.sickness()
+        self.node.upgrade().ok()?.sickness(None)
     }
 
     fn in_contact(&self, name: &NamespaceName) -> bool {

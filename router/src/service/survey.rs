@@ -21,6 +21,8 @@ use crate::{
 
 /// The time that nodes nearby get for their answers.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// A node with slower syncs gets no replicas and no leaders.
+const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// A follower that lacks at most so many entries can take over at once.
 const CAUGHT_UP: u64 = 1024;
 /// The assumed size of a key and its value, in a replica of an earlier release that has not counted its bytes yet.
@@ -68,7 +70,9 @@ pub(super) async fn inventory(router: &RouterState) -> Option<Inventory> {
             leads,
         })
     });
-    let sick = sensors.problems().iter().any(|problem| problem.stops_writes);
+    // Between two syncs, a slow disk is no problem of the node. It should get no further work, though.
+    let sick =
+        router.committer.latency() > SLOW_SYNC || sensors.problems().iter().any(|problem| problem.stops_writes);
     Some(Inventory { sick, full: sensors.free() == 0, replicas: replicas.collect() })
 }
 

@@ -62,7 +62,7 @@ fn describe(problem: &Problem, cluster_exists: bool) -> Option<String> {
     match problem.kind {
         ProblemKind::DiskFull | ProblemKind::Certificate | ProblemKind::NoMajority => None,
         ProblemKind::Starting if !cluster_exists => None,
-        ProblemKind::Failed | ProblemKind::SlowDisk => {
+        ProblemKind::Failed | ProblemKind::SlowDisk if problem.unready => {
             Some(format!("{}, so the node refuses writes", problem.message))
         }
         _ => Some(problem.message.clone()),

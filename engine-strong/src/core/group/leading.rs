@@ -1,5 +1,7 @@
 //! Leadership, members, the quorum, and the sleep of idle groups.
 
+use std::time::Duration;
+
 use duet_proto::{NodeId, QuorumView};
 use tokio::time::Instant;
 
@@ -56,13 +58,15 @@ impl Group {
         self.is_leader() && self.raw.raft.lead_transferee.is_none()
     }
 
-    /// Begins to hand the leadership over, if this replica leads and another voter is alive.
+    /// Begins to hand the leadership over, if this replica leads and another voter is alive and `is_fit`.
     /// Returns whether it did.
-    pub(crate) fn hand_over(&mut self, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn hand_over(&mut self, cx: &mut StepContext<'_>, is_fit: impl Fn(NodeId) -> bool) -> bool {
         if !self.keeps_leading() {
             return false;
         }
-        let Some(successor) = members::successor(&self.raw, |node| !cx.peers.is_silent(node)) else { return false };
+        let Some(successor) = members::successor(&self.raw, |node| !cx.peers.is_silent(node) && is_fit(node)) else {
+            return false;
+        };
         self.wake(cx, false);
         self.raw.transfer_leader(u64::from(successor.0));
         true
@@ -71,9 +75,18 @@ impl Group {
     /// Hands the leadership over before the node stops. Returns whether that is still in progress:
     /// until the successor leads, it may need the vote of this replica.
     pub(crate) fn resign(&mut self, cx: &mut StepContext<'_>) -> bool {
-        self.resigned |= self.hand_over(cx);
+        self.resigned |= self.hand_over(cx, |_| true);
         // A replica that keeps leading has found no successor.
         !self.keeps_leading() && self.resigned && self.leader().is_none_or(|leader| leader == self.node)
+    }
+
+    /// Returns the time by which slow disks prolong an election. The candidate and then its voters each wait for the sync under
+    /// way, and for their own.
+    pub(super) fn disk_margin(&self, config: &Config) -> Duration {
+        if self.leader().is_some() {
+            return Duration::ZERO;
+        }
+        4 * config.disks.of_majority(self.conf().voters.iter().map(|voter| NodeId(*voter as u32)))
     }
 
     // --- quorum

@@ -7,7 +7,11 @@ use duet_proto::{Mode, NodeId, Role};
 use duet_transport::sim::Link;
 use tokio::time::sleep;
 
-use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
+use super::{
+    Bug, Finding, Plan, World, newest_level,
+    placement::{Run, check},
+    simulate, text, until,
+};
 
 /// Lets the disk of one member hang, in either mode.
 ///
@@ -51,6 +55,39 @@ pub fn run_sick_disk(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             .await?;
         world.stop();
         Ok(())
+    })
+}
+
+/// Lets each sync of every node take two to four seconds, and then crashes the leader.
+///
+/// # Errors
+/// If a write fails, the leader changes without need, or no new one is elected.
+pub fn run_slow_disks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        run.admin.hold_balance(true).await.map_err(text)?;
+        run.create("strong", NewNamespace::strong()).await?;
+        run.create("eventual", NewNamespace::eventual()).await?;
+        let sync = Duration::from_secs(2 + seed % 3);
+        let client = run.client.clone();
+        let put = async |name: &str| {
+            let written = client.namespace(name).map_err(text)?.timeout(7 * sync).put("k", "v").await;
+            written.map_err(|error| format!("with slow disks, {name}: {error}"))
+        };
+        sleep(Duration::from_secs(1)).await;
+        let leaders = run.world.look().await?;
+
+        (1..=3).for_each(|node| run.world.set_sync(node, Some(sync)));
+        for name in ["strong", "eventual"].repeat(5) {
+            put(name).await?;
+        }
+        check(run.world.look().await? == leaders, "with slow disks, the leader has changed")?;
+
+        let (_, leader) = *leaders.last().ok_or("no leader")?;
+        run.world.crash(leader);
+        until(async || put("strong").await).await?;
+        run.world.heal().await?;
+        run.finish().await
     })
 }
 

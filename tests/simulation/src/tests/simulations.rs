@@ -111,6 +111,7 @@ simulations! {
     earlier_cluster, first 1, all 8: |seed, bug| sim::run_earlier_cluster(seed, bug).map(scripted), [];
     split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
     older_snapshot, first 1, all 3: |seed, bug| sim::run_older_snapshot(seed, bug).map(scripted), [];
+    slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }
