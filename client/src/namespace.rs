@@ -153,6 +153,21 @@ impl Namespace {
         }
     }
 
+    /// Returns the revision that was the latest one at a time of the cluster's clock, for [`at`](Namespace::at).
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the history lacks that time, [`Error::Unsupported`] without a history, and
+    /// [`Error::InvalidRequest`] for a time in the future.
+    pub async fn revision_at(&self, time: SystemTime) -> Result<u64, ClientError> {
+        let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
+        let present = self.with(CallOptions { revision: None, ..self.handle.options });
+        match present.call(Op::RevisionAt { time_ms }).await? {
+            Outcome::Batch(result) => Ok(result.revision),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
     /// Returns a handle whose requests only this node answers, to compare replicas. Reads return
     /// the data of this node, however old, and take no part in the session.
     #[must_use]

@@ -108,6 +108,12 @@ pub enum Op {
         /// The conflict.
         id: ConflictId,
     },
+    /// Returns an empty batch with the revision that was the latest one at a time. For strong namespaces with a history.
+    /// From protocol version 5 on.
+    RevisionAt {
+        /// The time, in milliseconds since 1970.
+        time_ms: u64,
+    },
 }
 
 /// The change of a lease.
@@ -294,6 +300,7 @@ impl Op {
             Op::Transaction { compares, then, otherwise, reads } => (None, compares, then, otherwise, reads),
             Op::Scan { .. }
             | Op::Past { .. }
+            | Op::RevisionAt { .. }
             | Op::Batch { .. }
             | Op::Items(_)
             | Op::Watch(_)
@@ -345,6 +352,7 @@ impl Op {
             Op::Get { .. }
             | Op::Scan { .. }
             | Op::Past { .. }
+            | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)
@@ -387,6 +395,7 @@ impl Op {
             Op::Items(_) | Op::WatchAll(_) => 3,
             Op::Conflicts(_) | Op::Dismiss { .. } => 4,
             Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
+            Op::RevisionAt { .. } => 5,
         }
     }
 
@@ -425,6 +434,7 @@ impl Op {
             Op::Get { .. }
             | Op::Scan { .. }
             | Op::Past { .. }
+            | Op::RevisionAt { .. }
             | Op::Write { .. }
             | Op::Items(_)
             | Op::Watch(_)
@@ -480,7 +490,7 @@ impl Op {
                 }
                 Err(Error::InvalidRequest { why: "the time of a lease must be from 1 second to 285 years".into() })
             }
-            Op::Lease { .. } | Op::Leases { .. } | Op::Compact { .. } => Ok(()),
+            Op::Lease { .. } | Op::Leases { .. } | Op::Compact { .. } | Op::RevisionAt { .. } => Ok(()),
         }
     }
 }

@@ -189,7 +189,7 @@ impl DataRequest {
         }
         match &self.op {
             Op::Conflicts(_) | Op::Dismiss { .. } => Some("conflicts"),
-            op => (op.version() > 3).then_some("aborts, counters that are set, and additions with an id"),
+            op => (op.version() == 4).then_some("aborts, counters that are set, and additions with an id"),
         }
     }
 }

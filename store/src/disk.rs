@@ -52,9 +52,13 @@ impl DiskFull {
 pub fn only_deletes(op: &Op) -> bool {
     let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
     match op {
-        Op::Get { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Leases { .. } | Op::Items(_) | Op::Conflicts(_) => {
-            false
-        }
+        Op::Get { .. }
+        | Op::Scan { .. }
+        | Op::Past { .. }
+        | Op::RevisionAt { .. }
+        | Op::Leases { .. }
+        | Op::Items(_)
+        | Op::Conflicts(_) => false,
         Op::Dismiss { .. } => true,
         Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
         Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).all(deletes),

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use duet_proto::{Freshness, readable::parse_span};
 use duet_report::text::unescape;
 
-use crate::contexts::ContextName;
+use crate::{contexts::ContextName, moment::Moment};
 
 /// The options for the connection and the output.
 #[derive(Clone, Debug, Args)]
@@ -99,7 +99,7 @@ pub struct Range {
 }
 
 /// The data that a read sees.
-#[derive(Clone, Copy, Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Reading {
     /// How fresh the answer must be: quorum, if-possible, or its greatest age, such as 2s
     #[arg(long, value_name = "LEVEL", conflicts_with_all = ["local", "at"])]
@@ -107,9 +107,9 @@ pub struct Reading {
     /// Read from any replica of a strong namespace; the answer may be out of date
     #[arg(long)]
     pub local: bool,
-    /// Read as of this revision, in a namespace with a history
-    #[arg(long, value_name = "REVISION")]
-    pub at: Option<u64>,
+    /// Read the history as of a revision, an age such as 10m, or a time such as 14:05
+    #[arg(long, value_name = "MOMENT")]
+    pub at: Option<Moment>,
 }
 
 /// The replicas that must have a write.

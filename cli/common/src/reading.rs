@@ -23,10 +23,13 @@ pub struct Aged<T> {
 
 impl Reading {
     /// Returns a handle for these reads, which tracks their age.
-    pub fn open(self, client: &Client, name: &NamespaceName) -> Result<Namespace, Failure> {
+    pub async fn open(&self, client: &Client, name: &NamespaceName) -> Result<Namespace, Failure> {
         let namespace = open(client, name, self.local)?;
-        let options =
-            CallOptions { revision: self.at, freshness: self.freshness.unwrap_or_default(), ..namespace.options() };
+        let revision = match &self.at {
+            Some(moment) => Some(moment.revision(&namespace).await?),
+            None => None,
+        };
+        let options = CallOptions { revision, freshness: self.freshness.unwrap_or_default(), ..namespace.options() };
         Ok(namespace.with(options).track_age())
     }
 }

@@ -18,7 +18,7 @@ use crate::args::Get;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result<(), Failure> {
-    let namespace = args.reading.open(client, &args.namespace)?;
+    let namespace = args.reading.open(client, &args.namespace).await?;
     let key = args.escapes.bytes(&args.key)?;
     if args.details {
         return details(&namespace, key, printer).await;

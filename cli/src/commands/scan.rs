@@ -16,7 +16,7 @@ use crate::args::Scan;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Scan, printer: Printer) -> Result<(), Failure> {
-    let namespace = args.reading.open(client, &args.namespace)?;
+    let namespace = args.reading.open(client, &args.namespace).await?;
     let wanted = if args.count || args.reverse { u64::MAX } else { args.limit.saturating_add(1) };
     let page = u32::try_from(wanted).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
     let mut entries = Listing::new(&namespace, args.range.resolve()?, page, args.keys_only || args.count);

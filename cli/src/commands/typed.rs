@@ -51,7 +51,7 @@ pub(super) async fn expire(client: &Client, args: &Expire, printer: Printer) -> 
 pub(super) async fn set(client: &Client, args: &Set, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
         Set::Has { of, reading, .. } | Set::Size { of, reading } | Set::List { of, reading, .. } => {
-            reading.open(client, &of.namespace)?
+            reading.open(client, &of.namespace).await?
         }
         Set::Add { of, writing, .. } | Set::Remove { of, writing, .. } => writing.open(client, &of.namespace)?,
     };
@@ -109,7 +109,7 @@ async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), F
 /// Runs `duet map`.
 pub(super) async fn map(client: &Client, args: &Map, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
-        Map::Get { of, reading, .. } | Map::Size { of, reading } => reading.open(client, &of.namespace)?,
+        Map::Get { of, reading, .. } | Map::Size { of, reading } => reading.open(client, &of.namespace).await?,
         Map::Set { of, writing, .. } | Map::Add { of, writing, .. } | Map::Remove { of, writing, .. } => {
             writing.open(client, &of.namespace)?
         }

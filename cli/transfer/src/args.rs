@@ -5,7 +5,7 @@
 use std::{num::NonZero, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use duet_cli_common::args::Range;
+use duet_cli_common::{args::Range, moment::Moment};
 use duet_proto::NamespaceName;
 use duet_report::text::unescape;
 use serde::{Deserialize, Serialize};
@@ -82,6 +82,9 @@ pub struct Export {
     pub format: Option<ExportFormat>,
     #[command(flatten)]
     pub range: Range,
+    /// Read the history as of a revision, an age such as 10m, or a time such as 14:05
+    #[arg(long, value_name = "MOMENT")]
+    pub at: Option<Moment>,
     /// Resume an interrupted export after the last complete record in the file
     #[arg(long)]
     pub resume: bool,

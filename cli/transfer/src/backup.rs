@@ -206,6 +206,7 @@ async fn keep(
         file: file_of(&args.dir, &info.name),
         format: Some(ExportFormat::Jsonl),
         range: Range::default(),
+        at: None,
         resume: false,
         local: args.local || WayInBug::BackupsReadLocally.is_planted(),
     };

@@ -136,6 +136,14 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
             "--resume works with jsonl and tsv files only, not with standard output, CSV or compressed files",
         ));
     }
+    let namespace = match &args.at {
+        Some(moment) if args.resume && moment.is_relative() => {
+            return Err(Failure::usage("with --resume, --at needs the revision that the first run has printed"));
+        }
+        Some(moment) => namespace.at(moment.revision(&namespace).await?),
+        None => namespace,
+    };
+
     let mut options = fs::File::options();
     options.read(true).write(true).create(true).truncate(!args.resume);
     let mut file = None;
@@ -150,7 +158,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
     {
         return Err(needs_json(&item.element));
     }
-    let mut records = Records::new(namespace, range, after, !args.local).await;
+    let mut records = Records::new(namespace, range, after, !args.local && args.at.is_none()).await;
     let started = Instant::now();
     let mut done = Exported::default();
     let mut formulas = 0;

@@ -240,6 +240,7 @@ impl<'w, 's> Writer<'w, 's> {
             Op::Get { .. }
             | Op::Scan { .. }
             | Op::Past { .. }
+            | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)

@@ -80,6 +80,23 @@ impl Handle {
         })
     }
 
+    /// Returns the revision that was the latest one at a time, once this replica has stored the revision `present`. If the
+    /// history lacks that time, the inner error is the first revision after it. The history is on since `kept_since_ms` at least.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or a record is damaged.
+    pub fn revision_at(
+        &self,
+        id: EpochId,
+        present: u64,
+        time_ms: u64,
+        kept_since_ms: u64,
+    ) -> Result<Past<Result<u64, u64>>, StoreError> {
+        self.past(id.namespace, id.epoch, present, u64::MAX, |view, timeline| {
+            machine::revision_at(view, id, timeline, time_ms, kept_since_ms)
+        })
+    }
+
     /// Returns a page of elements as of a revision, or the refusal of the scan. Does not wait for the driver.
     ///
     /// # Errors

@@ -460,6 +460,7 @@ impl ApplyRun<'_> {
             Op::Get { .. }
             | Op::Scan { .. }
             | Op::Past { .. }
+            | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
             | Op::Watch(_)

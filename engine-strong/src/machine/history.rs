@@ -184,7 +184,12 @@ pub fn changes_from<'a>(
 }
 
 /// Reads a row of the list of changes, and the record that the change has replaced.
-fn replaced(view: &dyn View, namespace: NamespaceId, row: &Bytes, value: &Bytes) -> Result<Replaced, StoreError> {
+pub(super) fn replaced(
+    view: &dyn View,
+    namespace: NamespaceId,
+    row: &Bytes,
+    value: &Bytes,
+) -> Result<Replaced, StoreError> {
     let (revision, key) = split_revision_key(row)?;
     let (stamp, expired) = change(row, value)?;
     let row = history_key(namespace, &key, revision);

@@ -23,6 +23,7 @@
 mod apply;
 mod batch;
 mod command;
+mod dates;
 mod history;
 pub mod image;
 mod leases;
@@ -51,6 +52,7 @@ pub use self::{
 };
 pub(crate) use self::{
     command::{RequestIds, join},
+    dates::revision_at,
     history::{AsOf, changes_after, compaction, gaps, page_at},
     leases::needed_leases,
     rows::{

@@ -40,6 +40,8 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
             compares.iter().map(|compare| &compare.key).chain(reads).for_each(|key| need(Read, Keys::One(key)));
         }
         Op::Batch { actions } => actions.iter().for_each(|action| of_action(action, need)),
+        // Like an empty batch, it tells only a revision.
+        Op::RevisionAt { .. } => {}
         // A new lease has no keys.
         Op::Lease { change: LeaseChange::Create { .. }, .. } => {}
         Op::Lease { id, .. } => need(Write, Keys::Leased(*id)),

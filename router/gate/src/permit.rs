@@ -209,7 +209,7 @@ fn weight(op: &Op) -> u32 {
         _ => false,
     };
     let base = match op {
-        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::Conflicts(_) => SCAN_WEIGHT,
+        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::Conflicts(_) | Op::RevisionAt { .. } => SCAN_WEIGHT,
         Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,
         Op::Batch { actions } => 1 + actions.len() as u32 / 8,
         Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,

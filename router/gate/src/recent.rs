@@ -29,7 +29,7 @@ impl Recent {
         let count = match op {
             Op::Watch(_) | Op::WatchAll(_) | Op::Leases { .. } | Op::Conflicts(_) | Op::Dismiss { .. } => return,
             Op::Batch { actions } if actions.is_empty() => return,
-            Op::Past { .. } => &self.historical,
+            Op::Past { .. } | Op::RevisionAt { .. } => &self.historical,
             Op::Items(scan) if scan.revision.is_some() => &self.historical,
             _ if op.is_conditional() => &self.conditional,
             _ if !keeps_leases && (matches!(op, Op::Lease { .. }) || op.actions().iter().any(is_leased)) => {

@@ -220,6 +220,12 @@ impl View {
         stored.or_else(|| self.released.joined.get(&id)).unwrap_or(&DEFAULT)
     }
 
+    /// Returns the time of the last change of a namespace's settings, if that was at feature level 5 or later.
+    #[must_use]
+    pub fn settings_changed_ms(&self, id: NamespaceId) -> Option<u64> {
+        self.settings.get(&id).map(|entry| entry.stamp.hlc.millis())
+    }
+
     /// Returns the revision after which a new namespace with this name begins, or 0 for the beginning.
     #[must_use]
     pub fn reached(&self, name: &NamespaceName) -> u64 {

@@ -114,6 +114,9 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if let Op::Past { range, limit, revision, count } = &request.op {
         return Box::pin(past::entries(router, &record, range, *limit, *revision, *count, deadline)).await;
     }
+    if let Op::RevisionAt { time_ms } = request.op {
+        return Box::pin(past::revision_at(router, &record, request, time_ms, deadline)).await;
+    }
     if let Op::Items(scan) = &request.op
         && let Some(revision) = scan.revision
     {

@@ -5,16 +5,20 @@ use std::time::Duration;
 
 use duet_engine_strong::{Handle as Strong, Past, PastPage};
 use duet_proto::{
-    ActionResult, Answer, BatchResult, EpochId, Error, ItemScan, KeyRange, Meta, Mode, Outcome, ScanLimit, Stamp,
+    ActionResult, Answer, BatchResult, DataRequest, EpochId, Error, ItemScan, KeyRange, Meta, Mode, Op, Outcome,
+    ScanLimit, Stamp, readable::moment,
 };
 use duet_store::StoreError;
 use tokio::time::{Instant, sleep};
 
-use super::{RouterState, storage};
+use super::{RouterState, dispatch, storage};
 use crate::catalog::NamespaceRecord;
 
 /// The pause between two looks for a revision that this member does not have yet.
 const PAUSE: Duration = Duration::from_millis(2);
+
+/// A time may be this far ahead of the node's clock, which differs a little from that of the client.
+const AHEAD_MS: u64 = 1000;
 
 /// Returns a page of the entries as of a revision.
 pub(super) async fn entries(
@@ -53,6 +57,41 @@ pub(super) async fn items(
     let scan = scan.clone();
     let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
     as_of(router, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
+}
+
+/// Returns the revision that was the latest one at a time.
+pub(super) async fn revision_at(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+    time_ms: u64,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let now_ms = router.clock.now_ms();
+    if time_ms > now_ms.saturating_add(AHEAD_MS) {
+        let why = format!("{} UTC is in the future; the cluster's time is {} UTC", moment(time_ms), moment(now_ms));
+        return Err(Error::InvalidRequest { why });
+    }
+
+    // A replica that is behind would miss the last changes before that time.
+    let nothing = DataRequest::new(request.namespace.clone(), Op::Batch { actions: Vec::new() });
+    let nothing = Box::new(DataRequest { consistency: request.consistency, ..nothing });
+    let Outcome::Batch(present) = dispatch::call_engine(router, record, nothing, deadline).await?.outcome else {
+        return Err(no_history(record.mode));
+    };
+
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    let latest = present.revision;
+    let kept_since_ms = router.view().settings_changed_ms(record.id).unwrap_or(u64::MAX);
+    let read = move |strong: &Strong| strong.revision_at(id, latest, time_ms, kept_since_ms);
+    let outcome = |found| match found {
+        Ok(revision) => Ok(Outcome::Batch(BatchResult { revision, ..present })),
+        Err(first) => {
+            let why = format!("it does not show {} UTC; the nearest revision is {first}", moment(time_ms));
+            Err(Error::Compacted { why, first: Some(first) })
+        }
+    };
+    as_of(router, record, latest, deadline, true, read, outcome).await
 }
 
 /// Reads the past, as soon as this member has the revision.
