@@ -24,7 +24,7 @@ use duet_proto::{
     ClusterName, Mode, NamespaceName, NodeId, Retention, Role, Stamp, limits,
     readable::{parse_lifetime, parse_span},
 };
-use duet_transfer::args::{Backup, Export, Import, Restore, Snapshot};
+use duet_transfer::args::{Backup, Export, Import, Restore, Rewind, Snapshot};
 use rustls_pki_types::ServerName;
 
 pub(crate) use self::{
@@ -109,6 +109,8 @@ pub(crate) enum Command {
     Import(Import),
     /// Write the records of a namespace into a file
     Export(Export),
+    /// Put keys back as they were at an earlier moment (namespaces with a history)
+    Rewind(Rewind),
     /// Write every namespace into a directory
     Backup(Backup),
     /// Create the namespaces of a backup and import their records
@@ -250,6 +252,7 @@ impl Command {
             Command::Conflicts(args) => &args.namespace,
             Command::Import(args) => &args.namespace,
             Command::Export(args) => &args.namespace,
+            Command::Rewind(args) => &args.namespace,
             _ => return None,
         })
     }

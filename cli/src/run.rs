@@ -82,7 +82,10 @@ pub async fn simulate(client: &duet_client::Client, arguments: Vec<OsString>) ->
     let cli = Cli::try_parse_from(arguments).map_err(|error| error.to_string())?;
     duet_cli_common::output::SILENT.set(true);
     let done = commands::with_cluster(cli.command, client, &cli.globals, Printer { format: Output::Table }).await;
-    done.map(drop).map_err(|failure| failure.to_string())
+    match done.map_err(|failure| failure.to_string())? {
+        Exit::Done => Ok(()),
+        exit => Err(format!("the command has ended with {exit:?}")),
+    }
 }
 
 fn failed(printer: Printer, failure: &Failure) -> ExitCode {

@@ -30,6 +30,8 @@ pub enum WayInBug {
     RecoversWithoutFallbacks,
     /// Continues an etcd watch that began in the future, although a recovery has skipped its revision.
     FutureRevisionsUnchecked,
+    /// `duet rewind` writes without conditions.
+    RewindsOverwrite,
     /// Ignores the session of an HTTP request.
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.

@@ -81,7 +81,7 @@ impl FromStr for Moment {
         } else if text.parse::<Date>().is_ok() {
             return Err(format!("a day has many moments; add a time, as in {text}T14:05"));
         } else if text.ends_with(char::is_alphabetic) {
-            Form::Ago(parse_lifetime(text.trim_end_matches(" ago")).map_err(|_| FORMS)?)
+            Form::Ago(parse_lifetime(&text.trim_end_matches(" ago").replace("min", "m")).map_err(|_| FORMS)?)
         } else {
             return Err(FORMS.into());
         };
@@ -95,7 +95,7 @@ impl FromStr for WallTime {
     fn from_str(text: &str) -> Result<WallTime, String> {
         let (date, rest) = match text.split_once(['T', 't', ' ']) {
             Some((date, rest)) if !date.contains(':') => {
-                let date = date.parse().map_err(|_| format!("{date:?} is not a date such as 2026-03-29"))?;
+                let date = date.parse().map_err(|_| FORMS)?;
                 (Some(date), rest.trim_start())
             }
             _ => (None, text),
@@ -150,6 +150,7 @@ fn parse_zone(name: &str) -> Result<TimeZone, String> {
     let unknown = || format!("{name:?} names no single zone; write UTC, an offset such as +02:00, or Europe/Paris");
     match &*name.to_ascii_uppercase() {
         "" => local_zone(),
+        "AM" | "PM" => Err("write the time with 24 hours, such as 14:05".into()),
         "Z" | "UTC" | "GMT" => Ok(TimeZone::UTC),
         _ if name.starts_with(['+', '-']) => DateTimeParser::new().parse_time_zone(name).map_err(|_| unknown()),
         _ if name.contains('/') => TimeZone::get(name).map_err(|_| unknown()),
@@ -209,7 +210,7 @@ mod tests {
     fn a_number_is_a_revision_and_an_age_has_a_unit() {
         let form = |text: &str| text.parse::<Moment>().unwrap().form;
         assert!(matches!(form("10"), Form::Revision(10)));
-        assert!(matches!(form("10m ago"), Form::Ago(age) if age.as_secs() == 600));
+        assert!(matches!(form("10min ago"), Form::Ago(age) if age.as_secs() == 600));
         for text in ["", "14.05", "2026-11-01", "01/11/2026 14:05", "14:05 CST", "2:05pm", "25:00Z", "é:é", "-5m"] {
             assert!(text.parse::<Moment>().is_err(), "{text}");
         }

@@ -15,7 +15,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Coordination", &["cas", "txn", "lock", "timestamp"]),
     ("Cluster", &["ns", "node", "balance", "upgrade"]),
     ("Monitoring", &["status", "top", "web", "bench"]),
-    ("Backup and recovery", &["import", "export", "snapshot", "backup", "restore", "recover"]),
+    ("Backup and recovery", &["rewind", "import", "export", "snapshot", "backup", "restore", "recover"]),
     ("Security", &["whoami", "user", "role", "grant", "revoke", "audit", "pki"]),
 ];
 

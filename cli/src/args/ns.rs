@@ -56,7 +56,7 @@ pub(crate) enum Ns {
         /// Name of the namespace
         name: NamespaceName,
     },
-    /// Forbid to delete a namespace, or to replace it by a restore
+    /// Forbid to delete a namespace, or to replace it by a snapshot
     Protect {
         /// Name of the namespace
         name: NamespaceName,

@@ -41,7 +41,7 @@ use duet_cli_common::{
 };
 use duet_client::Client;
 use duet_demo::{demo, playground};
-use duet_transfer::{args::Snapshot, backup, export, import, restore, snapshot};
+use duet_transfer::{args::Snapshot, backup, export, import, restore, rewind, snapshot};
 
 use crate::args::Command;
 
@@ -104,6 +104,7 @@ pub(crate) async fn with_cluster(
         Command::Expire(args) => typed::expire(client, &args, printer).await,
         Command::Cas(args) => cas::run(client, &args, printer).await,
         Command::Import(args) => import::run(client, &args, printer).await,
+        Command::Rewind(args) => return rewind::run(client, &args, printer).await,
         Command::Export(args) => export::run(client, &args, printer).await,
         Command::Backup(args) => backup::run(client, &args, printer).await,
         Command::Restore(args) => restore::run(client, &args, printer).await,

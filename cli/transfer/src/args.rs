@@ -2,10 +2,13 @@
 
 #![allow(missing_docs, reason = "clap would show further comments in the help")]
 
-use std::{num::NonZero, path::PathBuf};
+use std::{ffi::OsString, num::NonZero, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use duet_cli_common::{args::Range, moment::Moment};
+use duet_cli_common::{
+    args::{Escapes, Range},
+    moment::Moment,
+};
 use duet_proto::NamespaceName;
 use duet_report::text::unescape;
 use serde::{Deserialize, Serialize};
@@ -91,6 +94,26 @@ pub struct Export {
     /// Read from any replica of a strong namespace; the answer may be out of date
     #[arg(long)]
     pub local: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Rewind {
+    /// The namespace; it must be strong and have a history
+    pub namespace: NamespaceName,
+    /// A revision, an age such as 10m, or a time such as 14:05
+    #[arg(long, value_name = "MOMENT")]
+    pub to: Moment,
+    /// Put back only the keys that start with PREFIX
+    #[arg(long)]
+    pub prefix: Option<OsString>,
+    #[command(flatten)]
+    pub escapes: Escapes,
+    /// Show the changes without making them
+    #[arg(long)]
+    pub plan: bool,
+    /// Keep the changes in this file until all are made [default: a file in ~/.local/state/duet]
+    #[arg(long, value_name = "FILE")]
+    pub state: Option<PathBuf>,
 }
 
 /// The format of the records that an import reads.

@@ -3,6 +3,7 @@
 //! ```text
 //!   import ◄── restore ◄── a folder ◄── backup ◄── export      records, through the client library
 //!   snapshot restore   ◄── a file   ◄── snapshot save          blocks, from and to the replicas
+//!   rewind             ◄── a file   ◄── the history            changes, through the client library
 //! ```
 //!
 //! `records` reads a namespace for an export. `continuity` keeps clients away during a restore, and lets revisions go on
@@ -17,4 +18,5 @@ pub mod export;
 pub mod import;
 pub mod records;
 pub mod restore;
+pub mod rewind;
 pub mod snapshot;

@@ -22,6 +22,7 @@ use duet_client::{
 use duet_proto::{Action, Answer, LeaseId, Op, Outcome};
 use duet_report::text::escape;
 use duet_routing::Routed;
+use serde::{Deserialize, Serialize};
 
 /// A plain value, or an element of a typed one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub(crate) struct Record {
 }
 
 /// The place of a record in a namespace, in the order of an export.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Name {
     /// A key with a plain value.
     Key(Bytes),

@@ -6,6 +6,7 @@ mod certificates;
 mod quotas;
 mod resources;
 mod restores;
+mod rewinds;
 mod rights;
 mod switches;
 

@@ -115,6 +115,7 @@ planted! {
     a_restored_lease_that_is_renewed: older_snapshot, Router::RestoredLeasesRenewed, ["a released lock"];
     an_etcd_watch_from_a_lost_revision: recovery, WayIn::FutureRevisionsUnchecked, ["an etcd watcher that knows"];
     a_handover_to_a_slow_disk: slow_disks, Strong::HandsOverToAnyNode, ["with slow disks"];
+    a_rewind_that_replaces_a_newer_write: rewind, WayIn::RewindsOverwrite, ["a rewind shows"];
     a_restore_that_opens: restores, WayIn::RestoresOpen, ["was restored as"];
 }
 

@@ -112,6 +112,8 @@ simulations! {
     split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
     older_snapshot, first 1, all 3: |seed, bug| sim::run_older_snapshot(seed, bug).map(scripted), [];
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
+    rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
+    past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }
