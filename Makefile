@@ -16,7 +16,6 @@ export PATH := $(CACHE)/tools/bin:$(PATH)
 BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport routing client cli cli-common transfer demo store typed gate recovery engine-strong engine-eventual
 SEEDS ?= 200
-FROM ?= 0
 SIMS ?= product
 MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
@@ -178,7 +177,8 @@ sim: deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM
 	DUET_SIM_SIMS="$(SIMS)" DUET_SIM_SEEDS=$(SEEDS) \
 	 $(call SIMULATE,$(shell [ $(SEEDS) -ge 500 ] && echo --profile soak -p duet-tests || { [ $(SEEDS) -ge 10 ] && echo $(OPTIMIZED); } || echo $(WORKSPACE)))
 
-chaos: deps ## simulates the whole product for some minutes, and counts what was checked: MINUTES=10 FROM=0
+chaos: FROM ?= $(shell date +%s)000
+chaos: deps ## simulates the whole product with new seeds, and counts what was checked: MINUTES=10 FROM=seed
 	DUET_SIM_SIMS=product DUET_SIM_MINUTES=$(MINUTES) $(call SIMULATE,$(OPTIMIZED))
 
 planted-seeds: deps ## stores the seeds that find the planted bugs, so that their tests need not search

@@ -46,6 +46,8 @@ fn follow(title: &str) -> Result<()> {
             }
         }
     }
+    ensure!(!script.contains("&&"), "bash -e ignores a failure before &&; give each command a line");
+
     let folder = TempDir::new()?;
     let duet = binary("duet")?;
     let path = format!("{}:{}", duet.parent().context("no folder")?.display(), env::var("PATH")?);

@@ -42,7 +42,7 @@ impl EtcdClient {
     }
 
     /// Writes keys, and later replaces or deletes them. Returns the number of acknowledged writes. `is_ordered` says that
-    /// no clock jumps and the mode stays, so that the later write must win.
+    /// no clock jumps and no switch excludes a member, so that the later write must win.
     pub(super) async fn write(self, mut task: Task, is_ordered: bool) -> Result<usize, String> {
         let (mut written, mut earlier) = (0, VecDeque::<(Instant, String)>::new());
         while task.pause(200).await {

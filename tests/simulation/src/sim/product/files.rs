@@ -198,6 +198,12 @@ impl Backup {
         }
         until(async || duet(&client, &["restore", "--yes"], path, None).await).await?;
         self.compare(&client).await?;
+
+        // Otherwise a restore that skips a namespace would pass.
+        for name in self.contents.namespaces.keys() {
+            let namespace = client.namespace(name).map_err(text)?;
+            until(async || namespace.delete_range(KeyRange::all()).await.map_err(text)).await?;
+        }
         let replace = async |stop| {
             duet(&client, &["snapshot", "restore", "--replace", "--ignore-time"], path.join("snapshot"), stop).await
         };

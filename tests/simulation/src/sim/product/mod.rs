@@ -267,11 +267,12 @@ impl Run<'_> {
         if plan.has(Feature::Etcd) {
             let name = self.open(first + 2, space).await?.name().clone();
             let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 2));
-            let is_ordered = plan.wrong_clocks() == 0 && !plan.has(Feature::Switches);
+            let has_late_writes = plan.has(Feature::Switches) && plan.has(Feature::Exclusions);
+            let is_ordered = plan.wrong_clocks() == 0 && !has_late_writes;
             let work = client.clone().write(self.task(at), is_ordered);
             self.spawn(Feature::Etcd, work);
             let is_calm = plan.base.faults.is_empty() && plan.base.loss_permille == 0;
-            if is_calm && is_ordered && !plan.moves_members() {
+            if is_calm && !plan.has(Feature::Switches) && !plan.moves_members() {
                 let work = client.clone().read_after_events(self.task(at));
                 self.spawn(Feature::Etcd, work);
             }
