@@ -8,6 +8,7 @@
 //! [`Plan`] contains the faults, and [`World`] causes them. [`run_product`] adds clients and operators, and judges their
 //! answers. The other functions follow scripts, for faults that need several steps in the right order.
 
+mod availability;
 mod clocks;
 mod copies;
 mod disasters;
@@ -21,6 +22,7 @@ mod log;
 mod lost_write;
 mod modes;
 mod nemesis;
+mod operators;
 mod placement;
 mod plan;
 mod product;
@@ -38,6 +40,7 @@ mod world;
 
 use std::{fmt, future::Future, time::Duration};
 
+pub use availability::run_availability;
 pub use clocks::run_ahead;
 pub use copies::run_copied;
 pub use disasters::{run_recovery, run_snapshots};
@@ -48,6 +51,7 @@ pub use http::run_http;
 pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};
 pub use lost_write::run_lost_write;
 pub use modes::{run_choices, run_late_merge, run_missed_switches};
+pub use operators::{run_recovery_under_faults, run_restore_under_faults};
 pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, run_two_sites};
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};

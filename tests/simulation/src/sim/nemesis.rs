@@ -71,6 +71,16 @@ impl World {
                 self.set_sync(node, Some(sync));
                 Some((heal, Undo::FastDisk(node)))
             }
+            Fault::FullDisk { node, heal } => {
+                self.machines[&node].disk.set_free_space(self.disk_reserve() / 2);
+                Some((heal, Undo::EmptyDisk(node)))
+            }
+            // A node that is down would fail to start.
+            Fault::FailingDisk { node, fault, heal } => self.machines[&node].node.is_some().then(|| {
+                self.machines[&node].disk.fail(fault);
+                self.failing_disks.insert(node);
+                (heal, Undo::Reboot(node))
+            }),
             Fault::Stop { node, down } => {
                 self.shut_down(node).await;
                 Some((down, Undo::Restart(node)))

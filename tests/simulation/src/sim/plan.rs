@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duet_proto::{Build, Level};
+use duet_store::memory::Fault as DiskFault;
 use duet_transport::sim::Bottleneck;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
@@ -131,6 +132,22 @@ pub enum Fault {
         /// The duration of the fault.
         heal: Duration,
     },
+    /// Other programs fill the disk of a node up to its reserve.
+    FullDisk {
+        /// The node.
+        node: u32,
+        /// The duration.
+        heal: Duration,
+    },
+    /// The disk of a node returns an error. The machine is restarted later.
+    FailingDisk {
+        /// The node.
+        node: u32,
+        /// The operations that fail.
+        fault: DiskFault,
+        /// The time until the restart.
+        heal: Duration,
+    },
     /// A node is stopped cleanly. It starts again later.
     Stop {
         /// The node.
@@ -177,6 +194,29 @@ impl Plan {
             at += Duration::from_millis(rng.random_range(100..2500));
         }
         plan
+    }
+
+    /// Adds a fault of one or all disks, or the restart of a node that is cut off.
+    pub(super) fn add_coincidence(&mut self, rng: &mut ChaCha8Rng) {
+        let at = Duration::from_millis(rng.random_range(300..5000));
+        let heal = Duration::from_millis(rng.random_range(2000..5000));
+        let node = rng.random_range(1..=self.nodes);
+        let nodes = if rng.random() { 1..=self.nodes } else { node..=node };
+        match rng.random_range(0..4) {
+            0 => self.faults.extend(nodes.map(|node| {
+                let sync = Duration::from_millis(rng.random_range(200..3000));
+                (at, Fault::SlowDisk { node, sync, heal })
+            })),
+            1 => self.faults.extend(nodes.map(|node| (at, Fault::FullDisk { node, heal }))),
+            2 => self.faults.extend(nodes.map(|node| {
+                let fault = [DiskFault::Write, DiskFault::Sync, DiskFault::Full][rng.random_range(0..3)];
+                (at, Fault::FailingDisk { node, fault, heal: heal / 4 })
+            })),
+            _ => {
+                self.faults.push((at, Fault::Partition { side: vec![node], one_way: rng.random(), heal }));
+                self.faults.push((at + heal / 4, Fault::Crash { node, down: heal / 10 }));
+            }
+        }
     }
 
     /// Moves all hosts apart, far enough for the rules for distant nodes.

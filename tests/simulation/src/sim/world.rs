@@ -2,7 +2,7 @@
 //! causes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
@@ -70,6 +70,8 @@ pub struct World {
     sync: Duration,
     /// The duration of a sync on the machines with a slow disk.
     slow_disks: Arc<Mutex<BTreeMap<u32, Duration>>>,
+    /// The machines whose disk returns errors until their next start.
+    pub(super) failing_disks: BTreeSet<u32>,
     planted: Option<Bug>,
     disks: Disks,
     etcd: EtcdServices,
@@ -82,7 +84,7 @@ pub(super) struct Machine {
     identity: NodeId,
     /// The founders in its configuration.
     founders: BTreeMap<NodeId, String>,
-    disk: Arc<MemoryStore>,
+    pub(super) disk: Arc<MemoryStore>,
     tls: Tls,
     pub(super) clock: Arc<Clock>,
     pub(super) node: Option<Node>,
@@ -123,6 +125,8 @@ pub(super) enum Undo {
     Reopen { side: Vec<u32>, one_way: bool },
     Calm,
     FastDisk(u32),
+    EmptyDisk(u32),
+    Reboot(u32),
     SetClocksRight,
 }
 
@@ -186,6 +190,7 @@ impl World {
             zones: plan.zones,
             dead_after: plan.dead_after,
             slow_disks: Arc::default(),
+            failing_disks: BTreeSet::new(),
             planted,
             disks,
             etcd: EtcdServices::default(),
@@ -394,6 +399,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id) else { return false };
         let Some(node) = machine.node.take() else { return false };
         node.kill();
+        self.failing_disks.remove(&id);
         self.etcd.lock().remove(&id);
         self.http.lock().remove(&id);
         self.net.crash(address(id).ip());
@@ -425,8 +431,9 @@ impl World {
         }
         let start = Instant::now();
         while let Some(((at, _), step)) = agenda.pop_first() {
-            if at >= plan.work {
-                break;
+            // `heal` ends all other faults.
+            if at >= plan.work && !matches!(step, Step::Undo(Undo::EmptyDisk(_) | Undo::Reboot(_))) {
+                continue;
             }
             self.run_until(start + at).await?;
             match step {
@@ -460,6 +467,9 @@ impl World {
         for (id, machine) in &self.machines {
             let Some(node) = &machine.node else { continue };
             for status in node.status().await.namespaces {
+                if status.role == GroupRole::Failed && self.failing_disks.contains(id) {
+                    continue;
+                }
                 self.watch.note(*id, &status)?;
                 if status.role == GroupRole::Leader && !status.name.is_system() {
                     leaders.push((status.term, *id));
@@ -492,6 +502,14 @@ impl World {
             Undo::FastDisk(node) => {
                 self.set_sync(node, None);
                 Ok(())
+            }
+            Undo::EmptyDisk(node) => {
+                self.machines[&node].disk.set_free_space(MemoryStore::FREE);
+                Ok(())
+            }
+            Undo::Reboot(node) => {
+                self.crash(node);
+                self.boot(node).await
             }
             Undo::Calm => {
                 self.net.set_default(self.calm.clone());

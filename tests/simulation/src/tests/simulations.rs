@@ -114,6 +114,9 @@ simulations! {
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
     past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
+    availability, first 1, all 10: |seed, bug| sim::run_availability(seed, bug).map(scripted), [];
+    restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
+    recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
 }
@@ -124,6 +127,10 @@ fn distant(plan: ProductPlan, bug: Option<Bug>) -> Checked {
 
 fn copy(seed: u64, mode: Mode) -> Checked {
     Ok(Progress::of([("kB/s", sim::run_distant_copy(seed, mode)?)]))
+}
+
+fn judged(writes: usize) -> Progress {
+    Progress::of([("judged writes", writes)])
 }
 
 fn scripted((): ()) -> Progress {

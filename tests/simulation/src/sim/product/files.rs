@@ -72,18 +72,14 @@ impl Import {
     }
 }
 
-/// Takes backups while the faults last. Most fail or are interrupted. If the first namespace is `strong` throughout, a
-/// complete one must have all values that were acknowledged before it, and never changed afterwards.
-pub(super) async fn back_up_meanwhile(
-    client: &Client,
-    strong: Option<&str>,
-    mut task: Task,
-) -> Result<Saves, String> {
+/// Takes backups while the faults last. Most fail or are interrupted. A complete one must have all values of a namespace
+/// that were acknowledged before it, and never changed afterwards.
+pub(super) async fn back_up_meanwhile(client: &Client, name: &str, mut task: Task) -> Result<Saves, String> {
     let mut saves = Vec::new();
     while task.pause(3000).await {
         let (folder, before) = (tempfile::tempdir().map_err(text)?, task.model.certain());
         let is_complete = duet(client, &["backup"], folder.path(), moment(&mut task.rng, 3000)).await.is_ok();
-        if let Some(name) = strong.filter(|_| is_complete) {
+        if is_complete {
             saves.push((before, fs::read_to_string(folder.path().join(format!("{name}.jsonl"))).map_err(text)?));
         }
     }

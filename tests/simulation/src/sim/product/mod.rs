@@ -340,8 +340,8 @@ impl Run<'_> {
             Ok::<_, String>(())
         };
         let importing = join_all(imports.iter().zip(tasks).map(|(import, task)| import.repeat(task)));
-        let strong = plan.stays(0, Mode::Strong).then_some(&*self.spaces[0].name);
-        let saving = OptionFuture::from(saver.map(|task| files::back_up_meanwhile(operator, strong, task)));
+        let first = &self.spaces[0].name;
+        let saving = OptionFuture::from(saver.map(|task| files::back_up_meanwhile(operator, first, task)));
         let (healed, imported, saves) = futures::join!(faults, importing, saving);
         healed?;
         self.events.add(Feature::Imports, imported.iter().sum());

@@ -24,13 +24,14 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::members::Leavers;
-use super::{Feature, ProductPlan};
-use crate::checker::{
-    Expected, Key, Operation, Step, Value,
-    epochs::{Chronicle, Ended, Epochs, Told},
+use super::{Feature, ProductPlan, members::Leavers};
+use crate::{
+    checker::{
+        Expected, Key, Operation, Step, Value,
+        epochs::{Chronicle, Ended, Epochs, Told},
+    },
+    sim::{Fault, World, disks::parse_value},
 };
-use crate::sim::{World, disks::parse_value};
 
 /// The timeout of a request. Most switches are shorter.
 const PATIENCE: Duration = Duration::from_millis(2500);
@@ -189,6 +190,7 @@ pub(super) async fn start(
                 // The first release stamps a write whenever it arrives. Large values slow the other features down.
                 gives_up: plan.stays(at, Mode::Eventual) && !plan.base.first_release && !plan.has(Feature::Restore),
                 stays_eventual: plan.stays(at, Mode::Eventual),
+                disks_fill: plan.base.faults.iter().any(|(_, fault)| matches!(fault, Fault::FullDisk { .. })),
                 abandoned: Vec::new(),
                 values: 0,
             };
@@ -264,6 +266,7 @@ struct Worker {
     /// Whether the client drops some requests before their answer, as browsers do.
     gives_up: bool,
     stays_eventual: bool,
+    disks_fill: bool,
     /// The values of such requests, which must not replace a later write of this client.
     abandoned: Vec<(Key, Value)>,
     values: u64,
@@ -473,7 +476,11 @@ impl Worker {
         }
         let unsupported =
             matches!(error, ClientError::Cluster(Error::Unsupported { .. })) && !step.compares.is_empty();
-        let is_full = matches!(error, ClientError::Cluster(Error::QuotaExceeded { .. }));
+        let is_full = match error.cluster() {
+            Some(Error::QuotaExceeded { .. }) => true,
+            Some(Error::DiskFull { .. }) => self.disks_fill,
+            _ => false,
+        };
         if error.class() != Class::Retry && !unsupported && !is_full {
             return Err(format!("a request ended with {error:?}"));
         }

@@ -59,7 +59,7 @@ impl ProductPlan {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0xfea7);
         let mut plan = ProductPlan::with(seed, Feature::draw(&mut rng));
         if plan.has(Feature::Faults) {
-            plan.add_coincidence(&mut rng);
+            plan.base.add_coincidence(&mut rng);
         }
         plan
     }
@@ -93,25 +93,6 @@ impl ProductPlan {
         plan.base.clients = plan.base.clients.max(plan.clients * plan.spaces.len() as u32 + plan.transactors);
         plan.without_percent *= u32::from(plan.has(Feature::Exclusions));
         plan
-    }
-
-    /// Adds faults that single draws hardly ever bring together: all disks are slow, or a node restarts while it is cut off.
-    fn add_coincidence(&mut self, rng: &mut ChaCha8Rng) {
-        let Plan { nodes, faults, .. } = &mut self.base;
-        let at = Duration::from_millis(rng.random_range(300..5000));
-        let heal = Duration::from_millis(rng.random_range(2000..5000));
-        match rng.random_range(0..3) {
-            0 => faults.extend((1..=*nodes).map(|node| {
-                let sync = Duration::from_millis(rng.random_range(200..3000));
-                (at, Fault::SlowDisk { node, sync, heal })
-            })),
-            1 => {
-                let node = rng.random_range(1..=*nodes);
-                faults.push((at, Fault::Partition { side: vec![node], one_way: rng.random(), heal }));
-                faults.push((at + heal / 4, Fault::Crash { node, down: heal / 10 }));
-            }
-            _ => {}
-        }
     }
 
     /// Adds wrong clocks and clean stops.
