@@ -203,7 +203,10 @@ impl View {
     #[must_use]
     pub fn is_deleted(&self, id: NamespaceId) -> bool {
         let given = self.next.as_ref().is_some_and(|next| id < next.record.namespace);
-        given && !self.by_id.contains_key(&id) && self.restore_of(id).is_none() && self.unreadable.is_empty()
+        // A killed restore keeps its ids for a minute, and its repetition may replace a namespace that it has published.
+        let is_replaced = || self.predecessors.values().any(|entry| entry.record.id == id);
+        let is_loading = self.restore_of(id).is_some() && !is_replaced();
+        given && !self.by_id.contains_key(&id) && !is_loading && self.unreadable.is_empty()
     }
 
     /// Returns the running restore that has reserved an id.
