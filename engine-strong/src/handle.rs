@@ -126,6 +126,8 @@ pub enum RecoveryStep {
         learners: BTreeSet<NodeId>,
         /// A revision above those that the lost members may have given out.
         revision: u64,
+        /// Whether the leases end after one more TTL. That needs feature level 5.
+        bars_renewals: bool,
     },
 }
 

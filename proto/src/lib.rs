@@ -23,6 +23,7 @@ pub mod founding;
 pub mod frame;
 mod freshness;
 mod hlc;
+pub mod idempotency;
 mod ids;
 mod into_bytes;
 mod level;

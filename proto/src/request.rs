@@ -40,6 +40,8 @@ tagged! {
         mandatory 5 => compares_locally: bool,
         /// Whether the session has used counters, sets or maps. An eventual delete then waits for its additions.
         mandatory 6 => session_uses_types: bool,
+        /// The key from which the number of a write is [derived](crate::idempotency).
+        optional 7 => idempotency_key: Option<Box<[u8]>>,
     }
 }
 

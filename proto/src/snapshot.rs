@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterName, DefaultQuota, Digest, Epoch, Error, History, Hlc, LeaseId, Mode, NamespaceId, NamespaceInfo,
-    NamespaceName, NamespacePolicy, NodeId, Record, RightsTable, Stamp, Summary, Token, Zone, recovery::Recovered,
-    tagged::tagged,
+    NamespaceName, NamespacePolicy, NodeId, Outcome, Record, RightsTable, SessionId, Stamp, Summary, Token, Zone,
+    recovery::Recovered, tagged::tagged,
 };
 
 /// A restore that is not renewed for this long is given up, in milliseconds.
@@ -37,6 +37,8 @@ tagged! {
     pub struct Supplement {
         /// The protected namespaces.
         optional 1 => protected: Vec<NamespaceName>,
+        /// Whether blocks may contain [`Row::Answer`].
+        mandatory 2 => has_answers: bool,
     }
 }
 
@@ -145,7 +147,7 @@ impl Coverage {
     }
 }
 
-/// A row of a namespace. Records come first, by key, then leases, by id, and then changes, by revision and key.
+/// A row of a namespace. Records come first, by key, then leases, by id, then changes, by revision and key, and then answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Row {
     /// A value, a tombstone, or a row of a typed value.
@@ -170,6 +172,32 @@ pub enum Row {
         /// The value before.
         old: Option<Record>,
     },
+    /// The answer to a write with an idempotency key. Only in format 2.
+    Answer(Box<SavedAnswer>),
+}
+
+/// The answer that a strong namespace repeats if a write is sent again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedAnswer {
+    /// Its place in the log.
+    pub position: AnswerPosition,
+    /// The session of the write.
+    pub session: SessionId,
+    /// The number of the write.
+    pub sequence: u64,
+    /// The answer.
+    pub result: Result<Outcome, Error>,
+}
+
+/// The place of a write in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AnswerPosition {
+    /// The epoch.
+    pub epoch: Epoch,
+    /// The index of the entry.
+    pub index: u64,
+    /// The number of the answer in that entry.
+    pub number: u64,
 }
 
 /// The totals of the rows of a namespace.
@@ -251,6 +279,8 @@ pub enum SnapshotRequest {
     End(NamespaceId),
     /// Returns the supplement of the header. From protocol 5 on.
     Supplement,
+    /// Like `Read`, and the last blocks have the answers. From protocol 5 on.
+    ReadWithAnswers(Bytes),
 }
 
 /// A namespace that is loaded.

@@ -7,9 +7,9 @@ use duet_engine_eventual::{Frontier, image as eventual};
 use duet_engine_strong::machine::{MachineError, image as strong};
 use duet_gate::Policy;
 use duet_proto::{
-    Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Mode, NamespaceId,
+    Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Level, Mode, NamespaceId,
     NamespaceName, NodeId, Record, Stamp,
-    snapshot::{Header, Row, SavedNamespace, SavedTimeline, Settings, Supplement},
+    snapshot::{AnswerPosition, Header, Row, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
 use duet_snapshot::block;
 use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
@@ -56,6 +56,7 @@ pub(crate) enum Cursor {
     Change(u64, Bytes),
     /// The number of a block in a fallback copy.
     Block(u64),
+    Answer(AnswerPosition),
 }
 
 impl Cursor {
@@ -226,6 +227,15 @@ impl Export {
 
     /// Returns a block, and the cursor of the next one.
     pub(crate) fn block(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
+        self.block_of(from, false)
+    }
+
+    /// The same, for a file of format 2.
+    pub(crate) fn block_with_answers(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
+        self.block_of(from, self.content == Content::Exact && self.frontier.is_none())
+    }
+
+    fn block_of(&self, from: &Cursor, has_answers: bool) -> Result<(Bytes, Option<Cursor>), StoreError> {
         if let Content::OfFallback(blocks) = self.content {
             let number = if let Cursor::Block(number) = from { *number } else { 0 };
             let block = fallback::read_block(&*self.store, self.id.namespace, number)?;
@@ -233,7 +243,11 @@ impl Export {
         }
         let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
         let mut block = block::Builder::default();
-        let mut rows = self.rows(from)?;
+        let first = if let Cursor::Answer(first) = from { *first } else { AnswerPosition::default() };
+        let answers =
+            has_answers.then(|| strong::answers_from(&*self.store, self.id.namespace, first)).transpose()?;
+        let answers = answers.into_iter().flatten().map(|answer| Ok(Row::Answer(answer?.into())));
+        let mut rows = self.rows(from)?.chain(answers).fuse();
         while !block.is_full()
             && let Some(row) = rows.next()
         {
@@ -243,6 +257,7 @@ impl Export {
             Row::Record(key, _) => Cursor::Record(key),
             Row::Lease { id, .. } => Cursor::Lease(id),
             Row::Change { revision, key, .. } => Cursor::Change(revision, key),
+            Row::Answer(answer) => Cursor::Answer(answer.position),
         });
         Ok((block.finish().map_err(failed)?, next))
     }
@@ -255,7 +270,7 @@ impl Export {
             Cursor::Record(key) => (Some(key), Some(LeaseId(0)), history),
             Cursor::Lease(id) => (None, Some(id), history),
             Cursor::Change(revision, key) => (None, None, Some((revision, key))),
-            Cursor::Block(_) => (None, None, None),
+            Cursor::Block(_) | Cursor::Answer(_) => (None, None, None),
         };
         let stored = key.map(|start| {
             let unwritten = self.unwritten.clone().split_off(&start);
@@ -277,7 +292,7 @@ impl Export {
         let changes = change
             .map(|(revision, key)| strong::changes_from(&*self.store, self.id.namespace, revision, &key))
             .transpose()?;
-        Ok(stored.chain(leases).chain(changes.into_iter().flatten()).fuse())
+        Ok(stored.chain(leases).chain(changes.into_iter().flatten()))
     }
 
     /// Replaces the lease of a record by the time at which it ends without a renewal.
@@ -310,5 +325,9 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
 /// Returns the supplement of the header.
 pub(crate) fn supplement(view: &View) -> Supplement {
     let protected = view.namespaces.iter().filter(|(_, entry)| view.settings_of(entry.record.id).protected);
-    Supplement { protected: protected.map(|(name, _)| name.clone()).collect(), ..Supplement::default() }
+    Supplement {
+        protected: protected.map(|(name, _)| name.clone()).collect(),
+        has_answers: view.cluster_level().level >= Level::TAGGED,
+        ..Supplement::default()
+    }
 }

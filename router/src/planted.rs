@@ -84,8 +84,10 @@ pub enum Planted {
     NameIsIdentity,
     /// Lets a restored namespace serve while the replaced one may still have a quorum.
     SuccessorWithoutFence,
-    /// Lets the holder of a lease renew it after a restore, with the locks that it had at the save.
+    /// Lets the holder of a lease renew it after a restore or a recovery, with the locks that it had earlier.
     RestoredLeasesRenewed,
+    /// Saves a snapshot without the answers to writes with an idempotency key.
+    AnswersNotSaved,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -12,9 +12,8 @@
 
 use axum::http::{HeaderName, HeaderValue};
 use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId};
-use duet_proto::{Op, Outcome, SessionId, TypedAction, WayInBug, WriteId, frame};
+use duet_proto::{Op, Outcome, RequestOptions, SessionId, TypedAction, WayInBug, WriteId, idempotency};
 use duet_routing::{Position, Routed};
-use sha2::{Digest, Sha256};
 
 use crate::{call::Call, problem::Problem};
 
@@ -51,18 +50,20 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     }
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
-        let session = SessionId(hash(&[b"key", user, &call.users.authenticator.secret()]));
-        return once(namespace, session, hash(&[key, &frame::encode(&op)]) as u64, op).await;
+        let session = idempotency::session(&[b"key", user, &call.users.authenticator.secret()]);
+        return once(namespace, session, key, op).await;
     };
-    let number = WriteId { session: SessionId(hash(&[b"attempt", user, key])), ..number };
+    let number = WriteId { session: idempotency::session(&[b"attempt", user, key]), ..number };
     if position(namespace).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
-    Ok(namespace.routing().run_numbered(op, number).await?.outcome)
+    Ok(namespace.routing().run_numbered(op, number, None).await?.outcome)
 }
 
 /// Runs a write unless the namespace remembers its answer.
-async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) -> Result<Outcome, Problem> {
+async fn once(namespace: &Namespace, session: SessionId, key: &[u8], op: Op) -> Result<Outcome, Problem> {
+    let sequence = idempotency::sequence(key, &op);
+    let options = RequestOptions { idempotency_key: Some(key.into()), ..RequestOptions::default() };
     let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
     for _ in 0..ROUNDS {
         let known = position(namespace).await?;
@@ -77,7 +78,7 @@ async fn once(namespace: &Namespace, session: SessionId, sequence: u64, op: Op) 
         };
         match namespace
             .routing()
-            .run_numbered(op.clone(), WriteId { session, sequence, answered_below: 0, seen, epoch })
+            .run_numbered(op.clone(), WriteId { session, sequence, answered_below: 0, seen, epoch }, Some(&options))
             .await
         {
             Err(ClientError::Cluster(Error::EpochChanged { mode: mode @ Mode::Eventual, .. }))
@@ -117,11 +118,4 @@ fn parse(text: &str) -> Option<(NamespaceId, WriteId)> {
     let [sequence, answered_below, id, epoch, seen] = numbers[..] else { return None };
     let epoch = Epoch(epoch.try_into().ok()?).max(Epoch::FIRST);
     Some((NamespaceId(id), WriteId { session: SessionId::default(), sequence, answered_below, seen, epoch }))
-}
-
-fn hash(parts: &[&[u8]]) -> u128 {
-    let hasher = parts.iter().fold(Sha256::new(), |hasher, part| {
-        hasher.chain_update((part.len() as u64).to_be_bytes()).chain_update(part)
-    });
-    hasher.finalize().iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte))
 }

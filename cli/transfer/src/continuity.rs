@@ -69,18 +69,17 @@ impl Access<'_> {
     }
 }
 
-/// Returns whether the cluster has feature level 4. Waits for a cluster that is on its way there, as a new one is.
-pub(super) async fn has_safeguards(client: &Client) -> Result<bool, ClientError> {
+/// Returns whether the cluster has a feature level. Waits for a cluster that is on its way there, as a new one is.
+pub(super) async fn reaches(client: &Client, level: Level) -> Result<bool, ClientError> {
     let deadline = Instant::now() + START_TIME;
     loop {
         let info = match client.upgrade().await {
             Err(error) if error.needs_upgrade() => return Ok(false),
             info => info?,
         };
-        let is_old =
-            info.nodes.iter().any(|node| node.build.as_ref().is_some_and(|it| it.newest < Level::SAFEGUARDS));
-        if info.level >= Level::SAFEGUARDS || info.held || is_old || Instant::now() >= deadline {
-            return Ok(info.level >= Level::SAFEGUARDS);
+        let is_old = info.nodes.iter().any(|node| node.build.as_ref().is_some_and(|it| it.newest < level));
+        if info.level >= level || info.held || is_old || Instant::now() >= deadline {
+            return Ok(info.level >= level);
         }
         sleep(PAUSE).await;
     }

@@ -9,12 +9,12 @@ use duet_cli_common::{
     prompt::confirm,
 };
 use duet_client::{Client, ClientError, DefaultQuota, NewNamespace};
-use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Retention, Role};
+use duet_proto::{Class, Error, Level, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Retention, Role};
 use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, continue_revisions, has_safeguards, once_supported, protect},
+    continuity::{Access, START_TIME, continue_revisions, once_supported, protect, reaches},
     import::{Trust, import_file},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -45,7 +45,8 @@ pub async fn run(client: &Client, args: &Restore, printer: Printer) -> Result<()
     }
     list.namespaces.retain(|kept| args.namespaces.is_empty() || args.namespaces.contains(&kept.name));
     let tables = read_rights(&args.dir)?;
-    let has_safeguards = has_safeguards(client).await? && client.whoami().await?.certificate == Role::Admin;
+    let has_safeguards =
+        reaches(client, Level::SAFEGUARDS).await? && client.whoami().await?.certificate == Role::Admin;
     if !has_safeguards {
         say("warning: without feature level 4 and the role admin, clients see a part of the records, \
              and revisions may fall");

@@ -114,6 +114,7 @@ pub(crate) async fn run_numbered(
     namespace: &NamespaceHandle,
     op: Op,
     number: WriteId,
+    options: Option<&RequestOptions>,
 ) -> Result<Answer, ClientError> {
     let cluster = &*namespace.cluster;
     op.validate(cluster.options.value_bytes)?;
@@ -123,7 +124,7 @@ pub(crate) async fn run_numbered(
         None => None,
     };
 
-    let mut request = new_request(namespace, op, None);
+    let mut request = new_request(namespace, op, options);
     let plan = RequestPlan::numbered(&namespace.state, number, &mut request);
     let mut run = RequestRun::for_data(cluster, policy, plan, request);
     let result = run.run().await;

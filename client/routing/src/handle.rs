@@ -80,8 +80,13 @@ impl NamespaceHandle {
     /// # Errors
     /// After `EpochChanged`, no copy with this number has run or will run. After `SessionExpired`, this copy has not run.
     /// In both cases, [`NamespaceHandle::position`] then has a newer position.
-    pub async fn run_numbered(&self, op: Op, number: WriteId) -> Result<Answer, ClientError> {
-        data::run_numbered(self, op, number).await
+    pub async fn run_numbered(
+        &self,
+        op: Op,
+        number: WriteId,
+        options: Option<&RequestOptions>,
+    ) -> Result<Answer, ClientError> {
+        data::run_numbered(self, op, number, options).await
     }
 
     /// Returns a random id for a new lease.

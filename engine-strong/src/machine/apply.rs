@@ -189,6 +189,7 @@ impl ApplyRun<'_> {
                     (request, Ok(Outcome::Written(self.state.last)))
                 }
                 Command::RaiseRevision { request, revision } => (request, self.raise_revision(revision)),
+                Command::BarRenewals { request } => (request, self.bar_renewals()?),
                 Command::Expire { request, proposed } => (request, self.expire(proposed, request.node)?),
                 Command::EndLease { request, lease, renewed } => {
                     (request, self.end_lease_unless_renewed(lease, renewed, request.node)?)

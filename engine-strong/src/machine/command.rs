@@ -15,6 +15,7 @@
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
 //! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
+//! | 6 | 5 | also `BarRenewals` |
 //!
 //! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
 //! entry from which on a corrected rule holds.
@@ -143,6 +144,11 @@ pub enum Command {
         /// The proposer's clock.
         now_ms: u64,
     },
+    /// Lets no present lease be renewed again. Each lasts for one more TTL.
+    BarRenewals {
+        /// The proposal.
+        request: RequestId,
+    },
 }
 
 /// A client's write.
@@ -176,6 +182,7 @@ impl Command {
             | Command::Late { request, .. }
             | Command::JudgedLate { request, .. }
             | Command::DropTombstones { request }
+            | Command::BarRenewals { request }
             | Command::Timestamps { request, .. }
             | Command::Configure { request, .. }
             | Command::Expire { request, .. }
@@ -196,6 +203,7 @@ impl Command {
             | Command::EndLease { .. }
             | Command::Compact { .. } => FIRST + 1,
             Command::RaiseRevision { .. } | Command::JudgedLate { .. } => FIRST + 3,
+            Command::BarRenewals { .. } => FIRST + 4,
         }
     }
 
@@ -213,8 +221,8 @@ impl Command {
     /// # Errors
     /// If the entry contains anything but whole commands, or needs a higher level.
     pub fn decode(entry: &[u8], newest: Level) -> Result<Vec<Command>, CommandError> {
-        let latest = FIRST
-            + [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS].iter().filter(|level| newest >= **level).count() as u8;
+        let levels = [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS, Level::TAGGED];
+        let latest = FIRST + levels.iter().filter(|level| newest >= **level).count() as u8;
         let mut rest = match entry.split_first() {
             None => return Ok(Vec::new()),
             Some((version, rest)) if (FIRST..=latest).contains(version) => rest,
@@ -365,5 +373,11 @@ mod tests {
         let mut entry = Vec::new();
         join(&mut entry, &renewal.encode(), renewal.version());
         assert_eq!(entry, [3, 0, 3, 4, 5, 6, 0, 7, 7, 1], "an old build must refuse the entry, not a part of it");
+
+        let bar = Command::BarRenewals { request };
+        let mut entry = Vec::new();
+        join(&mut entry, &bar.encode(), bar.version());
+        assert_eq!(entry, [6, 11, 3, 4, 5]);
+        assert!(Command::decode(&entry, Level::DISASTERS).is_err());
     }
 }

@@ -1,21 +1,26 @@
 //! The state of a machine for the file of a snapshot, and a new machine from such a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
+use bytes::Bytes;
 use duet_proto::{
-    EpochId, History, KeyRange, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Stamp, Summary,
-    snapshot::{Row, SavedTimeline},
+    EpochId, Error, History, KeyRange, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Stamp, Summary,
+    snapshot::{AnswerPosition, Row, SavedAnswer, SavedTimeline},
 };
-use duet_store::{Batch, Overlay, StoreError, Table, View};
+use duet_store::{Batch, Family, Overlay, StoreError, Table, View, layout};
 
 pub use super::history::changes_from;
 use super::{
     Committed, Machine, MachineContext, MachineError, Position, State, Timeline,
     history::{Replaced, gaps, put_replaced},
     leases::{Lease, Leases},
-    rows::{gaps_key, get, lease_key, leased_row, put, state_key, timeline_key},
+    rows::{answer_key, gaps_key, get, lease_key, leased_key, leased_row, put, state_key, timeline_key},
+    sessions::{self, Remembered},
 };
 use crate::log::{FOUNDED, entries_after, stored_conf};
+
+/// The weight of the largest answer in a file. That is about a megabyte.
+const SAVED_WEIGHT: usize = 1024;
 
 /// A replica without its stored records and its history.
 #[derive(Debug)]
@@ -89,6 +94,36 @@ impl Image {
     }
 }
 
+/// Returns the answers to writes with an idempotency key. Clients that number their writes notice a restore, and need none.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn answers_from(
+    view: &dyn View,
+    namespace: NamespaceId,
+    first: AnswerPosition,
+) -> Result<impl Iterator<Item = Result<SavedAnswer, StoreError>>, StoreError> {
+    let from = answer_key(namespace, &Position { epoch: first.epoch, index: first.index }.to_bytes());
+    let to = layout::after_prefix(&answer_key(namespace, &[]));
+    let rows = view.scan(Family::Namespace, &from, Some(&to))?;
+    Ok(rows.flat_map(move |row| match row.and_then(|(key, value)| sessions::decode(&key, &value)) {
+        Ok((entry, answers)) => keyed(entry, answers).filter(|answer| answer.position >= first).map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    }))
+}
+
+fn keyed(Position { epoch, index }: Position, answers: Vec<Remembered>) -> impl Iterator<Item = SavedAnswer> {
+    // A client with keys never reports that it has an answer.
+    let keyed = answers.into_iter().filter(|answer| answer.answered_below == 0);
+    keyed.zip(0..).map(move |(Remembered { session, sequence, answer, .. }, number)| {
+        let result = match sessions::weight(&answer) {
+            ..=SAVED_WEIGHT => answer,
+            _ => Err(Error::OutcomeUnknown { why: "it has run, but its answer was too large for a snapshot".into() }),
+        };
+        SavedAnswer { position: AnswerPosition { epoch, index, number }, session, sequence, result }
+    })
+}
+
 /// Adds the next rows of a file to a namespace that has no replica yet, in either mode. All members begin with the same data, so
 /// they need no tombstones. Leases count as renewed at `time_ms`.
 ///
@@ -103,6 +138,7 @@ pub fn load(
 ) -> Result<Batch, StoreError> {
     let mut table = Table::open(view, namespace, summary)?;
     let mut history = BTreeMap::new();
+    let mut answers = BTreeMap::<_, Vec<Remembered>>::new();
     let mut batch = Batch::new();
     for row in rows {
         match row {
@@ -119,7 +155,22 @@ pub fn load(
             Row::Change { revision, key, stamp, expired, old } => {
                 drop(history.insert((revision, key), Replaced { old, stamp, expired }))
             }
+            Row::Answer(saved) => {
+                let SavedAnswer { position: AnswerPosition { epoch, index, .. }, session, sequence, result } = *saved;
+                let row = match answers.entry(answer_key(namespace, &Position { epoch, index }.to_bytes())) {
+                    Entry::Occupied(row) => row.into_mut(),
+                    // The block before may have ended within this entry.
+                    Entry::Vacant(row) => {
+                        let stored = get(view, row.key())?;
+                        row.insert(stored.unwrap_or_default())
+                    }
+                };
+                row.push(Remembered { session, sequence, answered_below: 0, answer: result });
+            }
         }
+    }
+    for (key, row) in answers {
+        put(&mut batch, key, &row);
     }
     table.write(summary, &mut batch);
     put_replaced(&mut batch, namespace, &history);
@@ -127,30 +178,52 @@ pub fn load(
 }
 
 /// Completes the loaded rows of a strong namespace. A new group of this epoch then begins with them, at `revision`.
-#[must_use]
+///
+/// # Errors
+/// If the store cannot be read.
 pub fn prepare(
+    view: &dyn View,
     id: EpochId,
     last: Stamp,
     summary: Summary,
     saved: &SavedTimeline,
     history: Option<History>,
     revision: u64,
-) -> Batch {
+) -> Result<Batch, StoreError> {
     let mut batch = Batch::new();
     let first = saved.history_from.unwrap_or(revision);
     let applied = Position { epoch: id.epoch, index: FOUNDED.index };
-    put(
-        &mut batch,
-        state_key(id.namespace),
-        &State { applied, term: FOUNDED.term, last, summary, ..State::empty(id.epoch) },
-    );
+    let mut state = State { applied, term: FOUNDED.term, last, summary, ..State::empty(id.epoch) };
+    if answers_from(view, id.namespace, AnswerPosition::default())?.next().transpose()?.is_some() {
+        // Answers below the floor expire.
+        state.floor = Position::default();
+    }
+    put(&mut batch, state_key(id.namespace), &state);
     put(
         &mut batch,
         timeline_key(id.namespace),
         &Timeline { revision, begin: saved.begin.min(revision), history, compacted: first, stored_from: first },
     );
     put(&mut batch, gaps_key(id.namespace), &[&saved.gaps[..], &[(saved.revision, revision)]].concat());
-    batch
+    Ok(batch)
+}
+
+/// Returns the keys of all values that may have a lease, in either mode.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn expiring_keys(
+    view: &dyn View,
+    namespace: NamespaceId,
+) -> Result<impl Iterator<Item = Result<Bytes, StoreError>>, StoreError> {
+    let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
+    let with_deadline = view.scan(Family::Namespace, &from, Some(&to))?;
+
+    let from = leased_key(namespace, LeaseId(0), &[]);
+    let to = layout::after_prefix(&leased_key(namespace, LeaseId(u64::MAX), &[]));
+    let leased = view.scan(Family::Namespace, &from, Some(&to))?;
+    let leased = leased.map(move |row| row.map(|(row, _)| row.slice(from.len().min(row.len())..)));
+    Ok(with_deadline.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1)).chain(leased))
 }
 
 /// Returns whether a lease comes from a file, and no entry of the log has renewed it. Returns `None` if the view has no state
@@ -165,7 +238,7 @@ pub fn is_restored_lease(view: &dyn View, id: EpochId, lease: LeaseId) -> Result
 
 /// Returns whether [`prepare`] has written the state with which a new group begins.
 pub(crate) fn is_prepared(view: &dyn View, id: EpochId) -> Result<bool, StoreError> {
-    Ok(view.get(duet_store::Family::Namespace, &gaps_key(id.namespace))?.is_some() && state_of(view, id)?.is_some())
+    Ok(view.get(Family::Namespace, &gaps_key(id.namespace))?.is_some() && state_of(view, id)?.is_some())
 }
 
 fn state_of(view: &dyn View, id: EpochId) -> Result<Option<State>, StoreError> {

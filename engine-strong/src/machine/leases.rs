@@ -23,12 +23,15 @@ use super::{
     rows::{decode, lease_range, leased_key, split_lease_key},
 };
 
+/// Stands for the last renewal of a lease that cannot be renewed. No log entry has this index.
+const BARRED: u64 = 0;
+
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     /// The time after which it ends unless it is renewed, in milliseconds.
     pub(super) ttl_ms: u64,
-    /// The index of the log entry that has granted or renewed it last.
+    /// The index of the log entry that has granted or renewed it last, or [`BARRED`].
     pub(super) renewed: u64,
     /// The time of that entry, in milliseconds since 1970. Only clients that ask for it see it.
     pub(super) renewed_ms: u64,
@@ -127,15 +130,27 @@ impl ApplyRun<'_> {
             (LeaseChange::Grant { ttl_ms } | LeaseChange::Create { ttl_ms }, _) => {
                 Lease { ttl_ms, renewed, renewed_ms }
             }
-            (LeaseChange::Renew, Some(lease)) => Lease { renewed, renewed_ms, ..*lease },
+            (LeaseChange::Renew, Some(lease)) if lease.renewed != BARRED => Lease { renewed, renewed_ms, ..*lease },
             (LeaseChange::Revoke, Some(_)) => {
                 self.end_lease(id, stamp, false)?;
                 return Ok(Ok(0));
             }
-            (_, None) => return Ok(Err(Error::LeaseNotFound { lease: id })),
+            (LeaseChange::Renew | LeaseChange::Revoke, _) => return Ok(Err(Error::LeaseNotFound { lease: id })),
         };
         self.keep_lease(id, lease);
         Ok(Ok(lease.ttl_ms))
+    }
+
+    /// Lets no present lease be renewed again. After a recovery, the log may lack that a holder has taken or released a lock.
+    pub(super) fn bar_renewals(&mut self) -> Result<Result<Outcome, Error>, MachineError> {
+        if let Err(error) = self.sealed() {
+            return Ok(Err(error));
+        }
+        self.inherit_leases(self.state.last.hlc.millis())?;
+        for (id, lease) in self.leases.leases.clone() {
+            self.keep_lease(id, Lease { renewed: BARRED, ..lease });
+        }
+        Ok(Ok(Outcome::Written(self.state.last)))
     }
 
     /// Turns the values that name a lease into values of it. Their stamps stay, so a late write still wins.
@@ -211,8 +226,12 @@ impl ApplyRun<'_> {
         let leases: Vec<(LeaseId, Lease)> = self.leases.leases.iter().map(|(id, lease)| (*id, *lease)).collect();
         for (id, lease) in leases {
             let deadline_ms = self.state.last.hlc.millis() + lease.ttl_ms;
+            let expiry = match lease.renewed {
+                BARRED => Expiry::At(deadline_ms),
+                _ => Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms: lease.ttl_ms },
+            };
             for (key, old) in self.leased(id)? {
-                let new = ending(&old, Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms: lease.ttl_ms });
+                let new = ending(&old, expiry);
                 self.replace_silently(key, Some(old), Some(new));
             }
             self.forget_lease(id);

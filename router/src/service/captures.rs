@@ -172,14 +172,20 @@ fn capture(
 }
 
 /// Returns a block, and the cursor of the next one.
-pub(super) async fn read(router: &RouterState, cursor: &[u8]) -> Result<(Bytes, Option<Bytes>), Error> {
+pub(super) async fn read(
+    router: &RouterState,
+    cursor: &[u8],
+    mut with_answers: bool,
+) -> Result<(Bytes, Option<Bytes>), Error> {
     let (boot, number, from): (Boot, u64, Cursor) = frame::decode(cursor)?;
     let ended =
         || Error::Compacted { why: "the node no longer keeps the moment of this snapshot".into(), first: None };
     let mut export =
         router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
     planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
-    let (block, next) = storage::off_thread(router, move |_| export.block(&from)).await?;
+    planted_bug!(router, AnswersNotSaved, with_answers = false);
+    let read = if with_answers { Export::block_with_answers } else { Export::block };
+    let (block, next) = storage::off_thread(router, move |_| read(&export, &from)).await?;
     if next.is_none() {
         router.replicas.captures.open.lock().remove(&number);
     }

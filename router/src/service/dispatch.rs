@@ -7,10 +7,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duet_engine_strong::machine::image::is_restored_lease;
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, LeaseChange, Level, Mode, NamespaceId, NamespaceName,
-    Op, Token, planted_bug,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, Op, Token,
+    planted_bug,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -19,7 +18,7 @@ use super::{
     epoch_check::{EpochCheck, check_epoch},
     freshness, past,
     reconcile::has_current_replica,
-    reservations, sessions, storage, watch,
+    remnants, reservations, sessions, storage, watch,
 };
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::predecessor};
 
@@ -127,7 +126,11 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     }
 
     check_copies(&record, request)?;
-    check_renewal(router, &record, request)?;
+    if remnants::applies(&record, request)
+        && let Some(answer) = Box::pin(remnants::answer(router, &record, request, deadline)).await?
+    {
+        return Ok(answer);
+    }
     let has_freshness = freshness::applies(record.mode, request);
     if record.mode == Mode::Eventual {
         // Most gets need no turn of the engine's driver.
@@ -187,23 +190,6 @@ fn check_copies(record: &NamespaceRecord, request: &DataRequest) -> Result<(), E
         return Err(Error::InvalidRequest { why });
     }
     Ok(())
-}
-
-/// Refuses to renew a lease from a snapshot. It has the locks of that moment, and its holder may have released them since.
-/// Their values stay for one TTL, in which the holder notices the loss.
-fn check_renewal(router: &RouterState, record: &NamespaceRecord, request: &DataRequest) -> Result<(), Error> {
-    let Op::Lease { id: lease, change: LeaseChange::Renew } = request.op else { return Ok(()) };
-    let is_restored = record.extension.restored.as_ref().is_some_and(|restored| restored.epoch == record.epoch);
-    if !is_restored || record.mode == Mode::Eventual || router.has_planted(crate::Planted::RestoredLeasesRenewed) {
-        return Ok(());
-    }
-    let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let node = router.config.me;
-    match is_restored_lease(&*router.strong.store().snapshot(), id, lease).map_err(|error| error.at(node))? {
-        Some(false) => Ok(()),
-        Some(true) => Err(Error::LeaseNotFound { lease }),
-        None => Err(Error::Unavailable { node, why: "its replica is still catching up".into() }),
-    }
 }
 
 /// Waits until this member has everything that was acknowledged before the request, or that the session has seen.

@@ -56,6 +56,7 @@ mod read_quorum;
 mod reconcile;
 mod recovery;
 mod registration;
+mod remnants;
 mod reservations;
 mod router;
 mod sessions;

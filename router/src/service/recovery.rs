@@ -56,11 +56,13 @@ pub(super) async fn answer(
             drop(join_all(groups.iter().map(|group| take_step(router, *group, RecoveryStep::Suspend))).await)
         }
         RecoveryRequest::Force(groups) => {
+            let mut bars_renewals = view.cluster_level().level >= Level::TAGGED;
+            planted_bug!(router, RestoredLeasesRenewed, bars_renewals = false);
             let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
                 let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
                 let mut revision = revision::above(last, router.clock.now_ms());
                 planted_bug!(router, RecoveriesKeepRevisions, revision = 0);
-                take_step(router, *group, RecoveryStep::Force { learners: learners.clone(), revision })
+                take_step(router, *group, RecoveryStep::Force { learners: learners.clone(), revision, bars_renewals })
             }));
             join_all(steps).await;
         }

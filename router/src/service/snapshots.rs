@@ -61,8 +61,11 @@ pub(super) async fn answer(
                 captures::open(router, name, (*history, *local), frontiers, deadline).await?.into(),
             ));
         }
-        Request::Read(cursor) => {
-            return captures::read(router, cursor).await.map(|(block, next)| Answer::Block(block, next));
+        Request::Read(cursor) | Request::ReadWithAnswers(cursor) => {
+            let with_answers = matches!(request, Request::ReadWithAnswers(_));
+            return captures::read(router, cursor, with_answers)
+                .await
+                .map(|(block, next)| Answer::Block(block, next));
         }
         Request::NoteSaved(time_ms) => {
             audit::change(router, event(None, "complete snapshot"), deadline, |view| {
@@ -175,6 +178,7 @@ pub(super) async fn clean_up(router: &RouterState) -> Error {
         sleep(CLEAN_UP).await;
         router.replicas.captures.drop_idle();
         let view = router.view();
+        router.requests.remnants.drop_outdated(&view);
         let before = std::mem::take(&mut seen);
         if voters::led_group(router).is_none() {
             continue;

@@ -140,17 +140,11 @@ async fn found(
     tracing::info!(namespace = %name, keys = summary.keys, "creating a replica from a snapshot");
     match record.mode {
         Mode::Strong => {
-            router
-                .committer
-                .submit(image::prepare(
-                    EpochId { namespace, epoch },
-                    last,
-                    summary,
-                    &restored.timeline,
-                    restored.history,
-                    restored.revision,
-                ))
-                .await?;
+            let id = EpochId { namespace, epoch };
+            let store = &**router.strong.store();
+            let batch =
+                image::prepare(store, id, last, summary, &restored.timeline, restored.history, restored.revision)?;
+            router.committer.submit(batch).await?;
             let voters = record.initial.iter().copied().collect();
             router
                 .strong

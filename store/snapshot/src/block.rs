@@ -69,6 +69,19 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     Ok(rows)
 }
 
+/// Returns a block that nodes below feature level 5 can read.
+///
+/// # Errors
+/// If it is malformed.
+pub fn without_answers(block: &[u8]) -> io::Result<Bytes> {
+    let rows = decode(block).map_err(|fault| io::Error::other(fault.to_string()))?;
+    let mut builder = Builder::default();
+    for row in rows.iter().filter(|row| !matches!(row, Row::Answer(_))) {
+        builder.push(row)?;
+    }
+    builder.finish()
+}
+
 fn is_within_limits(row: &Row) -> bool {
     let fits = |key: &Bytes, record: Option<&Record>| {
         (limits::KEY_MIN..=limits::KEY_MAX).contains(&key.len())
@@ -78,5 +91,6 @@ fn is_within_limits(row: &Row) -> bool {
         Row::Record(key, record) => fits(key, Some(record)),
         Row::Change { key, old, .. } => fits(key, old.as_ref()),
         Row::Lease { ttl_ms, .. } => *ttl_ms <= limits::LEASE_MS,
+        Row::Answer(_) => true,
     }
 }

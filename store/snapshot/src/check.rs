@@ -97,6 +97,12 @@ impl OpenNamespace {
                         .is_some_and(|first| (first..=saved.timeline.revision).contains(&revision)),
                 )
             }
+            Row::Answer(answer) => {
+                let at = answer.position;
+                let in_epoch = [at.index, at.number].map(u64::to_be_bytes).concat();
+                let fits = saved.mode == Mode::Strong && at.epoch <= saved.epoch && at.index < u64::MAX;
+                ((3, at.epoch.0.into(), in_epoch.into()), fits)
+            }
         };
         ensure(fits, "a row does not fit its namespace")?;
         ensure(position > self.last, "its rows are in the wrong order")?;

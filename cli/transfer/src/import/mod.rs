@@ -184,7 +184,7 @@ async fn exceed_revision(
     required: bool,
 ) -> Result<(), Failure> {
     let raised = async {
-        continuity::has_safeguards(client).await?;
+        continuity::reaches(client, Level::SAFEGUARDS).await?;
         continuity::raise_revision(client, name, revision).await
     };
     match raised.await {

@@ -9,7 +9,7 @@ use duet_cli_common::{
 };
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
-    Error, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
+    Error, Level, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
     snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
 };
 use duet_report::text::some_of;
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
-    continuity::{has_safeguards, protect},
+    continuity::{protect, reaches},
 };
 
 /// Runs the command.
@@ -32,7 +32,11 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     let (mut input, header) = Input::open(&args.file)?;
     check_present(args, |name| header.namespaces.contains(name))?;
     // A new cluster needs a moment to reach its feature level.
-    has_safeguards(client).await?;
+    reaches(client, Level::DISASTERS).await?;
+    let drops_answers = input.supplement().has_answers && !reaches(client, Level::TAGGED).await?;
+    if drops_answers {
+        say("warning: below feature level 5, a restore forgets the idempotency keys of saved writes");
+    }
     let admin = patient(client);
     let selected = if args.namespaces.is_empty() { &header.namespaces } else { &args.namespaces };
     let existing = BTreeMap::from_iter(
@@ -60,6 +64,7 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         args,
         header: &header,
         existing,
+        drops_answers,
         count: selected.len() as u32,
         reservations: Vec::new(),
         staged: BTreeMap::new(),
@@ -88,6 +93,7 @@ struct Restorer<'a> {
     args: &'a RestoreSnapshot,
     header: &'a Header,
     existing: BTreeMap<NamespaceName, NamespaceInfo>,
+    drops_answers: bool,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
     count: u32,
     reservations: Vec<Reservation>,
@@ -145,6 +151,7 @@ impl Restorer<'_> {
             published => published,
         }
     }
+
     async fn load_all(&mut self, input: &mut Input) -> Result<Vec<Publication>, Failure> {
         let mut loaded = Vec::new();
         while let Some(saved) = input.next_namespace()? {
@@ -199,7 +206,10 @@ impl Restorer<'_> {
     ) -> Result<Option<Contents>, Failure> {
         let mut frame = input.read()?;
         let mut number = 0;
-        while let Frame::Block(block) = frame {
+        while let Frame::Block(mut block) = frame {
+            if self.drops_answers {
+                block = duet_snapshot::block::without_answers(&block)?;
+            }
             let mut sending = JoinSet::new();
             for &node in members.iter().filter(|node| !self.failed.contains_key(node)) {
                 let admin = self.admin.clone();

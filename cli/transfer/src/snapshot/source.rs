@@ -19,6 +19,7 @@ pub struct Source {
     /// The node's description of the capture.
     pub capture: Capture,
     admin: Admin,
+    with_answers: bool,
     reading: JoinSet<Result<SnapshotAnswer, ClientError>>,
     records: VecDeque<(Bytes, Record)>,
 }
@@ -26,8 +27,17 @@ pub struct Source {
 impl Source {
     /// Returns a reader at the beginning of a capture.
     pub fn new(client: &Client, capture: Capture) -> Source {
-        let mut source =
-            Source { capture, admin: patient(client), reading: JoinSet::new(), records: VecDeque::new() };
+        Source::open(client, capture, false)
+    }
+
+    pub(super) fn open(client: &Client, capture: Capture, with_answers: bool) -> Source {
+        let mut source = Source {
+            capture,
+            admin: patient(client),
+            with_answers,
+            reading: JoinSet::new(),
+            records: VecDeque::new(),
+        };
         source.read_ahead(source.capture.cursor.clone());
         source
     }
@@ -52,7 +62,8 @@ impl Source {
     fn read_ahead(&mut self, cursor: Bytes) {
         let admin = self.admin.clone();
         let node = self.capture.saved.source;
-        self.reading.spawn(async move { ask(&admin, Some(node), SnapshotRequest::Read(cursor)).await });
+        let read = if self.with_answers { SnapshotRequest::ReadWithAnswers } else { SnapshotRequest::Read };
+        self.reading.spawn(async move { ask(&admin, Some(node), read(cursor)).await });
     }
 }
 

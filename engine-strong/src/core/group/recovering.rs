@@ -57,19 +57,25 @@ impl Group {
                 self.raw.raft.become_follower(term, 0);
                 self.raw.mut_store().suspend(term, cx.batch);
             }
-            RecoveryStep::Force { learners, revision } if waits => self.force(learners, *revision, cx),
+            RecoveryStep::Force { learners, revision, bars_renewals } if waits => {
+                self.force(learners, *revision, *bars_renewals, cx)
+            }
             _ => return Err(GroupError::Busy { why: format!("the replica is in term {}", raft.term) }),
         }
         Ok(())
     }
 
     /// Commits the whole log, and after it the new members and the new revision. No client's write can come between them.
-    fn force(&mut self, learners: &BTreeSet<NodeId>, revision: u64, cx: &StepContext<'_>) {
+    fn force(&mut self, learners: &BTreeSet<NodeId>, revision: u64, bars_renewals: bool, cx: &StepContext<'_>) {
         let mut entries = vec![members::forced_entry(self.node, learners)];
         if self.id.namespace != NamespaceId::SYSTEM {
             let command = Command::RaiseRevision { request: cx.requests.next(), revision };
             let mut data = Vec::new();
             join(&mut data, &command.encode(), command.version());
+            if bars_renewals {
+                let command = Command::BarRenewals { request: cx.requests.next() };
+                join(&mut data, &command.encode(), command.version());
+            }
             entries.push(Entry { data, ..Entry::default() });
         }
         let raft = &mut self.raw.raft;

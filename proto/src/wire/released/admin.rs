@@ -98,7 +98,9 @@ macro_rules! convert_command {
 impl OldAdmin {
     /// Returns the released form of a command, if it has one.
     pub(super) fn of(command: Admin) -> Option<OldAdmin> {
-        if matches!(&command, Admin::Snapshot(request) if **request == SnapshotRequest::Supplement) {
+        if let Admin::Snapshot(request) = &command
+            && matches!(**request, SnapshotRequest::Supplement | SnapshotRequest::ReadWithAnswers(_))
+        {
             return None;
         }
         Some(convert_command!(command, Admin => OldAdmin, {
