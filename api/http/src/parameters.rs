@@ -34,6 +34,7 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("cursor", Pattern("^[A-Za-z0-9_-]*$"), "The field `next` of the page before."),
     ("keys_only", Flag, "Returns each key once, without its value."),
     ("revision", Pattern("^[0-9]+$"), "Reads as of this revision. The namespace must keep a history."),
+    ("time_ms", Pattern("^[0-9]+$"), "A time in the history, in milliseconds since 1970."),
     ("local", Flag, "Lets any replica of a strong namespace answer, even with old data."),
     ("freshness", Pattern("^(default|quorum|if-possible|([0-9.]+|([0-9.]+(ms|s|m|h))+))$"), "`quorum`, `if-possible`, or the greatest age of the answer, such as `2s`."),
     ("copies", Pattern("^[0-9]$"), "The replicas that must sync an eventual write, if the namespace asks for fewer."),

@@ -74,8 +74,8 @@ pub(crate) static ROUTES: &[Route] = &[
         .takes(&[WRITE, "If-Match"]),
     route!(GET "/v1/ns/{namespace}/history/{key}", history::versions, "Lists the values of a key, the newest first")
         .takes(&[PAGE]).answers(StatusCode::OK, &[json::<history::Versions>()]),
-    route!(GET "/v1/ns/{namespace}/revision", history::revision, "Returns the present revision")
-        .answers(StatusCode::OK, &[json::<history::Revision>()]),
+    route!(GET "/v1/ns/{namespace}/revision", history::revision, "Returns the present revision, or that of a time")
+        .takes(&["time_ms"]).answers(StatusCode::OK, &[json::<history::Revision>()]),
     route!(POST "/v1/ns/{namespace}/batch", batch::run, "Runs a batch or a transaction")
         .takes(&[WRITE, "freshness"]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
     route!(GET "/v1/ns/{namespace}/watch", watch::follow, "Follows changes")

@@ -1,5 +1,7 @@
 //! The earlier values of a strong namespace.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use duet_client::{ClientError, Error, Retention, limits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -69,7 +71,12 @@ pub(crate) async fn versions(call: &Call) -> Answer {
 }
 
 pub(crate) async fn revision(call: &Call) -> Answer {
-    document(Revision { revision: call.namespace()?.revision().await?.to_string() })
+    let namespace = call.namespace()?;
+    let revision = match call.parsed("time_ms")? {
+        Some(time_ms) => namespace.revision_at(UNIX_EPOCH + Duration::from_millis(time_ms)).await?,
+        None => namespace.revision().await?,
+    };
+    document(Revision { revision: revision.to_string() })
 }
 
 pub(crate) async fn retention(call: &Call) -> Answer {
