@@ -22,7 +22,7 @@ use duet_proto::{
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
 use duet_store::{
-    Committer, DiskGuard, DiskLatencies, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node,
+    Committer, DiskGuard, DiskLatencies, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, pausable,
     stored_size,
 };
 use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
@@ -674,7 +674,7 @@ impl Node {
                 node.fail(format!("{name}: {why}"));
             }
         };
-        self.inner.tasks.lock().spawn(watched);
+        self.inner.tasks.lock().spawn(pausable(watched));
     }
 
     fn fail(&self, why: String) {

@@ -13,6 +13,7 @@ use duet_proto::{
     Error, Requester, Resource, Response, frame, limits,
     wire::{self, ReplyFormat, RequestFrame},
 };
+use duet_store::pausable;
 use duet_transport::{ClientConnection, ReplySender};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{task::JoinSet, time::Instant};
@@ -31,7 +32,7 @@ pub(crate) async fn accept(node: Node) {
                 }
             }
             next = node.endpoint().accept() => match next {
-                Some(connection) => drop(connections.spawn(serve(node.clone(), connection))),
+                Some(connection) => drop(connections.spawn(pausable(serve(node.clone(), connection)))),
                 None => return,
             },
         }

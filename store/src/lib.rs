@@ -47,6 +47,7 @@ mod latencies;
 pub mod layout;
 pub mod memory;
 mod page;
+mod pause;
 mod prefetch;
 mod records;
 #[cfg(feature = "rocks")]
@@ -71,6 +72,7 @@ pub use identity::{
 };
 pub use latencies::DiskLatencies;
 pub use page::scan_page;
+pub use pause::{Pause, pausable};
 pub use prefetch::{prefetch, prefetch_soon};
 pub use records::{Found, Overlay, Records, plain_records, records};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View};

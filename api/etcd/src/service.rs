@@ -194,7 +194,7 @@ impl Api {
     }
 }
 
-/// The services `KV` and `Watch` of a node without a listener, for the simulation. Each request needs a [`Caller`] as an extension.
+/// The services `KV`, `Watch`, `Lease` and `Lock` of a node without a listener, for the simulation. Each request needs a [`Caller`] as an extension.
 #[derive(Debug)]
 pub struct KvService(Api);
 
@@ -214,9 +214,18 @@ impl KvService {
         self.0.watch(namespace, futures::stream::iter([Ok(request.into_inner())]), false, &StreamBudget::default())
     }
 
-    /// Returns the calls of the service.
+    /// Renews a lease once.
+    ///
+    /// # Errors
+    /// The error that would end a stream of renewals.
+    pub async fn renew(&self, request: Request<LeaseKeepAliveRequest>) -> Result<LeaseKeepAliveResponse, Status> {
+        let namespace = self.0.of(request.metadata(), request.extensions()).await?;
+        namespace.exempt_from_rate_limit().keep_alive(request.into_inner()).await
+    }
+
+    /// Returns the other calls.
     #[must_use]
-    pub fn calls(&self) -> &impl kv_server::Kv {
+    pub fn calls(&self) -> &(impl kv_server::Kv + lease_server::Lease + lock_server::Lock) {
         &self.0
     }
 }

@@ -23,7 +23,7 @@ use std::{
 use bytes::Bytes;
 pub use config::EngineConfig;
 use duet_proto::{EpochId, Error, Flow, FrameSink, NamespaceName, NodeId};
-use duet_store::{Batch, Busy, Committer, DiskGuard, NodeClock, Snapshot, Store, StoreError};
+use duet_store::{Batch, Busy, Committer, DiskGuard, NodeClock, Snapshot, Store, StoreError, pausable};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -167,7 +167,7 @@ async fn run_all(mut drivers: Vec<Driver>, opened: Result<(), StoreError>) -> St
     // If the future is dropped, the tasks end.
     let mut tasks = JoinSet::new();
     for driver in drivers {
-        tasks.spawn(driver.run().in_current_span());
+        tasks.spawn(pausable(driver.run().in_current_span()));
     }
     while let Some(ended) = tasks.join_next().await {
         match ended {

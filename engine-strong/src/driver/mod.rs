@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{EpochId, Error, Hlc, NamespaceId, NodeId, Op};
-use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError};
+use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError, pausable};
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -136,7 +136,7 @@ async fn run_all(mut drivers: Vec<Driver>) {
     // If the future is dropped, the tasks end.
     let mut tasks = JoinSet::new();
     for driver in drivers {
-        tasks.spawn(driver.run().in_current_span());
+        tasks.spawn(pausable(driver.run().in_current_span()));
     }
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{Class, Client, Consistency, NewNamespace};
-use duet_proto::{NodeId, Role};
+use duet_proto::{NodeId, Retention, Role};
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
@@ -11,17 +11,29 @@ use tokio::time::sleep;
 use super::{
     Bug, Finding,
     placement::{Run, check},
-    simulate, text,
+    simulate, text, until,
+    ways::{Call, Route, Way, Ways},
 };
 
 /// The time in which nodes and clients notice a partition, and close their dead connections.
 const NOTICED: Duration = Duration::from_secs(8);
 
+/// What a run demands in addition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AvailabilityCase {
+    /// Nothing.
+    Plain,
+    /// The minority refuses a strong write over HTTP and etcd's API for certain.
+    CertainRefusals,
+    /// A node of the minority restarts, and becomes ready.
+    Restarts,
+}
+
 /// Cuts off random minorities. One client reaches each side, and a third reaches both.
 ///
 /// # Errors
 /// If a promised request fails, or a refused one has an unknown outcome.
-pub fn run_availability(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+pub fn run_availability(seed: u64, case: AvailabilityCase, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut nodes = Vec::from_iter(1..=if rng.random() { 3 } else { 5 });
@@ -31,6 +43,9 @@ pub fn run_availability(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         run.create("eventual", NewNamespace { members, ..NewNamespace::eventual() }).await?;
         let inside = run.world.client(2, Role::Client).await?;
         let outside = run.world.client(3, Role::Client).await?;
+        run.admin.set_history("strong", Some(Retention::Revisions(100))).await.map_err(text)?;
+        let strong = Ways::open(&mut run.world, 4, "strong").await?;
+        let eventual = Ways::open(&mut run.world, 5, "eventual").await?;
 
         for _ in 0..3 {
             sleep(NOTICED).await;
@@ -50,10 +65,36 @@ pub fn run_availability(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
                 let about = |what| format!("{minority:?} are cut off, and for a client of {side}, {what}");
                 judge(client, has_quorum).await.map_err(about)?;
             }
+            for way in [Way::Http, Way::Etcd] {
+                let [inside, outside] = [minority[0], majority[0]].map(|node| Route::new(way, node));
+                serves(&eventual, &inside).await?;
+                serves(&eventual, &outside).await?;
+                serves(&strong, &outside).await?;
+
+                let written = strong.send(&inside, Call::Put("number".into(), 1)).await;
+                let may_be_unknown = case != AvailabilityCase::CertainRefusals;
+                let is_refused =
+                    written.as_ref().is_err_and(|failure| failure.class == Class::Retry || may_be_unknown);
+                check(is_refused, &format!("a strong write on {inside:?} ends with {written:?}"))?;
+            }
+            if case == AvailabilityCase::Restarts {
+                run.world.crash(minority[0]);
+                run.world.boot(minority[0]).await?;
+                let node = run.world.machines[&minority[0]].node.as_ref().ok_or("the node is down")?;
+                until(async || node.ready().map_err(|why| format!("a cut-off node is not ready: {why}"))).await?;
+            }
             run.world.heal().await?;
         }
         run.finish().await
     })
+}
+
+async fn serves(ways: &Ways, route: &Route) -> Result<(), String> {
+    for call in [Call::Put("number".into(), 1), Call::Get("number".into())] {
+        let about = format!("{call:?} in {} fails on {route:?}", ways.namespace.name());
+        ways.send(route, call).await.map_err(|failure| format!("{about}: {}", failure.text))?;
+    }
+    Ok(())
 }
 
 async fn judge(client: &Client, has_quorum: bool) -> Result<(), String> {

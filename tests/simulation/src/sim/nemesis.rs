@@ -2,11 +2,14 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use duet_store::{Family, View};
 use duet_transport::sim::Link;
+use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep};
 
 use super::{
     plan::Fault,
+    text,
     world::{Undo, World, address, client_address},
 };
 
@@ -71,12 +74,25 @@ impl World {
                 self.set_sync(node, Some(sync));
                 Some((heal, Undo::FastDisk(node)))
             }
-            Fault::FullDisk { node, heal } => {
-                self.machines[&node].disk.set_free_space(self.disk_reserve() / 2);
-                Some((heal, Undo::EmptyDisk(node)))
+            Fault::FullDisk { node, heal } => self.machines.get(&node).map(|machine| {
+                machine.disk.set_free_space(self.disk_reserve() / 2);
+                (heal, Undo::EmptyDisk(node))
+            }),
+            Fault::DamagedDisk { node } => {
+                let disk = &self.machines[&node].disk;
+                let rows = disk.scan(Family::Data, &[], None).map_err(text)?.flatten();
+                if let Some((key, _)) = rows.choose(&mut self.rng) {
+                    disk.damage(Family::Data, &key);
+                    self.damaged_disks.insert(node);
+                }
+                None
             }
+            Fault::Pause { node, heal } => self.is_running(node).then(|| {
+                self.pauses.of(node).begin();
+                (heal, Undo::Resume(node))
+            }),
             // A node that is down would fail to start.
-            Fault::FailingDisk { node, fault, heal } => self.machines[&node].node.is_some().then(|| {
+            Fault::FailingDisk { node, fault, heal } => self.is_running(node).then(|| {
                 self.machines[&node].disk.fail(fault);
                 self.failing_disks.insert(node);
                 (heal, Undo::Reboot(node))
@@ -92,6 +108,10 @@ impl World {
                 None
             }
         })
+    }
+
+    fn is_running(&self, node: u32) -> bool {
+        self.machines.get(&node).is_some_and(|machine| machine.node.is_some())
     }
 
     /// Causes a [`Fault::LateLeader`]. The delay grows in steps, so that the leader always hears

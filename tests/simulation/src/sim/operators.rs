@@ -1,10 +1,19 @@
 //! An operator saves, replaces and recovers while random faults last and clients write.
 
-use std::{cell::RefCell, collections::BTreeSet, ops::Range, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use duet_client::{Client, KeyRange, Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId, Role};
+use duet_proto::{Mode, NodeId, Retention, Role};
 use futures::{TryStreamExt, future::join_all};
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
@@ -12,8 +21,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Bug, Fault, Finding, Plan, World, duet,
-    placement::{Run, check},
+    placement::{Run, at_rest, check},
     simulate, text, until,
+    ways::{Promises, Ways, Workload},
 };
 
 /// Saves a snapshot, and replaces the namespaces with it. Returns the number of judged writes.
@@ -25,7 +35,7 @@ pub fn run_restore_under_faults(seed: u64, planted: Option<Bug>) -> Result<usize
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let nodes = Plan::draw(seed).nodes;
         let mut run = Run::start(seed, nodes, "", planted).await?;
-        let writers = Writer::create(&mut run, Vec::new()).await?;
+        let writers = Writer::create(&mut run, NewNamespace::strong()).await?;
         let folder = tempfile::tempdir().map_err(text)?;
         let file = folder.path().join("file");
 
@@ -62,7 +72,9 @@ pub fn run_recovery_under_faults(seed: u64, planted: Option<Bug>) -> Result<usiz
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut run = Run::start(seed, 5, "", planted).await?;
         let mut nodes = [1, 2, 3, 4, 5];
-        let writers = Writer::create(&mut run, nodes.map(NodeId).into()).await?;
+        let writers =
+            Writer::create(&mut run, NewNamespace { members: nodes.map(NodeId).into(), ..NewNamespace::strong() })
+                .await?;
         nodes.shuffle(&mut rng);
         let lost = &nodes[..3];
 
@@ -75,10 +87,7 @@ pub fn run_recovery_under_faults(seed: u64, planted: Option<Bug>) -> Result<usiz
                 switched_off.extend(run.world.machines.remove_entry(node));
             }
 
-            let mut plan = faults(&mut rng, 5);
-            plan.faults.retain(|(_, fault)| {
-                !matches!(fault, Fault::FullDisk { node, .. } | Fault::FailingDisk { node, .. } if lost.contains(node))
-            });
+            let plan = faults(&mut rng, 5);
             let names = Vec::from_iter(lost.iter().map(u32::to_string)).join(",");
             let recovery =
                 during(&mut run.world, &plan, &run.client, &["recover", "--yes", "--lost"], &names).await?;
@@ -98,6 +107,51 @@ pub fn run_recovery_under_faults(seed: u64, planted: Option<Bug>) -> Result<usiz
         for writer in &writers {
             judged += writer.expects(true, began..began + Duration::from_secs(1), "from before the loss").await?;
             judged += writer.expects(true, recovery.end..Instant::now(), "from after the recovery").await?;
+        }
+        run.finish().await?;
+        Ok(judged)
+    })
+}
+
+/// Damages the disk of a node, and then replaces the node. Returns the number of judged writes.
+///
+/// # Errors
+/// If a write is lost, a client gets a wrong answer, or the new node does not get its replicas.
+pub fn run_repair_under_faults(seed: u64, planted: Option<Bug>) -> Result<usize, Finding> {
+    simulate(seed, async {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let writers = Writer::create(&mut run, NewNamespace { copies: 2, ..NewNamespace::strong() }).await?;
+        run.admin.set_history("strong", Some(Retention::Revisions(100))).await.map_err(text)?;
+        let stop = Arc::new(AtomicBool::new(false));
+        let ways = Ways::open(&mut run.world, 4, "strong").await?;
+        let workload = Workload::start(ways, Promises { stays_strong: true, serves_all: false }, &mut rng, &stop);
+        let victim = rng.random_range(1..=3);
+
+        let began = Instant::now();
+        let operate = async {
+            let mut plan = faults(&mut rng, 3);
+            for _ in 0..rng.random_range(1..30) {
+                plan.faults.push((plan.work.mul_f64(rng.random()), Fault::DamagedDisk { node: victim }));
+            }
+            run.world.run_faults(&plan).await?;
+            run.world.remove(victim);
+            run.world.heal().await?;
+
+            during(&mut run.world, &faults(&mut rng, 3), &run.client, &["node", "replace"], &victim.to_string())
+                .await?;
+            run.world.add(victim, NodeId(4)).await?;
+            run.world.run_faults(&faults(&mut rng, 3)).await?;
+            run.world.heal().await
+        };
+        under_load(&writers, operate).await?;
+        stop.store(true, Ordering::Relaxed);
+
+        // Each write has two copies, so the operator has to give up none.
+        at_rest(&run.admin, |balance| balance.nodes.iter().all(|share| share.node.id.0 != victim)).await?;
+        let (mut judged, _) = workload.judge().await?;
+        for writer in &writers {
+            judged += writer.expects(true, began..Instant::now(), "in a repair").await?;
         }
         run.finish().await?;
         Ok(judged)
@@ -158,11 +212,11 @@ struct Writer {
 
 impl Writer {
     /// Creates a strong and an eventual namespace, and returns their writers.
-    async fn create(run: &mut Run, members: Vec<NodeId>) -> Result<Vec<Writer>, String> {
+    async fn create(run: &mut Run, new: NewNamespace) -> Result<Vec<Writer>, String> {
         let mut writers = Vec::new();
         for (number, mode) in [(2, Mode::Strong), (3, Mode::Eventual)] {
             let name = mode.to_string();
-            run.create(&name, NewNamespace { mode, members: members.clone(), ..NewNamespace::strong() }).await?;
+            run.create(&name, NewNamespace { mode, ..new.clone() }).await?;
             let namespace = run.world.client(number, Role::Client).await?.namespace(&name).map_err(text)?;
             writers.push(Writer { namespace, acknowledged: RefCell::default() });
         }

@@ -148,6 +148,18 @@ pub enum Fault {
         /// The time until the restart.
         heal: Duration,
     },
+    /// A bit flips in a record on the disk of a node.
+    DamagedDisk {
+        /// The node.
+        node: u32,
+    },
+    /// The process of a node does not run for a while, and then continues where it was.
+    Pause {
+        /// The node.
+        node: u32,
+        /// The duration.
+        heal: Duration,
+    },
     /// A node is stopped cleanly. It starts again later.
     Stop {
         /// The node.
@@ -196,13 +208,13 @@ impl Plan {
         plan
     }
 
-    /// Adds a fault of one or all disks, or the restart of a node that is cut off.
+    /// Adds a fault of one or all disks, a long pause of one or all nodes, or the restart of a node that is cut off.
     pub(super) fn add_coincidence(&mut self, rng: &mut ChaCha8Rng) {
         let at = Duration::from_millis(rng.random_range(300..5000));
         let heal = Duration::from_millis(rng.random_range(2000..5000));
         let node = rng.random_range(1..=self.nodes);
         let nodes = if rng.random() { 1..=self.nodes } else { node..=node };
-        match rng.random_range(0..4) {
+        match rng.random_range(0..5) {
             0 => self.faults.extend(nodes.map(|node| {
                 let sync = Duration::from_millis(rng.random_range(200..3000));
                 (at, Fault::SlowDisk { node, sync, heal })
@@ -212,6 +224,7 @@ impl Plan {
                 let fault = [DiskFault::Write, DiskFault::Sync, DiskFault::Full][rng.random_range(0..3)];
                 (at, Fault::FailingDisk { node, fault, heal: heal / 4 })
             })),
+            3 => self.faults.extend(nodes.map(|node| (at, Fault::Pause { node, heal: 2 * heal }))),
             _ => {
                 self.faults.push((at, Fault::Partition { side: vec![node], one_way: rng.random(), heal }));
                 self.faults.push((at + heal / 4, Fault::Crash { node, down: heal / 10 }));
@@ -265,8 +278,9 @@ fn fault(rng: &mut ChaCha8Rng, nodes: u32) -> Fault {
     let node = rng.random_range(1..=nodes);
     match rng.random_range(0..100) {
         0..5 => Fault::SlowDisk { node, sync: some_time, heal: some_time.max(Duration::from_secs(1)) },
-        5..40 => Fault::Crash { node, down: some_time },
-        40..75 => {
+        5..36 => Fault::Crash { node, down: some_time },
+        36..44 => Fault::Pause { node, heal: some_time },
+        44..75 => {
             let mut side: Vec<u32> = (1..=nodes).collect();
             side.shuffle(rng);
             side.truncate(rng.random_range(1..=(nodes as usize / 2)));

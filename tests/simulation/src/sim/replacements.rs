@@ -143,20 +143,20 @@ async fn check_one_side(near: &Namespace, far: &Namespace) -> Result<(), String>
 }
 
 /// A snapshot of all namespaces.
-struct Saved {
+pub(super) struct Saved {
     _folder: tempfile::TempDir,
     file: PathBuf,
 }
 
 impl Saved {
-    async fn take(client: &Client) -> Result<Saved, String> {
+    pub(super) async fn take(client: &Client) -> Result<Saved, String> {
         let folder = tempfile::tempdir().map_err(text)?;
         let file = folder.path().join("file");
         until(async || duet(client, &["snapshot", "save"], &file, None).await).await?;
         Ok(Saved { _folder: folder, file })
     }
 
-    async fn replace(&self, client: &Client) -> Result<(), String> {
+    pub(super) async fn replace(&self, client: &Client) -> Result<(), String> {
         duet(client, &["snapshot", "restore", "--replace"], &self.file, None).await
     }
 }

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{
     RECOVERY,
     disks::Disks,
+    pauses::{PausableHost, Pauses},
     plan::{Fault, Plan},
     text,
     watch::Watch,
@@ -57,7 +58,7 @@ pub struct World {
     began: Instant,
     /// The offset of a clock that is right.
     ahead_ms: i64,
-    rng: ChaCha8Rng,
+    pub(super) rng: ChaCha8Rng,
     cluster: ClusterName,
     authority: CertificateAuthority,
     founders: BTreeMap<NodeId, String>,
@@ -72,6 +73,9 @@ pub struct World {
     slow_disks: Arc<Mutex<BTreeMap<u32, Duration>>>,
     /// The machines whose disk returns errors until their next start.
     pub(super) failing_disks: BTreeSet<u32>,
+    /// The machines with damaged records. Their replicas and nodes may stop.
+    pub(super) damaged_disks: BTreeSet<u32>,
+    pub(super) pauses: Pauses,
     planted: Option<Bug>,
     disks: Disks,
     etcd: EtcdServices,
@@ -127,6 +131,7 @@ pub(super) enum Undo {
     FastDisk(u32),
     EmptyDisk(u32),
     Reboot(u32),
+    Resume(u32),
     SetClocksRight,
 }
 
@@ -191,6 +196,8 @@ impl World {
             dead_after: plan.dead_after,
             slow_disks: Arc::default(),
             failing_disks: BTreeSet::new(),
+            damaged_disks: BTreeSet::new(),
+            pauses: Pauses::default(),
             planted,
             disks,
             etcd: EtcdServices::default(),
@@ -263,10 +270,11 @@ impl World {
         let sync = move || slow_disks.lock().get(&id).copied().unwrap_or(usual);
         // Half of the nodes work as if they had several threads.
         let parallel = seed & 4 != 0;
+        let pause = self.pauses.of(id);
         let parts = Parts {
             store: machine.disk.clone(),
             committer: Committer::start_task(machine.disk.clone(), sync).submitters_write(parallel),
-            network: Arc::new(self.net.host(address(id).ip())),
+            network: Arc::new(PausableHost { host: self.net.host(address(id).ip()), pause: pause.clone() }),
             wall: machine.clock.clone(),
             tls: machine.tls.clone(),
             seed: Some(seed),
@@ -277,7 +285,11 @@ impl World {
             build: machine.build.clone(),
             planted: self.planted,
         };
-        let node = Node::start(config, parts).await.map_err(|error| format!("node {id} did not start: {error}"))?;
+        let node = match pause.run(Node::start(config, parts)).await {
+            Ok(node) => node,
+            Err(_) if self.damaged_disks.contains(&id) => return Ok(()),
+            Err(error) => return Err(format!("node {id} did not start: {error}")),
+        };
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         let users = Arc::new(Users::new(Access::default()));
         self.http.lock().insert(id, Api::new(&node, users, ApiUsers::default(), Some(!seed)));
@@ -385,6 +397,7 @@ impl World {
     pub(super) fn remove(&mut self, id: u32) {
         self.crash(id);
         self.machines.remove(&id);
+        self.damaged_disks.remove(&id);
     }
 
     /// Sets the build that a node runs from its next start on.
@@ -399,6 +412,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(&id) else { return false };
         let Some(node) = machine.node.take() else { return false };
         node.kill();
+        self.pauses.of(id).end();
         self.failing_disks.remove(&id);
         self.etcd.lock().remove(&id);
         self.http.lock().remove(&id);
@@ -411,6 +425,7 @@ impl World {
     /// Stops a node cleanly, and then turns its machine off.
     pub(super) async fn shut_down(&mut self, id: u32) {
         if let Some(node) = self.machines.get(&id).and_then(|machine| machine.node.clone()) {
+            self.pauses.of(id).end();
             node.stop(Instant::now() + STOP).await;
         }
         self.crash(id);
@@ -432,7 +447,8 @@ impl World {
         let start = Instant::now();
         while let Some(((at, _), step)) = agenda.pop_first() {
             // `heal` ends all other faults.
-            if at >= plan.work && !matches!(step, Step::Undo(Undo::EmptyDisk(_) | Undo::Reboot(_))) {
+            if at >= plan.work && !matches!(step, Step::Undo(Undo::EmptyDisk(_) | Undo::Reboot(_) | Undo::Resume(_)))
+            {
                 continue;
             }
             self.run_until(start + at).await?;
@@ -463,11 +479,17 @@ impl World {
 
     /// Checks all replicas once. Returns the terms and leaders of the user's namespaces.
     pub(super) async fn look(&mut self) -> Result<Vec<(u64, u32)>, String> {
+        for id in self.damaged_disks.clone() {
+            if self.failure(id).is_some() {
+                self.crash(id);
+            }
+        }
         let mut leaders = Vec::new();
-        for (id, machine) in &self.machines {
+        for (id, machine) in self.machines.iter().filter(|(id, _)| !self.pauses.of(**id).is_on()) {
+            let may_fail = self.failing_disks.contains(id) || self.damaged_disks.contains(id);
             let Some(node) = &machine.node else { continue };
             for status in node.status().await.namespaces {
-                if status.role == GroupRole::Failed && self.failing_disks.contains(id) {
+                if status.role == GroupRole::Failed && may_fail {
                     continue;
                 }
                 self.watch.note(*id, &status)?;
@@ -510,6 +532,10 @@ impl World {
             Undo::Reboot(node) => {
                 self.crash(node);
                 self.boot(node).await
+            }
+            Undo::Resume(node) => {
+                self.pauses.of(node).end();
+                Ok(())
             }
             Undo::Calm => {
                 self.net.set_default(self.calm.clone());
@@ -630,7 +656,7 @@ impl World {
 
     /// Checks that no node has ended by itself.
     fn failures(&self) -> Result<(), String> {
-        for (id, machine) in &self.machines {
+        for (id, machine) in self.machines.iter().filter(|(id, _)| !self.damaged_disks.contains(id)) {
             if let Some(Err(why)) = machine.node.as_ref().map(Node::healthy) {
                 return Err(format!("node {id} has failed: {why}"));
             }

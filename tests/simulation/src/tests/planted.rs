@@ -2,7 +2,7 @@
 //! `engine-eventual/tests/model` finds the other bugs of that engine.
 //!
 //! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches the
-//! following seeds. Only `make planted-seeds` lets it write the new one into the file.
+//! following seeds. `make planted-seeds` searches from 0 on and writes the file, which then shows how many seeds each bug needs.
 
 use duet_engine_eventual::Planted as Eventual;
 use duet_engine_strong::Planted as Strong;
@@ -53,10 +53,10 @@ planted! {
     an_epoch_that_opens_before_the_seal: switches, Router::OpenBeforeSeal, ["diverged"];
     a_majority_of_too_few_copies: hard_switches, Router::MajorityIsEnough, ["ended without enough"];
     // A session does not wait for a write if no member is listed that could still bring it.
-    no_owed_member_is_listed: switches, Router::OwedForgotten, ["is lost", "was undone", "a session that had seen"];
+    no_owed_member_is_listed: excluded_members, Router::OwedForgotten, ["is lost", "was undone", "a session that had seen"];
     no_tombstones_for_owed_members: late_write, Router::TombstonesForgotten, ["a late write is lost", "was undone"];
     a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
-    a_token_that_is_not_checked: switches, Router::TokenOfAnyEpoch, ["a session that had seen"];
+    a_token_that_is_not_checked: excluded_members, Router::TokenOfAnyEpoch, ["a session that had seen"];
 
     a_late_addition_that_undoes_a_removal: typed, Router::RulesOfEarlierLevel, ["has outlived a removal"];
     a_late_delete_that_reaches_a_new_namespace: late_delete, Router::ChangesByName, ["after a late delete"];
@@ -113,6 +113,10 @@ planted! {
     a_name_that_counts_as_an_identity: earlier_cluster, Router::NameIsIdentity, ["two clusters meet"];
     a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
     a_restored_lease_that_is_renewed: older_snapshot, Router::RestoredLeasesRenewed, ["a released lock"];
+    a_recovered_lease_that_is_renewed: revived_leases, Router::RestoredLeasesRenewed, ["a released lock"];
+    a_snapshot_without_answers: restored_answers, Router::AnswersNotSaved, ["additions with keys"];
+    a_late_request_that_runs_again: ways_in, WayIn::HttpRepeatsWrites, ["the ways in are not linearizable"];
+    a_lock_with_holders_on_two_ways: ways_in, Strong::LeasesEndEarly, ["hold one lock"];
     an_etcd_watch_from_a_lost_revision: recovery, WayIn::FutureRevisionsUnchecked, ["an etcd watcher that knows"];
     a_handover_to_a_slow_disk: slow_disks, Strong::HandsOverToAnyNode, ["with slow disks"];
     a_rewind_that_replaces_a_newer_write: rewind, WayIn::RewindsOverwrite, ["a rewind shows"];
@@ -148,14 +152,15 @@ mod search {
     pub(super) fn is_found(test: &str, simulation: &str, bug: Bug, about: &[&str]) {
         let simulation = Simulation::named(simulation);
         let stored = with_seeds(|seeds| seeds.get(test).copied());
-        let first = stored.unwrap_or(0);
+        let renews = std::env::var_os("DUET_SIM_STORE_SEEDS").is_some();
+        let first = stored.filter(|_| !renews).unwrap_or(0);
         let violations =
             (first..first + SEARCHED).filter_map(|seed| Some((seed, simulation.check(seed, Some(bug)).err()?)));
         let mut violations = violations.inspect(|(_, violation)| println!("{violation}"));
         let found = violations.find(|(_, violation)| about.iter().any(|about| violation.contains(about)));
         let (seed, _) = found.unwrap_or_else(|| panic!("{bug:?} was not found as {about:?} in {SEARCHED} seeds"));
         simulation.check(seed, None).unwrap_or_else(|violation| panic!("without the bug: {violation}"));
-        if stored != Some(seed) && std::env::var_os("DUET_SIM_STORE_SEEDS").is_some() {
+        if renews {
             with_seeds(|seeds| seeds.insert(test.to_owned(), seed));
         }
     }

@@ -6,7 +6,7 @@ use duet_proto::Mode;
 use rand::Rng;
 
 use super::{Progress, Simulation};
-use crate::sim::{self, Bug, Fault, Feature, Finding, Plan, ProductPlan};
+use crate::sim::{self, AvailabilityCase, Bug, Fault, Feature, Finding, Plan, ProductPlan, SessionCase};
 
 type Checked = Result<Progress, Finding>;
 
@@ -48,6 +48,7 @@ simulations! {
     switches, first 1, all 8: |seed, bug| product(&ProductPlan::basic(seed), bug),
         [400 "acknowledged writes", 30 "switches"];
     hard_switches: |seed, bug| product(&ProductPlan::ambush(seed), bug), [];
+    excluded_members: |seed, bug| product(&ProductPlan { without_percent: 80, ..ProductPlan::ambush(seed) }, bug), [];
     watches: |seed, bug| with(seed, [Feature::Plain, Feature::Watches, Feature::Switches], bug), [];
     locks: |seed, bug| with(seed, [Feature::Locks], bug), [];
     switched_locks: |seed, bug| with(seed, [Feature::Locks, Feature::Switches], bug), [];
@@ -55,6 +56,8 @@ simulations! {
     freshness, first 1, all 8: |seed, bug| with(seed, [Feature::Freshness, Feature::Switches], bug), [20 "reads of a known age"];
     rivals, first 1, all 10: |seed, bug| with(seed, [Feature::Conflicts, Feature::RepeatedAdditions, Feature::Switches], bug),
         [2 "judged conflicts", 10 "additions with an id"];
+    ways_in, first 1, all 20: ways_in, [30 "answers on any way", 1 "turns on any way"];
+    sessions, first 1, all 8: |seed, bug| sessions(seed, SessionCase::Plain, bug), [20 "reads in a session"];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
     reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];
@@ -114,11 +117,21 @@ simulations! {
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
     past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
-    availability, first 1, all 10: |seed, bug| sim::run_availability(seed, bug).map(scripted), [];
+    availability, first 1, all 10: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
     recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];
+    repair_under_faults, first 1, all 12: |seed, bug| sim::run_repair_under_faults(seed, bug).map(judged), [100 "judged writes"];
+    revived_leases, first 1, all 9: |seed, bug| sim::run_revived_leases(seed, bug).map(scripted), [];
+    restored_answers, first 1, all 4: |seed, bug| sim::run_restored_answers(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
+    // These find the known faults that `specs/testing.md` lists.
+    lone_starts: |seed, bug| product(&ProductPlan::lone_start(seed), bug), [];
+    switched_sessions: |seed, bug| sessions(seed, SessionCase::Switches, bug), [];
+    mixed_batches: |seed, bug| sessions(seed, SessionCase::MixedBatches, bug), [];
+    prefix_deletes: |seed, bug| sessions(seed, SessionCase::PrefixDeletes, bug), [];
+    certain_refusals: |seed, bug| sim::run_availability(seed, AvailabilityCase::CertainRefusals, bug).map(scripted), [];
+    cut_off_restarts: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
 }
 
 fn distant(plan: ProductPlan, bug: Option<Bug>) -> Checked {
@@ -127,6 +140,19 @@ fn distant(plan: ProductPlan, bug: Option<Bug>) -> Checked {
 
 fn copy(seed: u64, mode: Mode) -> Checked {
     Ok(Progress::of([("kB/s", sim::run_distant_copy(seed, mode)?)]))
+}
+
+fn sessions(seed: u64, case: SessionCase, bug: Option<Bug>) -> Checked {
+    Ok(Progress::of([("reads in a session", sim::run_sessions(seed, case, bug)?)]))
+}
+
+/// Runs all ways in: under faults, also with switches, or undisturbed.
+fn ways_in(seed: u64, bug: Option<Bug>) -> Checked {
+    match seed % 5 {
+        0 | 1 => only(seed, Mode::Strong, [Feature::WaysIn, Feature::Faults], bug),
+        2 | 3 => with(seed, [Feature::WaysIn, Feature::Switches], bug),
+        _ => only(seed, Mode::Strong, [Feature::WaysIn], bug),
+    }
 }
 
 fn judged(writes: usize) -> Progress {

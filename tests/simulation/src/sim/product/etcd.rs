@@ -86,16 +86,17 @@ impl EtcdClient {
         }
     }
 
-    /// Watches a key through one node, and reads it through the others as soon as its event comes. This needs members that
-    /// answer in time. Returns the number of events.
+    /// Watches a key through one node, and reads it through the others as soon as its event comes. In eventual mode, this needs
+    /// members that answer in time. Returns the number of events.
     pub(super) async fn read_after_events(self, mut task: Task) -> Result<usize, String> {
-        let (services, mut seen) = (Vec::from_iter(self.services.lock().values().cloned()), 0);
+        let mut seen = 0;
         while task.pause(600).await {
-            let (key, kv) =
-                (Bytes::from(task.new_key("announced")), &services[task.rng.random_range(0..services.len())]);
+            let services = Vec::from_iter(self.services.lock().values().cloned());
+            let key = Bytes::from(task.new_key("announced"));
+            let Some(kv) = services.iter().choose(&mut task.rng) else { continue };
             let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key.clone(), ..Default::default() });
             let mut answers = kv.watch(self.request(WatchRequest { request_union: Some(create) })).await.boxed();
-            answers.next().await;
+            drop(timeout(APART, answers.next()).await);
             let put = kv.calls().put(self.request(PutRequest {
                 key: key.clone(),
                 value: "x".into(),

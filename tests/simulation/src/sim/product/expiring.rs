@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use super::{Feature, ProductPlan, Task, model::Outcome};
+use super::{ProductPlan, RECOVERY, Task, model::Outcome};
 
 /// A lifetime that outlasts the run.
 pub(super) const LONG: Duration = Duration::from_secs(100 * 3600);
@@ -19,23 +19,31 @@ const FIRST: Duration = Duration::from_secs(25);
 const CORRECTION: f64 = 0.05;
 /// The greatest difference between the times of two nodes.
 const DIFFERENCE: Duration = Duration::from_millis(600);
-/// The time for which a value may be late: an election, or the restart of a member.
-const LATE: Duration = Duration::from_secs(10);
+/// The time for which a value may be late in a namespace that takes writes.
+const LATE: Duration = Duration::from_secs(1);
+/// A write that takes longer shows that the namespace is disturbed.
+const PROMPT: Duration = Duration::from_millis(300);
 
-/// The precision that a run promises for the end of a value.
+/// The precision of the cluster's time.
 #[derive(Clone, Copy)]
 pub(super) struct Precision {
-    /// The part by which the time of the cluster may be faster or slower.
+    /// The part by which it may be faster or slower.
     error: f64,
-    /// Whether no long fault can delay an end.
-    is_prompt: bool,
 }
 
 impl Precision {
     pub(super) fn of(plan: &ProductPlan) -> Precision {
         let drift_ppm = plan.drift_ppm.iter().map(|ppm| ppm.abs()).max().unwrap_or(0);
-        let is_prompt = !plan.has(Feature::Faults) && !plan.has(Feature::Switches);
-        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, is_prompt }
+        Precision { error: CORRECTION + drift_ppm as f64 / 1e6 }
+    }
+
+    /// Returns the longest real time that two nodes may take for this one.
+    pub(super) fn longest(self, time: Duration) -> Duration {
+        time.div_f64(1.0 - self.error) + DIFFERENCE
+    }
+
+    fn shortest(self, time: Duration) -> Duration {
+        time.mul_f64(1.0 - self.error).saturating_sub(DIFFERENCE)
     }
 }
 
@@ -60,13 +68,12 @@ pub(super) async fn to_their_ends(
 
 /// Writes a value, and checks that it is there for its lifetime and not much longer. Returns whether it was written.
 async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision: Precision) -> Result<bool, String> {
-    let Precision { error, is_prompt } = precision;
     let called = Instant::now();
     if namespace.put_for(key.clone(), "x", lifetime).await.is_err() {
         return Ok(false);
     }
     let written = Instant::now();
-    let early = called + lifetime.mul_f64(1.0 - error).saturating_sub(DIFFERENCE);
+    let early = called + precision.shortest(lifetime);
     while Instant::now() < early {
         // A read that a fault delays beyond the end of the value proves nothing.
         if let Ok(Ok(None)) = timeout_at(early, namespace.get(key.clone())).await {
@@ -74,26 +81,26 @@ async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision
         }
         sleep(Duration::from_millis(700)).await;
     }
-    let late = written + lifetime.mul_f64(1.0 + error) + DIFFERENCE + LATE;
-    if !is_prompt {
-        // The model expects that the value is gone.
-        sleep_until(written + lifetime).await;
-        return Ok(true);
-    }
-    loop {
-        sleep_until((written + lifetime).max(Instant::now() + Duration::from_millis(300))).await;
+
+    sleep_until(written + precision.longest(lifetime)).await;
+    let mut serves_since = Instant::now();
+    while written.elapsed() < lifetime + RECOVERY {
         let asked = Instant::now();
-        match namespace.get(key.clone()).await {
-            Ok(None) => return Ok(true),
-            found if asked > late => {
-                return Err(format!(
-                    "{key} was written for {lifetime:?}, but is {found:?} after {:?}",
-                    written.elapsed()
-                ));
-            }
-            _ => {}
+        let epoch = namespace.epoch();
+        let found = namespace.get(key.clone()).await;
+        if matches!(found, Ok(None)) {
+            return Ok(true);
         }
+        // This write needs a quorum and the time of the cluster, as an expiry does.
+        let probe = namespace.put_for("timed/probe", "", Duration::from_millis(1)).await;
+        if found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
+            serves_since = Instant::now();
+        } else if asked > serves_since + LATE {
+            break;
+        }
+        sleep(PROMPT / 3).await;
     }
+    Err(format!("{key} was written for {lifetime:?}, but is there after {:?}", written.elapsed()))
 }
 
 /// Writes values with lifetimes. Returns the number of acknowledged ones.
@@ -120,8 +127,8 @@ pub(super) async fn with_lifetimes(namespace: Namespace, mut task: Task) -> Resu
 pub(super) async fn with_leases(namespace: Namespace, mut task: Task) -> Result<usize, String> {
     let mut written = 0;
     while task.pause(300).await {
-        // An eventual namespace refuses it.
-        let Ok(lease) = namespace.lease(Duration::from_secs(2)).await else { continue };
+        let lease = namespace.lease(Duration::from_secs(2)).await;
+        let Some(lease) = task.refusals.judge("a lease", lease)? else { continue };
         for _ in 0..3 {
             let key = task.new_key("lease");
             let answer = lease.put(key.clone(), "leased").await;

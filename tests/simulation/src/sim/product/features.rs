@@ -63,11 +63,13 @@ pub enum Feature {
     Conflicts,
     /// Additions with an id, each sent twice.
     RepeatedAdditions,
+    /// Transactions, leases and a lock through every way in, with a proxy that delivers late.
+    WaysIn,
 }
 
 impl Feature {
     /// All features, each with the name of its events.
-    pub const ALL: [(Feature, &'static str); 28] = [
+    pub const ALL: [(Feature, &'static str); 29] = [
         (Feature::Plain, "acknowledged writes"),
         (Feature::Transactions, "linearizable writes"),
         (Feature::Timestamps, "timestamps"),
@@ -96,6 +98,7 @@ impl Feature {
         (Feature::Freshness, "reads of a known age"),
         (Feature::Conflicts, "judged conflicts"),
         (Feature::RepeatedAdditions, "additions with an id"),
+        (Feature::WaysIn, "answers on any way"),
     ];
 
     /// Draws about half of the features. Every run has small portions, and ends with a restore.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rand::{Rng, seq::IndexedRandom};
 use tokio::time::Instant;
 
-use super::{Feature, ProductPlan, Task, plain::SwitchedSpace};
+use super::{ProductPlan, Task, expiring::Precision, plain::SwitchedSpace};
 
 const KEY: &str = "fresh/key";
 
@@ -17,13 +17,12 @@ pub(super) struct Exceptions {
     /// The writes of a member that an operator has excluded from a switch come late.
     exclusions: bool,
     /// The error of an age that rests on the clocks of two nodes.
-    clocks: Duration,
+    clocks: Precision,
 }
 
 impl Exceptions {
     pub(super) fn of(plan: &ProductPlan) -> Exceptions {
-        let clocks = Duration::from_secs(if plan.has(Feature::WrongClocks) { 3600 } else { 3 });
-        Exceptions { exclusions: plan.without_percent > 0, clocks }
+        Exceptions { exclusions: plan.has_late_writes(), clocks: Precision::of(plan) }
     }
 }
 
@@ -66,7 +65,7 @@ async fn read(
         let allowed = match (level, reading.age()) {
             (_, Age::Current) => Duration::ZERO,
             (Freshness::Within(bound), Age::AtMost(age)) => age.min(bound),
-            (Freshness::Default | Freshness::IfPossible, Age::AtMost(age)) => age + exceptions.clocks,
+            (Freshness::Default | Freshness::IfPossible, Age::AtMost(age)) => exceptions.clocks.longest(age),
             (Freshness::Default | Freshness::IfPossible, Age::Unknown) => continue,
             (_, age) => return Err(format!("a read with {level:?} is {age}")),
         };

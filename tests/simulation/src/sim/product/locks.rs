@@ -6,10 +6,9 @@ use std::{sync::Arc, time::Duration};
 use duet_client::Namespace;
 use parking_lot::Mutex;
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
 
-use super::{Feature, ProductPlan};
+use super::{Feature, ProductPlan, Task};
 
 /// The state of the lock, according to its holders.
 #[derive(Debug, Default)]
@@ -27,12 +26,19 @@ pub(super) struct Lockers {
     tasks: Vec<JoinHandle<()>>,
 }
 
-async fn take_turns(namespace: Namespace, lease: Duration, mut rng: ChaCha8Rng, seen: Arc<Mutex<Seen>>) {
+async fn take_turns(namespace: Namespace, lease: Duration, task: Task, seen: Arc<Mutex<Seen>>) {
+    let Task { mut rng, refusals, .. } = task;
     loop {
-        // Without a quorum and in eventual mode, the namespace refuses locks.
-        let Ok(held) = namespace.lock("turn").lease_time(lease).acquire().await else {
-            sleep(Duration::from_millis(100)).await;
-            continue;
+        let held = match refusals.judge("it", namespace.lock("turn").lease_time(lease).acquire().await) {
+            Ok(Some(held)) => held,
+            Ok(None) => {
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+            Err(violation) => {
+                seen.lock().wrong.get_or_insert(violation);
+                return;
+            }
         };
         let token = held.token();
         {
@@ -71,8 +77,8 @@ impl Lockers {
     }
 
     /// Starts a client.
-    pub(super) fn start(&mut self, namespace: Namespace, rng: ChaCha8Rng) {
-        self.tasks.push(tokio::spawn(take_turns(namespace, self.lease, rng, self.seen.clone())));
+    pub(super) fn start(&mut self, namespace: Namespace, task: Task) {
+        self.tasks.push(tokio::spawn(take_turns(namespace, self.lease, task, self.seen.clone())));
     }
 
     /// Stops the clients, and returns how often the lock was held.

@@ -20,6 +20,7 @@ mod model;
 mod past;
 mod plain;
 mod plan;
+mod refusals;
 mod resuming;
 mod reused;
 mod rivals;
@@ -61,6 +62,7 @@ use self::{
     locks::Lockers,
     model::Model,
     plain::SwitchedSpace,
+    refusals::Refusals,
     rivals::Rivals,
     switches::Switches,
     transactions::Transactors,
@@ -70,7 +72,10 @@ pub use self::{
     features::{Events, Feature},
     plan::ProductPlan,
 };
-use super::{Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, text, until};
+use super::{
+    Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, text, until,
+    ways::{Promises, Ways, Workload},
+};
 
 /// The longest duration of a switch after all faults have healed, in simulated time.
 const PROMPT: Duration = Duration::from_secs(20);
@@ -143,6 +148,7 @@ struct Clients {
     follower: Option<reused::Follower>,
     auditors: Vec<Auditor>,
     rivals: Vec<Arc<Rivals>>,
+    ways: Vec<Workload>,
 }
 
 /// The part of a run that a simple client needs.
@@ -150,6 +156,7 @@ struct Task {
     rng: ChaCha8Rng,
     stop: Arc<AtomicBool>,
     model: Model,
+    refusals: Refusals,
     keys: u32,
 }
 
@@ -175,7 +182,7 @@ impl Task {
 impl Run<'_> {
     fn task(&mut self, space: usize) -> Task {
         let (rng, stop) = (ChaCha8Rng::from_rng(&mut self.rng), self.clients.stop.clone());
-        Task { rng, stop, model: self.models[space].clone(), keys: 0 }
+        Task { rng, stop, model: self.models[space].clone(), refusals: Refusals::of(self.plan, space), keys: 0 }
     }
 
     fn spawn(&mut self, feature: Feature, work: impl Future<Output = Result<usize, String>> + Send + 'static) {
@@ -219,14 +226,21 @@ impl Run<'_> {
     /// Starts the clients that follow the changes of a namespace. They have up to five numbers from `first` on.
     async fn start_readers(&mut self, at: usize, space: &Arc<SwitchedSpace>, first: u32) -> Result<(), String> {
         let (plan, admin) = (self.plan, self.operator.admin());
-        if plan.has(Feature::History) || plan.has(Feature::ResumedWatches) {
-            let kept = Some(Retention::Revisions(
-                self.rng.random_range(2..if plan.has(Feature::History) { 200 } else { 2000 }),
-            ));
-            until(async || admin.set_history(&space.name, kept).await.map_err(text)).await?;
+        let kept = self.rng.random_range(2..if plan.has(Feature::History) { 200 } else { 2000 });
+        if plan.has(Feature::History) || plan.has(Feature::ResumedWatches) || plan.has(Feature::WaysIn) {
+            until(async || admin.set_history(&space.name, Some(Retention::Revisions(kept))).await.map_err(text))
+                .await?;
+        }
+        if plan.has(Feature::WaysIn) {
+            let ways = Ways::open(&mut self.world, first + 4, &space.name).await?;
+            let promises = Promises {
+                stays_strong: plan.stays(at, Mode::Strong),
+                serves_all: Refusals::of(plan, at).is_empty(),
+            };
+            self.clients.ways.push(Workload::start(ways, promises, &mut self.rng, &self.clients.stop));
         }
         if plan.has(Feature::History) {
-            let work = past::read(self.open(first, space).await?, self.task(at));
+            let work = past::read(self.open(first, space).await?, kept, self.task(at));
             self.spawn(Feature::History, work);
         }
         if plan.has(Feature::Watches) {
@@ -267,12 +281,10 @@ impl Run<'_> {
         if plan.has(Feature::Etcd) {
             let name = self.open(first + 2, space).await?.name().clone();
             let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 2));
-            let has_late_writes = plan.has(Feature::Switches) && plan.has(Feature::Exclusions);
-            let is_ordered = plan.wrong_clocks() == 0 && !has_late_writes;
+            let is_ordered = plan.wrong_clocks() == 0 && !plan.has_late_writes();
             let work = client.clone().write(self.task(at), is_ordered);
             self.spawn(Feature::Etcd, work);
-            let is_calm = plan.base.faults.is_empty() && plan.base.loss_permille == 0;
-            if is_calm && !plan.has(Feature::Switches) && !plan.moves_members() {
+            if plan.is_calm() && !plan.has_late_writes() || plan.stays(at, Mode::Strong) {
                 let work = client.clone().read_after_events(self.task(at));
                 self.spawn(Feature::Etcd, work);
             }
@@ -288,7 +300,7 @@ impl Run<'_> {
         if plan.has(Feature::Locks) {
             let mut lockers = Lockers::new(plan);
             for number in first + 3..first + 6 {
-                lockers.start(self.open(number, space).await?, self.task(at).rng);
+                lockers.start(self.open(number, space).await?, self.task(at));
             }
             self.clients.lockers.push(lockers);
         }
@@ -431,6 +443,11 @@ impl Run<'_> {
         if let Some(transactors) = self.clients.transactors.take() {
             let written = transactors.judge(self).await?;
             self.events.add(Feature::Transactions, written);
+        }
+        for workload in self.clients.ways.drain(..) {
+            let (answers, turns) = workload.judge().await?;
+            self.events.add(Feature::WaysIn, answers);
+            *self.events.others.entry("turns on any way").or_default() += turns;
         }
         if let Some(follower) = self.clients.follower.take() {
             follower.finish().await?;

@@ -105,7 +105,7 @@ impl ProductPlan {
             let (node, heal) = (rng.random_range(1..=nodes), millis(rng, 500..6000));
             let fault = match rng.random_range(0..4) {
                 0 => Fault::WrongClocks { nodes: (1..=nodes).collect(), ahead_ms, heal },
-                // A node that starts alone has to trust its clock.
+                // A node that starts alone trusts its clock. `ProductPlan::lone_start` shows the harm.
                 1 if !self.has(Feature::Faults) && !self.has(Feature::CleanStops) => {
                     Fault::WrongStart { node, ahead_ms, down: heal / 3 }
                 }
@@ -118,6 +118,19 @@ impl ProductPlan {
             let fault = Fault::Stop { node: rng.random_range(1..=nodes), down: millis(rng, 50..2000) };
             self.base.faults.push((millis(rng, 300..8000), fault));
         }
+    }
+
+    /// Draws a plan in which a node restarts with any clock while it is cut off.
+    #[must_use]
+    pub fn lone_start(seed: u64) -> ProductPlan {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut plan = ProductPlan::with(seed, [Feature::Plain, Feature::Lifetimes, Feature::Faults]);
+        let node = rng.random_range(1..=plan.base.nodes);
+        let ahead_ms = [-600_000, 0, 7_200_000][rng.random_range(0..3)];
+        let second = Duration::from_secs(1);
+        plan.base.faults.push((second, Fault::Partition { side: vec![node], one_way: false, heal: plan.base.work }));
+        plan.base.faults.push((2 * second, Fault::WrongStart { node, ahead_ms, down: second }));
+        plan.in_mode(Mode::Eventual)
     }
 
     /// Returns a plan with only transactions in one strong namespace, for these machines, clients and faults.
@@ -153,6 +166,16 @@ impl ProductPlan {
     /// Returns the numbers of the clients of all features but the shared keys. Each namespace has twenty.
     pub(super) fn client_numbers(&self) -> std::ops::Range<u32> {
         130..130 + 20 * (self.spaces.len() as u32 + u32::from(self.has(Feature::ReusedName)))
+    }
+
+    /// Returns whether all nodes answer in time.
+    pub(super) fn is_calm(&self) -> bool {
+        self.base.faults.is_empty() && self.base.loss_permille == 0 && self.base.bottleneck.is_none()
+    }
+
+    /// Returns whether a switch may leave out a member that has acknowledged writes.
+    pub(super) fn has_late_writes(&self) -> bool {
+        self.has(Feature::Switches) && self.without_percent > 0
     }
 
     /// Returns whether namespaces change their members while clients use them.

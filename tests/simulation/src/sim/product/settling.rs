@@ -10,7 +10,7 @@ use duet_proto::{NamespaceStatus, NodeId, Phase};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Feature, ProductPlan,
+    ProductPlan,
     plain::{self, SwitchedSpace},
 };
 use crate::{
@@ -107,7 +107,7 @@ pub(super) async fn judge(world: &mut World, plan: &ProductPlan, space: &Switche
         })
         .await?;
     }
-    if !plan.has(Feature::Switches) && plan.wrong_clocks() <= 1 {
+    if !plan.has_late_writes() && plan.wrong_clocks() <= 1 {
         space.chronicle().journal().newer_wins(APART_US).map_err(told)?;
     }
     space.chronicle().judge(&space.epochs()).map_err(told)

@@ -1,0 +1,123 @@
+//! A session that exists only as its token, and moves between the library and the HTTP API while nodes are cut off.
+
+use std::time::Duration;
+
+use duet_client::NewNamespace;
+use duet_proto::{Mode, NodeId};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Bug, Finding, Plan, ProductPlan,
+    placement::{Run, check},
+    simulate, text, until,
+    ways::{Call, Route, Way, Ways},
+};
+
+/// What a run adds to puts and gets in an eventual namespace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SessionCase {
+    /// Nothing.
+    Plain,
+    /// Switches that a node misses.
+    Switches,
+    /// Reads in a batch that also writes.
+    MixedBatches,
+    /// Deletes of a prefix.
+    PrefixDeletes,
+}
+
+/// Runs one seed, and returns the number of judged reads.
+///
+/// # Errors
+/// If the session misses one of its writes.
+pub fn run_sessions(seed: u64, case: SessionCase, planted: Option<Bug>) -> Result<usize, Finding> {
+    simulate(seed, async {
+        let plan = if seed.is_multiple_of(2) { ProductPlan::ambush(seed).base } else { Plan::draw(seed) };
+        let mut run = Run::start(seed, plan.nodes, "", planted).await?;
+        run.create("carts", NewNamespace::eventual()).await?;
+        let ways = Ways::open(&mut run.world, 20, "carts").await?;
+        let mut session =
+            Session { ways, rng: ChaCha8Rng::seed_from_u64(seed), token: String::new(), deleted: Vec::new() };
+
+        let end = Instant::now() + plan.work;
+        let switches = async {
+            let mut rng = ChaCha8Rng::seed_from_u64(!seed);
+            while case == SessionCase::Switches && Instant::now() < end {
+                let without = vec![NodeId(rng.random_range(1..=3))];
+                for (mode, without) in [(Mode::Strong, without), (Mode::Eventual, Vec::new())] {
+                    drop(run.admin.switch_mode("carts", mode, without).await);
+                    sleep(Duration::from_secs(2)).await;
+                }
+            }
+            Ok(())
+        };
+        let ((), (), reads) = futures::try_join!(run.world.run_faults(&plan), switches, session.work(case, end))?;
+        run.world.heal().await?;
+
+        sleep(Duration::from_secs(10)).await;
+        for key in session.deleted {
+            let found = until(async || session.ways.namespace.get(key.clone()).await.map_err(text)).await?;
+            check(found.is_none(), &format!("{key} has survived the delete of its prefix in its session"))?;
+        }
+        run.finish().await?;
+        Ok(reads)
+    })
+}
+
+struct Session {
+    ways: Ways,
+    rng: ChaCha8Rng,
+    token: String,
+    deleted: Vec<String>,
+}
+
+impl Session {
+    async fn work(&mut self, case: SessionCase, end: Instant) -> Result<usize, String> {
+        let mut reads = 0;
+        for number in (1..u64::MAX).take_while(|_| Instant::now() < end) {
+            sleep(Duration::from_millis(50)).await;
+            let key = format!("{number}/cart");
+            if self.send(Call::Put(key.clone(), number)).await.is_none() {
+                continue;
+            }
+            let is_found = match case {
+                SessionCase::Plain | SessionCase::Switches => self.send(Call::Get(key.clone())).await,
+                SessionCase::MixedBatches => {
+                    let steps = json!([{"get": {"key": key}}, {"put": {"key": "order", "value": ""}}]);
+                    self.batch(steps).await.map(|answer| answer["results"][0]["value"].is_string())
+                }
+                SessionCase::PrefixDeletes => {
+                    let answer = self.batch(json!([{"delete_prefix": {"prefix": format!("{number}/")}}])).await;
+                    self.deleted.extend(answer.map(|_| key));
+                    continue;
+                }
+            };
+            check(is_found != Some(false), &format!("a client misses {key} after a write in its session"))?;
+            reads += usize::from(is_found.is_some());
+        }
+        Ok(reads)
+    }
+
+    /// Returns whether the answer has a value, or `None` after a failure.
+    async fn send(&mut self, call: Call) -> Option<bool> {
+        let route = self.route();
+        let reply = self.ways.send(&route, call).await.ok()?;
+        self.token = reply.session;
+        Some(reply.value.is_some())
+    }
+
+    async fn batch(&mut self, steps: Json) -> Option<Json> {
+        let route = self.route();
+        let (answer, token) = self.ways.request(&route, "POST", "batch", Some(json!({"then": steps}))).await.ok()?;
+        self.token = token;
+        Some(answer)
+    }
+
+    fn route(&mut self) -> Route {
+        let way = if self.rng.random() { Way::Session } else { Way::Http };
+        Route { session: self.token.clone(), ..self.ways.any_route(way, &mut self.rng) }
+    }
+}
