@@ -74,6 +74,8 @@ pub(super) fn change(
             continue;
         }
         let value = match change {
+            // A recovery has barred this lease in a strong epoch.
+            LeaseChange::Renew if ttl_ms == 0 => return Ok(Err(Error::LeaseNotFound { lease })),
             LeaseChange::Renew => {
                 full_ms = ttl_ms;
                 // The value stays the same, so it keeps the revisions of an earlier strong epoch.

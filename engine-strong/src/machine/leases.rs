@@ -162,7 +162,9 @@ impl ApplyRun<'_> {
         for row in self.listed(&from, &to, usize::MAX)? {
             let (_, key) = layout::split_expiry_key(&row)?;
             let Some(old) = self.load(&key)? else { continue };
-            let Some(Expiry::Renewable { lease: id, ttl_ms, .. }) = old.body.attributes().expiry else { continue };
+            let Some(Expiry::Renewable { lease: id, ttl_ms: ttl_ms @ 1.., .. }) = old.body.attributes().expiry else {
+                continue;
+            };
             if !self.leases.contains(id) {
                 self.keep_lease(id, Lease { ttl_ms, renewed: self.state.applied.index, renewed_ms });
             }
@@ -221,17 +223,15 @@ impl ApplyRun<'_> {
         Ok(leased)
     }
 
-    /// Gives each value with a lease a deadline instead: the full time of the lease from now on.
+    /// Gives each value with a lease a deadline instead: the full time of the lease from now on. A barred lease
+    /// leaves the time 0 for renewals, which both engines refuse.
     pub(super) fn turn_leases_into_deadlines(&mut self) -> Result<(), MachineError> {
         let leases: Vec<(LeaseId, Lease)> = self.leases.leases.iter().map(|(id, lease)| (*id, *lease)).collect();
         for (id, lease) in leases {
             let deadline_ms = self.state.last.hlc.millis() + lease.ttl_ms;
-            let expiry = match lease.renewed {
-                BARRED => Expiry::At(deadline_ms),
-                _ => Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms: lease.ttl_ms },
-            };
+            let ttl_ms = if lease.renewed == BARRED { 0 } else { lease.ttl_ms };
             for (key, old) in self.leased(id)? {
-                let new = ending(&old, expiry);
+                let new = ending(&old, Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms });
                 self.replace_silently(key, Some(old), Some(new));
             }
             self.forget_lease(id);

@@ -164,8 +164,5 @@ fn saved_lease(store: &dyn duet_store::View, first: EpochId, key: &Bytes) -> Res
         Ok(_) | Err(ReadError::Record(_)) => return Ok(None),
         Err(ReadError::Store(error)) => return Err(error),
     };
-    Ok(match record.body.attributes().expiry {
-        Some(Expiry::Lease(lease) | Expiry::Renewable { lease, .. }) => Some(lease),
-        Some(Expiry::At(_)) | None => None,
-    })
+    Ok(record.body.attributes().expiry.as_ref().and_then(Expiry::lease))
 }

@@ -98,6 +98,37 @@ fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
+fn the_sample_of_format_2_brings_its_keys_into_another_cluster() -> Result<()> {
+    let served = served("strong")?;
+    let sample = duet_processes::root().join("store/snapshot/samples/format-2.duet");
+    served.duet(&format!("snapshot restore --ignore-time {}", sample.display()))?;
+
+    for node in 1..=3 {
+        served.send(node, "POST ns/stock/counters/tea 5", &["-HIdempotency-Key: saved"]).has("200 5");
+    }
+    served.send(1, "POST ns/stock/counters/tea 5", &["-HIdempotency-Key: new"]).has("200 10");
+    served.send(1, "DELETE ns/stock?confirm=stock", &[]).has("400 protected");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn a_time_before_the_history_or_in_the_future_has_no_revision() -> Result<()> {
+    let served = served("strong")?;
+    served.duet("ns set-history n 1h")?;
+    served.script(
+        &[],
+        "
+        PUT ns/n/keys/k v -> 204
+        GET ns/n/revision?time_ms=1000 -> 410 compacted
+        GET ns/n/revision?time_ms=18446744073709551615 -> 400 invalid_request
+        ",
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_session_never_reads_before_its_own_write() -> Result<()> {
     let mut served = served("eventual")?;
     served.send(3, "PUT ns/n/keys/k old", &[]).has("204");
