@@ -1,6 +1,6 @@
 //! Runs in which clients go on with their leases and idempotency keys after a namespace has gone back in time.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use duet_client::{Class, Client, NewNamespace};
 use duet_proto::{Mode, Phase, Retention, Role, portion::Shrunk};
@@ -58,12 +58,15 @@ pub fn run_revived_leases(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         }
 
         check(has_holder(&ways).await?, "a lock ends before its holder can notice that")?;
+        let is_told = Cell::new(false);
         until(async || {
             let renewal = ways.send(&route, Call::Renew(lease)).await;
-            check(!has_holder(&ways).await?, "a released lock is held again")?;
-            check(renewal.is_err_and(|failure| failure.class == Class::Caller), "a holder relies on a lost lease")
+            is_told.set(is_told.get() || renewal.is_err_and(|failure| failure.class == Class::Caller));
+            check(!has_holder(&ways).await?, "a released lock is held again")
         })
         .await?;
+        check(is_told.get(), "a holder relies on a lost lease")?;
+
         let lease = send(Call::Grant(Duration::from_secs(5))).await?.lease;
         send(Call::Renew(lease)).await?;
         run.finish().await

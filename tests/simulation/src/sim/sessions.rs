@@ -13,7 +13,7 @@ use super::{
     Bug, Finding, Plan, ProductPlan,
     placement::{Run, check},
     simulate, text, until,
-    ways::{Call, Route, Way, Ways},
+    ways::{Call, Reply, Route, Way, Ways},
 };
 
 /// What a run adds to puts and gets in an eventual namespace.
@@ -27,6 +27,8 @@ pub enum SessionCase {
     MixedBatches,
     /// Deletes of a prefix.
     PrefixDeletes,
+    /// A put that the client has given up, and that a proxy delivers after the next one.
+    LatePuts,
 }
 
 /// Runs one seed, and returns the number of judged reads.
@@ -80,11 +82,19 @@ impl Session {
         for number in (1..u64::MAX).take_while(|_| Instant::now() < end) {
             sleep(Duration::from_millis(50)).await;
             let key = format!("{number}/cart");
+            let earlier = self.token.clone();
             if self.send(Call::Put(key.clone(), number)).await.is_none() {
                 continue;
             }
             let is_found = match case {
-                SessionCase::Plain | SessionCase::Switches => self.send(Call::Get(key.clone())).await,
+                SessionCase::Plain | SessionCase::Switches => {
+                    self.send(Call::Get(key.clone())).await.map(|reply| reply.value == Some(number))
+                }
+                SessionCase::LatePuts => {
+                    let route = Route { way: Way::Http, session: earlier, ..self.route() };
+                    drop(self.ways.send(&route, Call::Put(key.clone(), 0)).await);
+                    self.send(Call::Get(key.clone())).await.map(|reply| reply.value == Some(number))
+                }
                 SessionCase::MixedBatches => {
                     let steps = json!([{"get": {"key": key}}, {"put": {"key": "order", "value": ""}}]);
                     self.batch(steps).await.map(|answer| answer["results"][0]["value"].is_string())
@@ -101,12 +111,11 @@ impl Session {
         Ok(reads)
     }
 
-    /// Returns whether the answer has a value, or `None` after a failure.
-    async fn send(&mut self, call: Call) -> Option<bool> {
+    async fn send(&mut self, call: Call) -> Option<Reply> {
         let route = self.route();
         let reply = self.ways.send(&route, call).await.ok()?;
-        self.token = reply.session;
-        Some(reply.value.is_some())
+        self.token.clone_from(&reply.session);
+        Some(reply)
     }
 
     async fn batch(&mut self, steps: Json) -> Option<Json> {

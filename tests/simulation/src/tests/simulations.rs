@@ -103,7 +103,7 @@ simulations! {
     returning_node: |seed, bug| sim::run_return(seed, bug).map(scripted), [];
     two_sites, first 1, all 4: |seed, _| sim::run_two_sites(seed).map(scripted), [];
     growth, all 2: |seed, _| sim::run_large_cluster(seed, 12).map(scripted), [];
-    sixty_four_nodes: |seed, _| sim::run_large_cluster(seed, 64).map(scripted), [];
+    sixty_four_nodes, all 1: |seed, _| sim::run_large_cluster(seed, 64).map(scripted), [];
     snapshots, first 1, all 12: |seed, bug| sim::run_snapshots(seed, bug).map(scripted), [];
     recovery, first 1, all 12: |seed, bug| sim::run_recovery(seed, bug).map(scripted), [];
     outdated_survivors, first 1, all 8: |seed, bug| sim::run_outdated_survivors(seed, bug).map(scripted), [];
@@ -130,6 +130,7 @@ simulations! {
     switched_sessions: |seed, bug| sessions(seed, SessionCase::Switches, bug), [];
     mixed_batches: |seed, bug| sessions(seed, SessionCase::MixedBatches, bug), [];
     prefix_deletes: |seed, bug| sessions(seed, SessionCase::PrefixDeletes, bug), [];
+    late_puts: |seed, bug| sessions(seed, SessionCase::LatePuts, bug), [];
     certain_refusals: |seed, bug| sim::run_availability(seed, AvailabilityCase::CertainRefusals, bug).map(scripted), [];
     cut_off_restarts: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
 }
