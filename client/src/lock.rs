@@ -203,8 +203,13 @@ impl NewLock {
         let put = Action::Put { key, value: self.value.clone(), lifetime: Lifetime::Lease(lease) };
         let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, put];
         self.namespace.handle.run(Op::Batch { actions }).await?;
+        let mut first_token = None;
         loop {
             let (token, before) = self.position(lease).await?;
+            if token < *first_token.get_or_insert(token) {
+                // A restore has brought back an earlier place of this lease.
+                return Err(Error::LeaseNotFound { lease }.into());
+            }
             let Some(before) = before else { return Ok(Some(token)) };
             let Ok(waited) = timeout_at(until, ended(&self.namespace, before)).await else { return Ok(None) };
             waited?;

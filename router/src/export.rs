@@ -232,7 +232,7 @@ impl Export {
 
     /// The same, for a file of format 2.
     pub(crate) fn block_with_answers(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
-        self.block_of(from, self.content == Content::Exact && self.frontier.is_none())
+        self.block_of(from, self.content == Content::Exact)
     }
 
     fn block_of(&self, from: &Cursor, has_answers: bool) -> Result<(Bytes, Option<Cursor>), StoreError> {

@@ -85,7 +85,7 @@ async fn run_command(args: &args::Lock, lock: Lock, stop: &mut Stop, printer: Pr
             }
             () = ends_within(&lock, grace), if !too_late => {
                 too_late = true;
-                say("the lock cannot be renewed in time; stopping the command");
+                say("the lock cannot be renewed; stopping the command");
                 job.end(grace).await?;
             }
         }

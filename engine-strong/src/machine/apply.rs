@@ -420,6 +420,9 @@ impl ApplyRun<'_> {
     }
 
     fn run(&mut self, op: Op, proposed: Hlc, node: NodeId) -> Result<Result<Outcome, Error>, MachineError> {
+        if let Some(lease) = self.leases.barred_in(&op) {
+            return Ok(Err(Error::LeaseNotFound { lease }));
+        }
         let stamp = self.next_stamp(proposed, node);
         match op {
             Op::Write { mutation } if self.table.may_have_types() => {

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
 use duet_proto::{
-    EpochId, Error, History, KeyRange, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Stamp, Summary,
+    Epoch, EpochId, Error, History, KeyRange, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Stamp, Summary,
     snapshot::{AnswerPosition, Row, SavedAnswer, SavedTimeline},
 };
 use duet_store::{Batch, Family, Overlay, StoreError, Table, View, layout};
 
 pub use super::history::changes_from;
 use super::{
-    Committed, Machine, MachineContext, MachineError, Position, State, Timeline,
+    Committed, Machine, MachineContext, MachineError, Position, Seal, State, Timeline,
     history::{Replaced, gaps, put_replaced},
     leases::{Lease, Leases},
     rows::{answer_key, gaps_key, get, lease_key, leased_key, leased_row, put, state_key, timeline_key},
@@ -194,7 +194,7 @@ pub fn prepare(
     let first = saved.history_from.unwrap_or(revision);
     let applied = Position { epoch: id.epoch, index: FOUNDED.index };
     let mut state = State { applied, term: FOUNDED.term, last, summary, ..State::empty(id.epoch) };
-    if answers_from(view, id.namespace, AnswerPosition::default())?.next().transpose()?.is_some() {
+    if has_answers(view, id.namespace)? {
         // Answers below the floor expire.
         state.floor = Position::default();
     }
@@ -206,6 +206,25 @@ pub fn prepare(
     );
     put(&mut batch, gaps_key(id.namespace), &[&saved.gaps[..], &[(saved.revision, revision)]].concat());
     Ok(batch)
+}
+
+/// Completes the loaded rows of an eventual namespace. Its answers become those of a strong epoch that has just ended, so the next
+/// one continues them.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn prepare_eventual(view: &dyn View, id: EpochId) -> Result<Batch, StoreError> {
+    let mut batch = Batch::new();
+    if has_answers(view, id.namespace)? {
+        let before = State::empty(Epoch(id.epoch.0.saturating_sub(1)));
+        let sealed = Some(Seal { next: id.epoch, index: 0 });
+        put(&mut batch, state_key(id.namespace), &State { sealed, floor: Position::default(), ..before });
+    }
+    Ok(batch)
+}
+
+fn has_answers(view: &dyn View, namespace: NamespaceId) -> Result<bool, StoreError> {
+    Ok(answers_from(view, namespace, AnswerPosition::default())?.next().transpose()?.is_some())
 }
 
 /// Returns the keys of all values that may have a lease, in either mode.

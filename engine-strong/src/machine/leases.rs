@@ -101,6 +101,11 @@ impl Leases {
         self.may_inherit && needed_leases(op).any(|id| !self.contains(id))
     }
 
+    /// Returns a barred lease that an operation would give a value. Its holder must not get a lock, not even one that it had.
+    pub(super) fn barred_in(&self, op: &Op) -> Option<LeaseId> {
+        written_leases(op).find(|id| self.leases.get(id).is_some_and(|lease| lease.renewed == BARRED))
+    }
+
     pub(super) fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
@@ -248,14 +253,15 @@ pub(super) fn ending(record: &Record, expiry: Expiry) -> Record {
 
 /// Returns the leases of which an operation must know whether they exist.
 pub(crate) fn needed_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
-    let (created, actions): (_, &[Action]) = match op {
-        Op::Lease { id, change: LeaseChange::Create { .. } } => (Some(*id), &[]),
-        Op::Batch { actions } => (None, actions),
-        _ => (None, &[]),
-    };
-    created.into_iter().chain(actions.iter().filter_map(|action| match action {
+    let created = if let Op::Lease { id, change: LeaseChange::Create { .. } } = op { Some(*id) } else { None };
+    created.into_iter().chain(written_leases(op))
+}
+
+/// Returns the leases that an operation may give a value, in any branch.
+pub fn written_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
+    op.actions().iter().filter_map(|action| match action {
         Action::Put { lifetime: Lifetime::Lease(id), .. }
         | Action::Update { lifetime: Some(Lifetime::Lease(id)), .. } => Some(*id),
         _ => None,
-    }))
+    })
 }

@@ -47,6 +47,7 @@ use self::{apply::Changes, leases::Leases, rows::clear_leases, sessions::Bounds}
 pub use self::{
     command::{Command, CommandError, RequestId, Write},
     history::PastPage,
+    leases::written_leases,
     rows::Position,
     timeline::{Changeset, Timeline},
 };

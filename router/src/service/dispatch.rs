@@ -101,6 +101,11 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     {
         return Err(changing(name, &predecessor::explain(&earlier)));
     }
+    if remnants::applies(&record, request)
+        && let Some(answer) = Box::pin(remnants::answer(router, &record, request, deadline)).await?
+    {
+        return Ok(answer);
+    }
     let token = match check_epoch(router, &record, request)? {
         EpochCheck::Serve(token) => token,
         EpochCheck::Ran(answer) => return *answer,
@@ -126,11 +131,6 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     }
 
     check_copies(&record, request)?;
-    if remnants::applies(&record, request)
-        && let Some(answer) = Box::pin(remnants::answer(router, &record, request, deadline)).await?
-    {
-        return Ok(answer);
-    }
     let has_freshness = freshness::applies(record.mode, request);
     if record.mode == Mode::Eventual {
         // Most gets need no turn of the engine's driver.

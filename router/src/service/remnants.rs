@@ -1,7 +1,7 @@
 //! The leases and the answers that a namespace has from its snapshot.
 //!
-//! A saved lease cannot be renewed, because its holder may have taken or released locks since the save. Its values stay for one TTL,
-//! in which the holder notices the loss. A switch does not change that.
+//! A saved lease cannot be renewed or used, because its holder may have taken or released locks since the save. Its values stay
+//! for one TTL, in which the holder notices the loss. A switch does not change that.
 //!
 //! The saved answers are in the exactly-once table. But the session of an idempotency key depends on the secret of the cluster, which
 //! no snapshot has. In another cluster, only the number of a write leads to its answer.
@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_engine_strong::machine::image;
+use duet_engine_strong::machine::{image, written_leases};
 use duet_proto::{
     Answer, Consistency, DataRequest, EpochId, Error, Expiry, LeaseChange, LeaseId, Meta, Mode, NamespaceId, Op,
     SessionId, idempotency, planted_bug, snapshot::AnswerPosition,
@@ -46,11 +46,11 @@ impl Remnants {
 
 /// Returns whether a request must pass [`answer`].
 pub(super) fn applies(record: &NamespaceRecord, request: &DataRequest) -> bool {
-    let is_renewal = matches!(request.op, Op::Lease { change: LeaseChange::Renew, .. });
-    record.extension.restored.is_some() && (is_renewal || request.options.idempotency_key.is_some())
+    record.extension.restored.is_some()
+        && (used_leases(&request.op).next().is_some() || request.options.idempotency_key.is_some())
 }
 
-/// Refuses to renew a saved lease, and repeats a saved answer. Returns `None` if the request shall run.
+/// Repeats a saved answer, and refuses a saved lease. Returns `None` if the request shall run.
 pub(super) async fn answer(
     router: &RouterState,
     record: &NamespaceRecord,
@@ -60,21 +60,31 @@ pub(super) async fn answer(
     let Some(restored) = &record.extension.restored else { return Ok(None) };
     let first = EpochId { namespace: record.id, epoch: restored.epoch };
     let index = lock_index(router, record, first, request, deadline).await?;
-    let Op::Lease { id: lease, change: LeaseChange::Renew } = request.op else {
-        return saved_answer(router, record, &index, request);
-    };
+    if let Some(answer) = saved_answer(router, record, &index, request)? {
+        return Ok(Some(answer));
+    }
 
     planted_bug!(router, RestoredLeasesRenewed, return Ok(None));
-    let store = router.strong.store().snapshot();
     let node = router.config.me;
-    let mut is_saved = index.has_saved_value(&*store, first, lease).map_err(|error| error.at(node))?;
-    if record.mode == Mode::Strong && record.epoch == first.epoch {
-        // Only here can a saved lease exist without a value.
-        let found = image::is_restored_lease(&*store, first, lease).map_err(|error| error.at(node))?;
-        is_saved |=
-            found.ok_or_else(|| Error::Unavailable { node, why: "its replica is still catching up".into() })?;
+    for lease in BTreeSet::from_iter(used_leases(&request.op)) {
+        let store = router.strong.store().snapshot();
+        let mut is_saved = index.has_saved_value(&*store, first, lease).map_err(|error| error.at(node))?;
+        if record.mode == Mode::Strong && record.epoch == first.epoch {
+            // Only here can a saved lease exist without a value.
+            let found = image::is_restored_lease(&*store, first, lease).map_err(|error| error.at(node))?;
+            is_saved |=
+                found.ok_or_else(|| Error::Unavailable { node, why: "its replica is still catching up".into() })?;
+        }
+        if is_saved {
+            return Err(Error::LeaseNotFound { lease });
+        }
     }
-    if is_saved { Err(Error::LeaseNotFound { lease }) } else { Ok(None) }
+    Ok(None)
+}
+
+fn used_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
+    let renewed = if let Op::Lease { id, change: LeaseChange::Renew } = op { Some(*id) } else { None };
+    renewed.into_iter().chain(written_leases(op))
 }
 
 async fn lock_index(
@@ -110,13 +120,17 @@ fn saved_answer(
     let (Some(attempt), Some(key)) = (request.attempt, &request.options.idempotency_key) else { return Ok(None) };
     let Some(position) = index.answers.get(&attempt.sequence) else { return Ok(None) };
     // The gate has checked the permissions for this operation, so no other one's answer may be returned.
-    if index.sessions.contains(&attempt.session) || idempotency::sequence(key, &request.op) != attempt.sequence {
+    if idempotency::sequence(key, &request.op) != attempt.sequence {
         return Ok(None);
     }
     let answers = image::answers_from(&**router.strong.store(), record.id, *position);
     let next =
         answers.and_then(|mut answers| answers.next().transpose()).map_err(|error| error.at(router.config.me))?;
     let Some(saved) = next.filter(|saved| saved.position == *position) else { return Ok(None) };
+    if saved.session != attempt.session && index.sessions.contains(&attempt.session) {
+        // The secret is the same, so this is another user.
+        return Ok(None);
+    }
     let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
     Ok(Some(Answer { outcome: saved.result?, meta }))
 }

@@ -160,6 +160,8 @@ async fn found(
                 .await?;
         }
         Mode::Eventual => {
+            let batch = image::prepare_eventual(&**router.strong.store(), EpochId { namespace, epoch })?;
+            router.committer.submit(batch).await?;
             router
                 .eventual
                 .create(EventualReplicaSpec {

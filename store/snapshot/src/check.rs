@@ -100,7 +100,7 @@ impl OpenNamespace {
             Row::Answer(answer) => {
                 let at = answer.position;
                 let in_epoch = [at.index, at.number].map(u64::to_be_bytes).concat();
-                let fits = saved.mode == Mode::Strong && at.epoch <= saved.epoch && at.index < u64::MAX;
+                let fits = at.epoch <= saved.epoch && at.index < u64::MAX;
                 ((3, at.epoch.0.into(), in_epoch.into()), fits)
             }
         };

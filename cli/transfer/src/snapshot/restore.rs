@@ -300,13 +300,13 @@ impl Restorer<'_> {
         }
         if !back.is_empty() {
             say(format!(
-                "the users and grants of {} are as they were saved; check them with duet grant list",
+                "users and grants are as they were saved, for: {}; check them with duet grant list",
                 some_of(&back)
             ));
         }
         if !kept.is_empty() {
             say(format!(
-                "the present users and grants of {} stay; --replace-permissions brings back the saved ones",
+                "the present users and grants stay, for: {}; --replace-permissions brings back the saved ones",
                 some_of(&kept)
             ));
         }

@@ -58,6 +58,8 @@ pub fn run_revived_leases(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         }
 
         check(has_holder(&ways).await?, "a lock ends before its holder can notice that")?;
+        let again = ways.send(&Route::new(Way::Http, 1), Call::Lock(lease)).await;
+        check(again.is_err(), "a released lock is given out with its old token")?;
         let is_told = Cell::new(false);
         until(async || {
             let renewal = ways.send(&route, Call::Renew(lease)).await;
@@ -90,6 +92,7 @@ async fn switch(client: &Client) -> Result<(), String> {
 }
 
 /// Repeats additions after a restore without one member, and after a second restore into a cluster with another secret.
+/// With odd seeds, the second snapshot is eventual.
 ///
 /// # Errors
 /// If a saved addition counts again, or another one does not count.
@@ -107,6 +110,10 @@ pub fn run_restored_answers(seed: u64, planted: Option<Bug>) -> Result<(), Findi
         run.world.boot(3).await?;
         add_up_to(&mut run.world, 2 * ADDITIONS).await?;
 
+        let is_eventual = seed % 2 == 1;
+        if is_eventual {
+            switch(&run.client).await?;
+        }
         let saved = Saved::take(&run.client).await?;
         let mut world = run.world.successor(&Plan::scripted(!seed)).await?;
         run.finish().await?;
@@ -116,6 +123,10 @@ pub fn run_restored_answers(seed: u64, planted: Option<Bug>) -> Result<(), Findi
         // Opening a cluster changes the secret, which is otherwise equal in all simulations.
         for closed in [true, false] {
             operator.admin().set_closed(None, closed).await.map_err(text)?;
+        }
+        if is_eventual {
+            add_up_to(&mut world, 2 * ADDITIONS).await?;
+            switch(&operator).await?;
         }
         add_up_to(&mut world, 3 * ADDITIONS).await?;
         world.stop();
