@@ -114,7 +114,7 @@ fn admin(globals: &Globals, nodes: &Playground) -> Globals {
         cacert: file("ca.pem"),
         cert: file("admin.pem"),
         private_key: file("admin.key"),
-        timeout: globals.timeout.max(Duration::from_secs(20)),
+        timeout: globals.timeout.max(PATIENCE),
         no_session: false,
         session: None,
         ..globals.clone()

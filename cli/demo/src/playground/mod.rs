@@ -24,6 +24,7 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -45,6 +46,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     process::{Child, Command},
+    runtime::{self, Runtime},
     time::{Instant, sleep, timeout},
 };
 
@@ -148,6 +150,7 @@ impl Playground {
             let relays = self.nodes().into_iter().zip(ports).map(|(node, (relay, port))| (node, *relay, *port));
             let failed =
                 |e| Failure::failed(format!("cannot open a port for the connections between the nodes: {e}"));
+            let _entered = relay_runtime().map_err(failed)?.enter();
             self.links = Some(Links::open(relays).map_err(failed)?);
         }
         for node in self.nodes() {
@@ -683,6 +686,13 @@ fn tail(path: &Path) -> String {
 
 fn index(node: NodeId) -> usize {
     (node.0 as usize).wrapping_sub(1)
+}
+
+/// Returns the thread of the relays. On a busy machine, the heartbeats of the nodes must not wait behind the demo's clients.
+fn relay_runtime() -> std::io::Result<&'static Runtime> {
+    static RUNTIME: LazyLock<std::io::Result<Runtime>> =
+        LazyLock::new(|| runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build());
+    RUNTIME.as_ref().map_err(std::io::Error::other)
 }
 
 #[cfg(test)]
