@@ -58,7 +58,7 @@ planted! {
     a_retry_that_runs_in_a_later_strong_epoch: late_retry, Router::EarlierTriesRun, ["ran in a later one"];
     a_token_that_is_not_checked: excluded_members, Router::TokenOfAnyEpoch, ["a session that had seen"];
 
-    a_late_addition_that_undoes_a_removal: typed, Router::RulesOfEarlierLevel, ["has outlived a removal"];
+    a_late_addition_that_undoes_a_removal: cut_off_typed, Router::RulesOfEarlierLevel, ["has outlived a removal"];
     a_late_delete_that_reaches_a_new_namespace: late_delete, Router::ChangesByName, ["after a late delete"];
     a_strong_disk_that_goes_back_in_time: strong_old_disk, Router::RestoredDisksRun, ["is lost"];
     an_eventual_disk_that_goes_back_in_time: eventual_old_disk, Router::RestoredDisksRun, ["gets no others"];
@@ -89,8 +89,8 @@ planted! {
     a_survivor_that_trusts_the_command: outdated_survivors, Router::SurvivorsTrustTheCommand, ["not protected"];
     a_full_survivor_that_deletes_the_last_copy: outdated_and_full, Router::DeletesBeforeCopy, ["the last copy of"];
 
-    a_bounded_read_of_any_age: freshness, Router::BoundIgnored, ["a read with Within"];
-    a_fallback_that_is_not_marked: freshness, Router::FallbackUnmarked, ["a read with IfPossible"];
+    a_bounded_read_of_any_age: cut_off_readers, Router::BoundIgnored, ["a read with Within"];
+    a_fallback_that_is_not_marked: cut_off_readers, Router::FallbackUnmarked, ["a read with IfPossible"];
     a_read_quorum_that_is_too_small: freshness, Router::ReadQuorumTooSmall, ["a read with Quorum"];
     a_write_with_too_few_copies: choices, Eventual::AskedCopiesIgnored, ["a write with more copies"];
     a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];

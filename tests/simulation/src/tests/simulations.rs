@@ -53,6 +53,8 @@ simulations! {
     locks: |seed, bug| with(seed, [Feature::Locks], bug), [];
     switched_locks: |seed, bug| with(seed, [Feature::Locks, Feature::Switches], bug), [];
     typed: |seed, bug| with(seed, [Feature::Typed, Feature::Switches], bug), [];
+    cut_off_typed: |seed, bug| cut_off(seed, [Feature::Typed, Feature::Switches], bug), [];
+    cut_off_readers: |seed, bug| cut_off(seed, [Feature::Freshness], bug), [];
     freshness, first 1, all 8: |seed, bug| with(seed, [Feature::Freshness, Feature::Switches], bug), [20 "reads of a known age"];
     rivals, first 1, all 10: |seed, bug| with(seed, [Feature::Conflicts, Feature::RepeatedAdditions, Feature::Switches], bug),
         [2 "judged conflicts", 10 "additions with an id"];
@@ -189,6 +191,13 @@ fn product(plan: &ProductPlan, bug: Option<Bug>) -> Checked {
 fn with<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> Checked {
     let features = features.into_iter().chain([Feature::Faults, Feature::Exclusions]);
     product(&ProductPlan::with(seed, BTreeSet::from_iter(features)), bug)
+}
+
+/// Runs the product with some features, while one member after another is cut off. Most switches exclude a member.
+fn cut_off<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> Checked {
+    let ProductPlan { base, spaces, .. } = ProductPlan::ambush(seed);
+    let base = Plan { first_release: false, ..base };
+    product(&ProductPlan { base, spaces, without_percent: 80, ..ProductPlan::with(seed, features) }, bug)
 }
 
 /// Runs the product with some features alone, in namespaces that begin in one mode.
