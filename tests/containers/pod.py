@@ -67,7 +67,7 @@ class Pod:
                 mode = secret["defaultMode"]
             case {"configMap": _}:
                 files, mode = {file: text.encode() for file, text in self.site.objects["ConfigMap"]["data"].items()}, 0o644
-            case None:
+            case None | {"emptyDir": _}:
                 files = {}
         (folder if files else folder / "lost+found").mkdir(parents=True, exist_ok=True)
         for file, data in files.items():
