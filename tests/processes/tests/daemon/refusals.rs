@@ -85,8 +85,18 @@ fn a_key_that_only_root_can_read() -> Result<()> {
     let cluster = &mut prepare(1)?;
     // The other user must reach the program and the files.
     fs::copy(binary("duetd")?, cluster.path("duetd"))?;
-    cluster.install(1, Some(cluster.path("duetd")))?;
     let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
+    let mut program = cluster.path("duetd");
+    if let Some(folder) = std::env::var_os("ROCKSDB_LIB_DIR") {
+        // The library may be in root's home. The check calls none of its functions, so the file for the linker suffices.
+        let library = cluster.path("librocksdb.so");
+        fs::copy(Path::new(&folder).join("librocksdb.so"), &library)?;
+        let script = format!("#!/bin/sh\nLD_PRELOAD='{}' exec '{}' \"$@\"\n", library.display(), program.display());
+        program = cluster.path("with-library");
+        fs::write(&program, script)?;
+        mode(&program, 0o755)?;
+    }
+    cluster.install(1, Some(program))?;
     mode(&cluster.path(""), 0o755)?;
     let [key, data] = ["key.pem", "data"].map(|name| cluster.node_folder(1).join(name));
     fs::create_dir(&data)?;
