@@ -87,9 +87,6 @@ where
     M::Action: Clone + std::fmt::Debug + PartialEq + Send + Sync + 'static,
 {
     if let Some(property) = model.properties().into_iter().find(|property| property.name == name) {
-        let wanted = HasDiscoveries::AnyOf([property.name].into());
-        let checker = model.clone().checker().finish_when(wanted).spawn_bfs().join();
-        checker.discovery(property.name)?;
         return shortest(model, &property);
     }
     let endings: Vec<_> = model.endings().into_iter().filter(|ending| ending.name == name).collect();

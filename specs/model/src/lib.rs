@@ -16,6 +16,8 @@
 //! A single model would be too large to explore and to understand. Each of the five models covers
 //! one topic. Its introduction says what it leaves out, and why that loses nothing. [`settings`]
 //! has the bounds. Two further models cover the catalog's [`voters`], and the [`recovery`] of a group.
+//! Four small ones cover a node that is cut off: its [`deferred`] writes and their retries
+//! ([`deferred_retry`]), its [`unconfirmed_time`], and the [`range_deletes`] that its late writes meet.
 //!
 //! **Rules can be removed.** Every rule of `specs/switch-rules.md` is a [`Rule`](rules::Rule), and
 //! the models ask for it where the protocol depends on it. For each rule there is a counterexample
@@ -38,8 +40,11 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+pub mod deferred;
+pub mod deferred_retry;
 pub mod explore;
 pub mod late;
+pub mod range_deletes;
 pub mod recovery;
 pub mod retry;
 pub mod rules;
@@ -48,4 +53,5 @@ pub mod settings;
 pub mod to_eventual;
 pub mod to_strong;
 pub mod token;
+pub mod unconfirmed_time;
 pub mod voters;

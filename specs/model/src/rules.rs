@@ -16,6 +16,7 @@ macro_rules! rules {
 
             /// Returns the number in `specs/switch-rules.md`. The rules before the numbered ones
             /// have the number 0, those of `specs/catalog.md` have 12, and those of `specs/recovery.md` 13.
+            /// Deferred writes have 14, the unconfirmed time has 15, and range deletes have 16.
             #[must_use]
             pub fn number(self) -> u8 {
                 match self { $(Rule::$rule => $number,)* }
@@ -143,17 +144,106 @@ rules! {
     SuspendedDoNotStand = 13;
     /// The source has all entries that any survivor knows to be committed.
     SourceHasApplied = 13;
+
+    /// An entry is replayed only after it is synced.
+    SyncBeforeReplay = 14;
+    /// The last number stays on the disk when the outbox is empty.
+    LastNumberDurable = 14;
+    /// The outbox is stored apart from the replica.
+    OutboxApart = 14;
+    /// The log ignores a command whose `after` is below the mark.
+    ReplayNotBehindMark = 14;
+    /// The log ignores a command whose `after` is above the mark.
+    ReplayNotAheadOfMark = 14;
+    /// The node stores the refusals of a mark before it sends the next command.
+    RefusalsBeforeNextCommand = 14;
+    /// The node stores the refusals of a mark before it deletes the entries that the mark covers.
+    RefusalsBeforeTrim = 14;
+    /// A deferred put or delete runs only if the key still has the value that the node showed.
+    PutHasCondition = 14;
+    /// The value in that condition includes the node's own waiting writes.
+    ConditionSeesOwnWrites = 14;
+    /// A local reader sees only the waiting entries above the local replica's mark.
+    ReadAboveMark = 14;
+    /// A node with a replica deletes an entry only when that replica's mark covers the entry.
+    TrimByLocalMark = 14;
+    /// A switch to eventual is refused while a member has waiting writes, unless the operator excludes the member.
+    SwitchNeedsEmptyOutbox = 14;
+    /// A switch to eventual is refused while a member is silent, unless the operator excludes the member.
+    SwitchNeedsAnswer = 14;
+    /// After a switch to eventual or a restore, the entries that the mark covers count as handled.
+    SettleSparesCovered = 14;
+    /// That mark comes from the sealed or restored data, not from the node's old replica.
+    SettleByFinalMark = 14;
+    /// The entries of a namespace that a restore has replaced are never replayed.
+    RestoreEndsEntries = 14;
+    /// The node settles the entries of a replaced namespace before it replays any entry in the new one.
+    SettleBeforeReplay = 14;
+    /// A command names the namespace's id, its epoch and the last recovery. The log ignores it if one of them differs.
+    CommandOfEra = 14;
+    /// The node ignores an answer from before the last switch, restore or recovery that it knows.
+    AnswerOfEra = 14;
+    /// The node sends the waiting entries above the present mark, even if the mark has gone back.
+    FollowMarkBack = 14;
+    /// An entry in the list of refused writes is never replayed.
+    RefusedStaysRefused = 14;
+    /// While the outbox is not empty, the node defers each first copy that allows it.
+    QueueBehindOutbox = 14;
+    /// A copy of a request that is waiting or refused gets the known ticket.
+    KnownTicket = 14;
+    /// The retry of a copy with an unknown fate is never deferred.
+    RetryNeverDeferred = 14;
+    /// A node does not defer a request that it has proposed, even if the first copy arrives after a retry.
+    ProposedNeverDeferred = 14;
+    /// The replay skips an entry whose id the exactly-once table knows.
+    ReplaySkipsKnownId = 14;
+    /// The replay adds the id of each entry that it runs to the exactly-once table.
+    ReplayRemembersId = 14;
+    /// The replay adds each refusal to the exactly-once table, too.
+    ReplayRemembersRefusal = 14;
+
+    /// An unconfirmed time continues from the latest time on the disk, by the steady clock.
+    TimeFromDisk = 15;
+    /// A node ends values while its time is unconfirmed, too.
+    ExpiryWhileUnconfirmed = 15;
+    /// A node ends values by its unconfirmed time, not by the wall clock.
+    ExpiryIgnoresWallClock = 15;
+    /// Before a node shows that a value has ended, its disk has a time at or after the deadline.
+    ExpirySavesTime = 15;
+    /// A node that learns the cluster's time prolongs the values that it wrote meanwhile by its lag.
+    ProlongByLag = 15;
+    /// The node prolongs those values before it uses the cluster's time.
+    ProlongFirst = 15;
+    /// The disk records which values were written with an unconfirmed time.
+    UnconfirmedWritesDurable = 15;
+
+    /// While late writes are owed, a range delete leaves a tombstone for the whole range.
+    RangeLeavesTombstone = 16;
+    /// The tombstone of a range supersedes only writes of earlier epochs.
+    RangeSparesOwnEpoch = 16;
+    /// The tombstone of a range supersedes only keys in that range.
+    RangeHasBounds = 16;
+    /// A late write that loses to the tombstone of a range is listed as a conflict.
+    RangeListsLoser = 16;
+    /// The tombstone of a range is kept while late writes are owed.
+    RangeKeptWhileOwed = 16;
+    /// In an eventual epoch, the tombstone of a range is kept until every member has it.
+    RangeKeptUntilShared = 16;
+    /// In an eventual epoch, late writes count as owed until every member has merged them.
+    OwedUntilAllMerged = 16;
+    /// In an eventual epoch, a range delete waits until its member has the session's earlier writes.
+    RangeWaitsForSession = 16;
 }
 
 /// The rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules(u64);
+pub struct Rules(u128);
 
 impl Rules {
     /// Returns all rules.
     #[must_use]
     pub const fn all() -> Rules {
-        Rules(u64::MAX)
+        Rules(u128::MAX)
     }
 
     /// Returns all rules except for one.

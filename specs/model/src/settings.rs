@@ -3,14 +3,18 @@
 use std::{fmt::Debug, hash::Hash};
 
 use crate::{
+    deferred::{self, Deferred, Scenario},
+    deferred_retry::{self, DeferredRetry},
     explore::{self, Protocol, Verdict},
     late::{self, Late},
+    range_deletes::{self, RangeDeletes},
     recovery,
     retry::{self, Retry},
     rules::{Rule, Rules},
     to_eventual::{self, ToEventual},
     to_strong,
     token::{self, Token},
+    unconfirmed_time::{self, UnconfirmedTime},
     voters,
 };
 
@@ -41,6 +45,22 @@ pub enum Setting {
     Voters,
     /// The recovery of a group.
     Recovery,
+    /// Deferred writes: the replay and local readers.
+    DeferredReplay,
+    /// Deferred writes: the node crashes.
+    DeferredCrash,
+    /// Deferred writes: a switch to eventual and back.
+    DeferredSwitch,
+    /// Deferred writes: a restore.
+    DeferredRestore,
+    /// Deferred writes: a recovery.
+    DeferredRecover,
+    /// Deferred writes: the retries of a client.
+    DeferredRetry,
+    /// The time of a node that restarts while it is cut off.
+    UnconfirmedTime,
+    /// Range deletes and late writes.
+    RangeDeletes,
 }
 
 /// The bounds of an exploration.
@@ -67,6 +87,14 @@ impl Setting {
         Setting::Token,
         Setting::Voters,
         Setting::Recovery,
+        Setting::DeferredReplay,
+        Setting::DeferredCrash,
+        Setting::DeferredSwitch,
+        Setting::DeferredRestore,
+        Setting::DeferredRecover,
+        Setting::DeferredRetry,
+        Setting::UnconfirmedTime,
+        Setting::RangeDeletes,
     ];
 
     /// Explores the setting with these rules.
@@ -91,6 +119,7 @@ impl Setting {
 
     fn ask<Q: Question>(self, size: Size, rules: Rules, question: Q) -> Q::Answer {
         let of = |small: u8, whole: u8| if size == Size::Small { small } else { whole };
+        let deferred = |scenario| Deferred { scenario, requests: of(2, 3), rules };
         match self {
             Setting::OneCopy => question.of(&to_strong::one_copy(of(1, 2), rules)),
             Setting::TwoCopies => question.of(&to_strong::two_copies(of(1, 2), rules)),
@@ -108,6 +137,14 @@ impl Setting {
             Setting::Token => question.of(&Token { rules }),
             Setting::Recovery => question.of(&recovery::Recovery { elections: of(3, 4), rules }),
             Setting::Voters => question.of(&voters::Voters { nodes: of(4, 6), rules }),
+            Setting::DeferredReplay => question.of(&deferred(Scenario::Replay)),
+            Setting::DeferredCrash => question.of(&deferred(Scenario::Crash)),
+            Setting::DeferredSwitch => question.of(&deferred(Scenario::Switch)),
+            Setting::DeferredRestore => question.of(&deferred(Scenario::Restore)),
+            Setting::DeferredRecover => question.of(&deferred(Scenario::Recover)),
+            Setting::DeferredRetry => question.of(&DeferredRetry { retries: of(2, 4), rules }),
+            Setting::UnconfirmedTime => question.of(&UnconfirmedTime { ticks: of(4, 8), rules }),
+            Setting::RangeDeletes => question.of(&RangeDeletes { writes: of(2, 4), rules }),
         }
     }
 }
@@ -206,4 +243,53 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::LostRefused, Setting::Recovery, recovery::AGREE),
     (Rule::SuspendedDoNotStand, Setting::Recovery, recovery::AGREE),
     (Rule::SourceHasApplied, Setting::Recovery, recovery::AGREE),
+    (Rule::SyncBeforeReplay, Setting::DeferredCrash, deferred::KEPT),
+    (Rule::LastNumberDurable, Setting::DeferredCrash, deferred::KEPT),
+    (Rule::OutboxApart, Setting::DeferredReplay, deferred::KEPT),
+    (Rule::ReplayNotBehindMark, Setting::DeferredReplay, deferred::ONCE),
+    (Rule::ReplayNotAheadOfMark, Setting::DeferredRecover, deferred::KEPT),
+    (Rule::RefusalsBeforeNextCommand, Setting::DeferredReplay, deferred::KEPT),
+    (Rule::RefusalsBeforeTrim, Setting::DeferredReplay, deferred::KEPT),
+    (Rule::PutHasCondition, Setting::DeferredReplay, deferred::UNSEEN),
+    (Rule::ConditionSeesOwnWrites, Setting::DeferredReplay, deferred::CAUSE),
+    (Rule::ReadAboveMark, Setting::DeferredReplay, deferred::SUM),
+    (Rule::TrimByLocalMark, Setting::DeferredReplay, deferred::SUM),
+    (Rule::SwitchNeedsEmptyOutbox, Setting::DeferredSwitch, deferred::CAUSE),
+    (Rule::SwitchNeedsAnswer, Setting::DeferredSwitch, deferred::CAUSE),
+    (Rule::SettleSparesCovered, Setting::DeferredSwitch, deferred::NOT_BOTH),
+    (Rule::SettleSparesCovered, Setting::DeferredRestore, deferred::NOT_BOTH),
+    (Rule::SettleByFinalMark, Setting::DeferredSwitch, deferred::NOT_BOTH),
+    (Rule::SettleByFinalMark, Setting::DeferredRestore, deferred::NOT_BOTH),
+    (Rule::RestoreEndsEntries, Setting::DeferredRestore, deferred::OWN_NAMESPACE),
+    (Rule::SettleBeforeReplay, Setting::DeferredRestore, deferred::KEPT),
+    (Rule::CommandOfEra, Setting::DeferredSwitch, deferred::NOT_BOTH),
+    (Rule::CommandOfEra, Setting::DeferredRestore, deferred::OWN_NAMESPACE),
+    (Rule::CommandOfEra, Setting::DeferredRecover, deferred::NOT_BOTH),
+    (Rule::AnswerOfEra, Setting::DeferredRecover, deferred::NOT_BOTH),
+    (Rule::FollowMarkBack, Setting::DeferredRecover, deferred::DRAIN),
+    (Rule::RefusedStaysRefused, Setting::DeferredRecover, deferred::NOT_BOTH),
+    (Rule::QueueBehindOutbox, Setting::DeferredRetry, deferred_retry::ORDER),
+    (Rule::KnownTicket, Setting::DeferredRetry, deferred_retry::ONCE),
+    (Rule::RetryNeverDeferred, Setting::DeferredRetry, deferred_retry::ONCE),
+    (Rule::ProposedNeverDeferred, Setting::DeferredRetry, deferred_retry::ONCE),
+    (Rule::ReplaySkipsKnownId, Setting::DeferredRetry, deferred_retry::ONCE),
+    (Rule::ReplayRemembersId, Setting::DeferredRetry, deferred_retry::ONCE),
+    (Rule::ReplayRemembersRefusal, Setting::DeferredRetry, deferred_retry::NOT_BOTH),
+    (Rule::TimeFromDisk, Setting::UnconfirmedTime, unconfirmed_time::WRITES),
+    (Rule::TimeFromDisk, Setting::UnconfirmedTime, unconfirmed_time::ACCEPTED),
+    (Rule::ExpiryWhileUnconfirmed, Setting::UnconfirmedTime, unconfirmed_time::ENDS),
+    (Rule::ExpiryIgnoresWallClock, Setting::UnconfirmedTime, unconfirmed_time::NOT_EARLY),
+    (Rule::ExpirySavesTime, Setting::UnconfirmedTime, unconfirmed_time::STAYS_ENDED),
+    (Rule::ProlongByLag, Setting::UnconfirmedTime, unconfirmed_time::NOT_EARLY),
+    (Rule::ProlongFirst, Setting::UnconfirmedTime, unconfirmed_time::NOT_EARLY),
+    (Rule::UnconfirmedWritesDurable, Setting::UnconfirmedTime, unconfirmed_time::NOT_EARLY),
+    (Rule::RangeLeavesTombstone, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::RangeSparesOwnEpoch, Setting::RangeDeletes, range_deletes::LATER_PUT),
+    (Rule::RangeHasBounds, Setting::RangeDeletes, range_deletes::OUTSIDE),
+    (Rule::RangeListsLoser, Setting::RangeDeletes, range_deletes::LISTED),
+    (Rule::RangeKeptWhileOwed, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::RangeKeptUntilShared, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::OwedUntilAllMerged, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::RangeWaitsForSession, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::TableByPosition, Setting::DeferredRetry, deferred_retry::ONCE),
 ];
