@@ -57,6 +57,20 @@ async fn until_refused(direct: &mut Direct, refused: bool) -> Result<()> {
     }
 }
 
+/// Keeps a disk full until its node shows a sign of that. A node with a full disk reclaims space, such as the room that RocksDB
+/// has allocated for its log, so one filling need not last.
+async fn fill_until(disk: &Disk, sign: &str, mut is_shown: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        disk.fill(RESERVE / 2)?;
+        if is_shown().await? {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the disk is full, but {sign} is missing");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all: needs root"]
 async fn a_single_node_reaches_its_reserve() -> Result<()> {
@@ -68,27 +82,33 @@ async fn a_single_node_reaches_its_reserve() -> Result<()> {
         let mut direct = cluster.direct(1).await?;
         crate::placement::duet(cluster, "upgrade --raise", 0)?;
 
-        disk.fill(RESERVE / 2)?;
-        until_refused(&mut direct, true).await?;
-        let refused = namespace.put("new", "never").await;
-        ensure!(
-            matches!(&refused, Err(duet_client::ClientError::Cluster(Error::DiskFull { .. }))),
-            "the client says {refused:?}"
-        );
+        let mut attempts = 0;
+        fill_until(&disk, "the refusal of a write", async || {
+            attempts += 1;
+            match namespace.put(format!("new/{attempts}"), "value").await {
+                Err(ClientError::Cluster(Error::DiskFull { .. })) => Ok(true),
+                result => Ok(result.map(|_| false)?),
+            }
+        })
+        .await?;
         for consistency in [Consistency::Linearizable, Consistency::Local] {
             let found = direct.get(NAMESPACE, "fixed", consistency).await?;
             ensure!(found == Ok(ledger.acknowledged("fixed")), "reads do not continue: {found:?}");
         }
-        let status = client.status().await?;
-        let report = status.nodes.first().context("one node")?.status.clone()?;
-        ensure!(report.disk_full, "the status does not say that the disk is full: {report:?}");
-        let balance = cluster.duet(None, &["balance"])?.output()?;
-        ensure!(String::from_utf8_lossy(&balance.stdout).contains("node 1: the disk is full"), "{balance:?}");
+        fill_until(&disk, "its flag in the status", async || {
+            Ok(client.status().await?.nodes.first().context("one node")?.status.clone()?.disk_full)
+        })
+        .await?;
+        fill_until(&disk, "its line in the balance", async || {
+            let balance = cluster.duet(None, &["balance"])?.output()?;
+            Ok(String::from_utf8_lossy(&balance.stdout).contains("node 1: the disk is full"))
+        })
+        .await?;
 
         disk.empty()?;
         until_refused(&mut direct, false).await?;
         ledger.put(&namespace, "fixed", "newer".into()).await?;
-        ensure!(namespace.get("new").await?.is_none(), "a refused write was carried out");
+        ensure!(namespace.get(format!("new/{attempts}")).await?.is_none(), "a refused write was carried out");
         ledger.verify(&namespace).await?;
         Ok(())
     })
