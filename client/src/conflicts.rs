@@ -104,8 +104,11 @@ impl Namespace {
     ///
     /// As [`Namespace::cas`]. `InvalidRequest` if the loser is no plain value, was too large to be kept, or has expired.
     pub async fn put_back(&self, conflict: &Conflict, expect: Option<Expect>) -> Result<Stamp, ClientError> {
-        let Conflict { key, winner, .. } = conflict;
-        let expect = expect.unwrap_or(winner.value.as_ref().map(|_| winner.stamp).into());
+        let key = &conflict.key;
+        let expect = match expect {
+            Some(expect) => expect,
+            None => self.winning_state(conflict).await?,
+        };
         let actions = vec![
             Action::If {
                 conditions: vec![Compare { key: key.clone(), expect }.into()],
@@ -140,6 +143,20 @@ impl Namespace {
         match self.session(false).call(Op::Dismiss { key: conflict.key.clone(), id: conflict.id }).await {
             Ok(_) | Err(ClientError::Cluster(Error::Compacted { .. })) => Ok(()),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the state that the winner of a conflict has given its key.
+    async fn winning_state(&self, Conflict { key, cause, winner, .. }: &Conflict) -> Result<Expect, ClientError> {
+        if *cause != ConflictCause::Restore {
+            return Ok(winner.value.as_ref().map(|_| winner.stamp).into());
+        }
+        // Saved values have the stamps of earlier epochs.
+        match self.get(key.clone()).await?.map(|found| found.stamp) {
+            Some(stamp) if stamp.epoch >= winner.stamp.epoch => {
+                Err(Error::CompareFailed { found: Some(stamp) }.into())
+            }
+            saved => Ok(saved.into()),
         }
     }
 

@@ -227,7 +227,11 @@ impl NewLock {
     /// Waits until this process holds the lock. Until then, `place` has the lease of its place in the
     /// queue, so that the caller can give that up.
     async fn wait(&self, place: &mut Option<Lease>) -> Result<Lock, ClientError> {
-        self.join(place).await?;
+        match self.join(place).await {
+            // A holder from before a restore can keep the lock for longer than one request waits.
+            Err(ClientError::Cluster(Error::Changing { .. })) => *place = None,
+            joined => drop(joined?),
+        }
         let mut round = 0;
         loop {
             match self.turn(place).await {

@@ -1,8 +1,8 @@
 //! The stored state of a replica, for snapshots and recoveries.
 
 use bytes::Bytes;
-use duet_proto::{EpochId, NamespaceId, NodeId, Record, Stamp, Summary};
-use duet_store::{StoreError, View};
+use duet_proto::{EpochId, Hlc, NamespaceId, NodeId, Record, Stamp, Summary};
+use duet_store::{Family, ReadError, StoreError, View, layout, read_record};
 
 use crate::{
     Frontier,
@@ -42,4 +42,28 @@ impl Image {
 /// If the store cannot be read.
 pub fn late_writes(view: &dyn View, namespace: NamespaceId) -> Result<Vec<(Bytes, Record)>, StoreError> {
     stash::waiting(view, namespace, usize::MAX, usize::MAX)
+}
+
+/// Returns the records of a replica that were written after a time, unless they are damaged.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn written_after(
+    view: &dyn View,
+    id: EpochId,
+    time: Hlc,
+) -> Result<impl Iterator<Item = Result<(Bytes, Record), StoreError>>, StoreError> {
+    let (from, to) = layout::prefix_range(layout::group_prefix(id.namespace, id.epoch));
+    let record_of = move |(row, key): (Bytes, Bytes)| {
+        let (_, epoch, node, hlc) = layout::split_origin_key(&row)?;
+        if hlc <= time {
+            return Ok(None);
+        }
+        match read_record(view, id.namespace, &key) {
+            Ok(record) => Ok(record.filter(|record| record.stamp == Stamp { epoch, hlc, node }).map(|it| (key, it))),
+            Err(ReadError::Record(_)) => Ok(None),
+            Err(ReadError::Store(error)) => Err(error),
+        }
+    };
+    Ok(view.scan(Family::Origin, &from, Some(&to))?.filter_map(move |row| row.and_then(record_of).transpose()))
 }

@@ -248,6 +248,7 @@ pub(crate) enum Command {
     Propose { id: EpochId, command: Proposal, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
     Create { spec: Box<GroupSpec>, reply: oneshot::Sender<Result<(), GroupError>> },
     Remove { id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>> },
+    Halt { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     SetMembers { id: EpochId, target: Membership, reply: oneshot::Sender<Result<MembersChange, GroupError>> },
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     Transfer { id: EpochId, to: NodeId, reply: oneshot::Sender<Result<(), GroupError>> },
@@ -335,6 +336,14 @@ impl Handle {
     /// If its rows cannot be written, or this node has a replica of another epoch.
     pub async fn create(&self, spec: GroupSpec) -> Result<(), GroupError> {
         self.ask(spec.namespace, |reply| Command::Create { spec: spec.into(), reply }).await
+    }
+
+    /// Stops a replica until it is removed, or the node restarts. Afterwards, the store has each entry that it has acknowledged.
+    ///
+    /// # Errors
+    /// If the engine has stopped.
+    pub async fn halt(&self, id: EpochId) -> Result<(), GroupError> {
+        self.ask(id.namespace, |reply| Command::Halt { id, reply }).await
     }
 
     /// Removes a replica durably, with its log and its data. Does nothing if there is none.

@@ -46,6 +46,9 @@ pub enum ConflictCause {
     Late,
     /// They give the key two types.
     TwoTypes,
+    /// The loser comes from a replica that was cut off while a restore replaced its namespace. The winner has the time of the
+    /// restore, and none of its value.
+    Restore,
 }
 
 /// One side of a conflict.
@@ -170,6 +173,7 @@ impl fmt::Display for ConflictCause {
             ConflictCause::Concurrent => "concurrent writes",
             ConflictCause::Late => "late write",
             ConflictCause::TwoTypes => "two types",
+            ConflictCause::Restore => "write after a restore",
         })
     }
 }

@@ -33,6 +33,10 @@ tagged! {
     pub struct GreetingFields {
         /// The founding of its cluster. A node with an empty disk has none.
         optional 1 => founding: Option<Founding>,
+        /// The [age](ClusterIdentity::founded_ms) of that cluster.
+        optional 2 => founded_ms: u64,
+        /// Whether its feature level keeps released builds out.
+        optional 3 => excludes_released: bool,
     }
 }
 
@@ -45,6 +49,11 @@ pub struct ClusterIdentity {
     pub disks: BTreeMap<NodeId, DiskId>,
     /// Whether this node has founded the cluster with a build that tells the founding.
     pub is_new: bool,
+    /// The time at which the cluster has reached feature level 4, in milliseconds since 1970, or 0 before that. A new cluster does
+    /// so at once. Of two clusters with one name, clients choose the later one.
+    pub founded_ms: u64,
+    /// Whether the cluster has reached feature level 5.
+    pub excludes_released: bool,
 }
 
 /// The cluster to which a peer belongs, by its greeting.
@@ -93,7 +102,7 @@ mod tests {
     #[test]
     fn a_released_node_is_known_by_its_disk() {
         let disks = [(NodeId(1), DiskId(7))].into();
-        let upgraded = ClusterIdentity { founding: Some(founding(&[7])), disks, is_new: false };
+        let upgraded = ClusterIdentity { founding: Some(founding(&[7])), disks, ..ClusterIdentity::default() };
         assert!(!upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(7))));
         assert!(upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(8))));
 

@@ -68,7 +68,7 @@ pub enum Expiry {
         at_ms: u64,
         /// The lease.
         lease: LeaseId,
-        /// The time of the lease after each renewal, in milliseconds.
+        /// The time that a renewal gives, in milliseconds. A [barred](Expiry::barred) lease gets none.
         ttl_ms: u64,
     },
 }
@@ -81,6 +81,22 @@ impl Expiry {
             Expiry::At(at_ms) | Expiry::Renewable { at_ms, .. } => Some(*at_ms),
             Expiry::Lease(_) => None,
         }
+    }
+
+    /// Returns the same end, which no renewal can move. A restore or a recovery bars leases, because their holders may have
+    /// taken or released locks since.
+    #[must_use]
+    pub fn barred(self) -> Expiry {
+        match self {
+            Expiry::Renewable { at_ms, lease, .. } => Expiry::Renewable { at_ms, lease, ttl_ms: 0 },
+            other => other,
+        }
+    }
+
+    /// Returns whether both engines refuse to renew the lease of this value.
+    #[must_use]
+    pub fn is_barred(&self) -> bool {
+        matches!(self, Expiry::Renewable { ttl_ms: 0, .. })
     }
 
     /// Returns the lease, if the value has one.

@@ -40,8 +40,10 @@ tagged! {
         mandatory 5 => compares_locally: bool,
         /// Whether the session has used counters, sets or maps. An eventual delete then waits for its additions.
         mandatory 6 => session_uses_types: bool,
-        /// The key from which the number of a write is [derived](crate::idempotency).
-        optional 7 => idempotency_key: Option<Box<[u8]>>,
+        /// Whether the number of a write is [derived](crate::idempotency) from an idempotency key.
+        optional 7 => has_idempotency_key: bool,
+        /// The [owner](crate::idempotency::owner) of that key. Only the node that knows the client sets it.
+        optional 8 => key_owner: Option<SessionId>,
     }
 }
 

@@ -9,7 +9,7 @@ use duet_gate::Policy;
 use duet_proto::{
     Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Level, Mode, NamespaceId,
     NamespaceName, NodeId, Record, Stamp,
-    snapshot::{AnswerPosition, Header, Row, SavedNamespace, SavedTimeline, Settings, Supplement},
+    snapshot::{AnswerPosition, Header, Row, SavedAnswer, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
 use duet_snapshot::block;
 use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
@@ -34,6 +34,7 @@ pub(crate) struct Export {
     timeline: SavedTimeline,
     leases: BTreeMap<LeaseId, u64>,
     unwritten: Overlay,
+    unwritten_answers: Vec<SavedAnswer>,
     content: Content,
 }
 
@@ -65,7 +66,7 @@ impl Cursor {
 
 impl Export {
     pub(crate) fn strong(store: &Arc<dyn Snapshot>, id: EpochId, image: strong::Image) -> Export {
-        let strong::Image { state, timeline, leases, unwritten } = image;
+        let strong::Image { state, timeline, leases, unwritten, unwritten_answers } = image;
         Export {
             store: store.clone(),
             id,
@@ -75,6 +76,7 @@ impl Export {
             timeline,
             leases,
             unwritten,
+            unwritten_answers,
             content: Content::Exact,
         }
     }
@@ -98,6 +100,7 @@ impl Export {
             timeline: SavedTimeline::default(),
             leases: BTreeMap::new(),
             unwritten: Overlay::new(),
+            unwritten_answers: Vec::new(),
             content: Content::Exact,
         }
     }
@@ -225,29 +228,21 @@ impl Export {
         }
     }
 
-    /// Returns a block, and the cursor of the next one.
-    pub(crate) fn block(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
-        self.block_of(from, false)
-    }
-
-    /// The same, for a file of format 2.
-    pub(crate) fn block_with_answers(&self, from: &Cursor) -> Result<(Bytes, Option<Cursor>), StoreError> {
-        self.block_of(from, self.content == Content::Exact)
-    }
-
-    fn block_of(&self, from: &Cursor, has_answers: bool) -> Result<(Bytes, Option<Cursor>), StoreError> {
+    /// Returns a block, and the cursor of the next one. Only a file of format 2 may have answers.
+    pub(crate) fn block(&self, from: &Cursor, with_answers: bool) -> Result<(Bytes, Option<Cursor>), StoreError> {
+        let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
         if let Content::OfFallback(blocks) = self.content {
             let number = if let Cursor::Block(number) = from { *number } else { 0 };
-            let block = fallback::read_block(&*self.store, self.id.namespace, number)?;
+            let mut block = fallback::read_block(&*self.store, self.id.namespace, number)?;
+            if !with_answers {
+                block = block::without_answers(&block).map_err(failed)?;
+            }
             return Ok((block, (number + 1 < blocks).then_some(Cursor::Block(number + 1))));
         }
-        let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
+
         let mut block = block::Builder::default();
-        let first = if let Cursor::Answer(first) = from { *first } else { AnswerPosition::default() };
-        let answers =
-            has_answers.then(|| strong::answers_from(&*self.store, self.id.namespace, first)).transpose()?;
-        let answers = answers.into_iter().flatten().map(|answer| Ok(Row::Answer(answer?.into())));
-        let mut rows = self.rows(from)?.chain(answers).fuse();
+        let answers = with_answers.then(|| self.answers(from)).transpose()?;
+        let mut rows = self.rows(from)?.chain(answers.into_iter().flatten()).fuse();
         while !block.is_full()
             && let Some(row) = rows.next()
         {
@@ -260,6 +255,15 @@ impl Export {
             Row::Answer(answer) => Cursor::Answer(answer.position),
         });
         Ok((block.finish().map_err(failed)?, next))
+    }
+
+    fn answers(&self, from: &Cursor) -> Result<impl Iterator<Item = Result<Row, StoreError>>, StoreError> {
+        let first = if let Cursor::Answer(first) = from { *first } else { AnswerPosition::default() };
+        let is_exact = self.content == Content::Exact;
+        let stored = strong::answers_from(&*self.store, self.id.namespace, first)?;
+        let stored = stored.filter(move |answer| is_exact || !matches!(answer, Err(StoreError::Corrupt { .. })));
+        let unwritten = self.unwritten_answers.iter().filter(move |answer| answer.position >= first).cloned();
+        Ok(stored.chain(unwritten.map(Ok)).map(|answer| Ok(Row::Answer(answer?.into()))))
     }
 
     fn rows(&self, from: &Cursor) -> Result<impl Iterator<Item = Result<Row, StoreError>>, StoreError> {
@@ -322,12 +326,17 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
     }
 }
 
+/// Returns whether all nodes can read blocks with answers.
+pub(crate) fn has_answers(view: &View) -> bool {
+    view.cluster_level().level >= Level::TAGGED
+}
+
 /// Returns the supplement of the header.
 pub(crate) fn supplement(view: &View) -> Supplement {
     let protected = view.namespaces.iter().filter(|(_, entry)| view.settings_of(entry.record.id).protected);
     Supplement {
         protected: protected.map(|(name, _)| name.clone()).collect(),
-        has_answers: view.cluster_level().level >= Level::TAGGED,
+        has_answers: has_answers(view),
         ..Supplement::default()
     }
 }

@@ -88,6 +88,10 @@ pub enum Planted {
     RestoredLeasesRenewed,
     /// Saves a snapshot without the answers to writes with an idempotency key.
     AnswersNotSaved,
+    /// Gives out the locks of a deleted or replaced namespace at once.
+    EarlierLocksForgotten,
+    /// Drops the writes that a cut-off replica has taken after a restore has replaced it.
+    ReplacedWritesDropped,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

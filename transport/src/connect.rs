@@ -28,6 +28,7 @@ use crate::{
     absent::Reports,
     config,
     departure::{Gate, Large, write_large},
+    known_cluster::{KnownCluster, Server},
     resolver::Resolver,
     tls,
     wire::{FrameReader, Outbox, Refused, UNMARKED, write_frame},
@@ -132,10 +133,7 @@ struct Inner {
     /// One for IPv4 and one for IPv6, opened when they are needed.
     endpoints: Mutex<[Option<RunningEndpoint>; 2]>,
     absent: AbsentPorts,
-    /// The latest generation of the cluster that a node has told.
-    generation: watch::Sender<Generation>,
-    /// The only cluster that the connector of a node may reach.
-    founding: Mutex<Option<Founding>>,
+    known: watch::Sender<KnownCluster>,
 }
 
 /// The largest greeting of a node, with all founders and all survivors.
@@ -174,8 +172,7 @@ impl Connector {
             seed,
             endpoints,
             absent,
-            generation: watch::Sender::default(),
-            founding: Mutex::default(),
+            known: watch::Sender::default(),
         }))
     }
 
@@ -194,12 +191,18 @@ impl Connector {
 
     /// Disconnects and refuses the lost nodes of a generation, unless a later one is known.
     pub fn fence(&self, generation: &Generation) {
-        self.0.generation.send_if_modified(|known| known.advance(generation));
+        self.0.known.send_if_modified(|known| known.advance(generation));
     }
 
     /// Refuses the nodes of other clusters with the same name.
     pub fn belong_to(&self, founding: &Founding) {
-        *self.0.founding.lock() = Some(founding.clone());
+        self.0.known.send_modify(|known| known.fix(founding));
+    }
+
+    /// Returns how often the client has left its cluster for a later one with the same name.
+    #[must_use]
+    pub fn successions(&self) -> u64 {
+        self.0.known.borrow().successions
     }
 
     /// Returns the identity of the client.
@@ -309,43 +312,41 @@ impl Connector {
             // The reason arrives a moment after the end of the stream.
             return Err(failed(connection.0.closed().await));
         };
-        let timed = |welcome: Welcome| (welcome.version, Some((welcome.now_ms, Instant::now())));
-        let greeting = match version {
-            1 => frame::decode::<Hello>(&hello).map(|hello| (hello.version, None)),
-            2 | 3 => frame::decode(&hello).map(timed),
-            4 => frame::decode(&hello)
-                .inspect(|(_, generation)| self.fence(generation))
-                .map(|(welcome, _)| timed(welcome)),
-            _ => {
-                let (welcome, generation, fields): (_, _, GreetingFields) =
-                    frame::decode(&hello).map_err(|_| refused(Refusal::Malformed))?;
-                if self
-                    .0
-                    .founding
-                    .lock()
-                    .as_ref()
-                    .zip(fields.founding)
-                    .is_some_and(|(ours, theirs)| !ours.is_same(&theirs))
-                {
-                    return Err(refused(Refusal::OtherFounding));
-                }
-                self.fence(&generation);
-                Ok(timed(welcome))
-            }
-        };
-        let server = found.node_id().unwrap_or_default();
-        let generation = self.0.generation.clone();
-        if generation.borrow().is_lost(server) {
-            return Err(refused(Refusal::Lost));
+        let greeting = Greeting::decode(version, &hello).map_err(|_| refused(Refusal::Malformed))?;
+        if greeting.version != version {
+            return Err(refused(Refusal::Version));
         }
-        let time = match greeting {
-            Ok((agreed, time)) if agreed == version => time,
-            Ok(_) => return Err(refused(Refusal::Version)),
-            Err(_) => return Err(refused(Refusal::Malformed)),
-        };
+        let server = Server { node: found.node_id().unwrap_or_default(), fields: greeting.fields };
+        self.0.known.send_modify(|known| known.learn(&server, &greeting.generation));
+        if let Some(refusal) = self.0.known.borrow().refusal(&server) {
+            return Err(refused(refusal));
+        }
+
+        let time = greeting.now_ms.map(|now_ms| (now_ms, Instant::now()));
         reader.set_limit(CLIENT_FRAME);
-        tokio::spawn(end_if_gone(connection.0.clone(), absent, server, generation));
+        tokio::spawn(end_if_gone(connection.0.clone(), absent, server, self.0.known.clone()));
         Ok(Connection::start(connection, (found, version, time), send, reader))
+    }
+}
+
+/// The first frame of a node, in any version.
+#[derive(Default)]
+struct Greeting {
+    version: u32,
+    now_ms: Option<u64>,
+    generation: Generation,
+    fields: Option<GreetingFields>,
+}
+
+impl Greeting {
+    fn decode(version: u32, bytes: &[u8]) -> Result<Greeting, duet_proto::Error> {
+        let (welcome, generation, fields): (Welcome, _, _) = match version {
+            1 => return Ok(Greeting { version: frame::decode::<Hello>(bytes)?.version, ..Greeting::default() }),
+            2 | 3 => (frame::decode(bytes)?, Generation::default(), None),
+            4 => frame::decode(bytes).map(|(welcome, generation)| (welcome, generation, None))?,
+            _ => frame::decode(bytes).map(|(welcome, generation, fields)| (welcome, generation, Some(fields)))?,
+        };
+        Ok(Greeting { version: welcome.version, now_ms: Some(welcome.now_ms), generation, fields })
     }
 }
 
@@ -552,15 +553,16 @@ impl Drop for ConnectionState {
 async fn end_if_gone(
     connection: quinn::Connection,
     mut absent: Reports,
-    server: NodeId,
-    generation: watch::Sender<Generation>,
+    server: Server,
+    known: watch::Sender<KnownCluster>,
 ) {
-    let mut generations = generation.subscribe();
+    let mut news = known.subscribe();
+    let refusal = async { news.wait_for(|known| known.refusal(&server).is_some()).await.ok()?.refusal(&server) };
     tokio::select! {
         biased;
         _ = connection.closed() => (),
         () = absent.gone(&connection) => Refusal::Timeout.close(&connection),
-        _ = generations.wait_for(|generation| generation.is_lost(server)) => Refusal::Lost.close(&connection),
+        Some(refusal) = refusal => refusal.close(&connection),
     }
 }
 

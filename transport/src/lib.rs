@@ -35,6 +35,7 @@ mod connect;
 mod departure;
 mod endpoint;
 mod identity;
+mod known_cluster;
 mod net;
 mod peers;
 mod pki;

@@ -14,6 +14,7 @@ const CAUSES = {
   concurrent: "Two replicas have taken these writes, and neither had seen the other.",
   late: "One write comes from a replica that a switch had left out.",
   two_types: "Two replicas have given the key different types. Both values stay until the key is deleted.",
+  restore: "A replica that was cut off has taken this write after a restore had replaced the namespace.",
 };
 
 /** @param {{ name: string }} parameters */
@@ -46,7 +47,7 @@ export function conflictsPage({ name }) {
       { key: id },
       h("h2", h("code", excerpt(key))),
       h("p.quiet", CAUSES[cause]),
-      h("div.grid", side(lost, loser), side(won, winner)),
+      h("div.grid", side(lost, loser), cause !== "restore" && side(won, winner)),
       chosen.id === id && failure(chosen.error),
       h(
         "div.heading.start",

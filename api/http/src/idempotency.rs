@@ -63,7 +63,7 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
 /// Runs a write unless the namespace remembers its answer.
 async fn once(namespace: &Namespace, session: SessionId, key: &[u8], op: Op) -> Result<Outcome, Problem> {
     let sequence = idempotency::sequence(key, &op);
-    let options = RequestOptions { idempotency_key: Some(key.into()), ..RequestOptions::default() };
+    let options = RequestOptions { has_idempotency_key: true, ..RequestOptions::default() };
     let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
     for _ in 0..ROUNDS {
         let known = position(namespace).await?;

@@ -62,7 +62,7 @@ export function entryOf(key, { headers, body }) {
 }
 
 /** @typedef {{ entry: Entry, deleted: boolean, truncated: boolean, node: number }} ConflictWrite */
-/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
+/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types" | "restore", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
 
 /**
  * Reads two writes of one key, of which neither had seen the other.

@@ -78,12 +78,12 @@ export type ConflictWrite = {
 export type Conflict = {
     id: string;
     key: Data;
-    cause: "concurrent" | "late" | "two_types";
+    cause: "concurrent" | "late" | "two_types" | "restore";
     loser: ConflictWrite;
     winner: ConflictWrite;
 };
 /** @typedef {{ entry: Entry, deleted: boolean, truncated: boolean, node: number }} ConflictWrite */
-/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
+/** @typedef {{ id: string, key: Data, cause: "concurrent" | "late" | "two_types" | "restore", loser: ConflictWrite, winner: ConflictWrite }} Conflict */
 /**
  * Reads two writes of one key, of which neither had seen the other.
  * @param {Pick<Conflict, "id" | "cause"> & { key: Text } & Record<"loser" | "winner", Row & { node: number, truncated: boolean }>} found

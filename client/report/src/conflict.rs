@@ -12,8 +12,14 @@ pub fn describe(Conflict { id, key, cause, loser, winner, .. }: &Conflict) -> St
     let line = |fate: &str, write: &ConflictWrite| {
         format!("  {fate:4}  {}  node {}  {}\n", moment(write.stamp.hlc.millis()), write.node(), content(write))
     };
-    let (lost, won) = if *cause == ConflictCause::TwoTypes { ("kept", "kept") } else { ("lost", "won") };
-    format!("{id}  {}  ({cause})\n{}{}", escape(key), line(lost, loser), line(won, winner))
+    let (first, second) = match cause {
+        ConflictCause::TwoTypes => (line("kept", loser), line("kept", winner)),
+        ConflictCause::Restore => {
+            (line("lost", loser), format!("  won   {}  the restore\n", moment(winner.stamp.hlc.millis())))
+        }
+        _ => (line("lost", loser), line("won", winner)),
+    };
+    format!("{id}  {}  ({cause})\n{first}{second}", escape(key))
 }
 
 /// Returns the value of a write in a few words.

@@ -33,7 +33,7 @@ use crate::{
     released,
     retry::{backoff, short_pause},
     run::{NodeAnswer, RequestPolicy, RequestRun},
-    state::SharedNamespace,
+    state::{NamespaceState, SharedNamespace},
     zone::OwnZone,
 };
 
@@ -107,6 +107,8 @@ pub struct Cluster {
     topology: Mutex<Option<Arc<Topology>>>,
     /// Counts the fetched topologies. If many requests need a new one, only one of them fetches it.
     fetches: AtomicU64,
+    /// The [successions](Connector::successions) before the cluster of the topology.
+    successions: AtomicU64,
     fetching: Semaphore,
     random: Mutex<ChaCha8Rng>,
 }
@@ -148,6 +150,7 @@ impl Cluster {
             namespaces: Mutex::default(),
             topology: Mutex::default(),
             fetches: AtomicU64::new(0),
+            successions: AtomicU64::new(0),
             fetching: Semaphore::new(1),
             random: random.into(),
             options,
@@ -378,6 +381,15 @@ impl Cluster {
         }
     }
 
+    /// Forgets the topology and the namespaces if the client has gone on to a later cluster, whose numbers begin again.
+    fn forget_earlier_cluster(&self) {
+        let successions = self.pool.connector.as_ref().map_or(0, Connector::successions);
+        if self.successions.swap(successions, SeqCst) != successions {
+            *self.topology.lock() = None;
+            self.namespaces.lock().values().for_each(|namespace| namespace.with(NamespaceState::clear));
+        }
+    }
+
     async fn fetch_topology(&self, policy: RequestPolicy<'_>) -> Result<Arc<Topology>, ClientError> {
         let (topology, from) = match self.run(policy, Query::Topology.into()).await? {
             NodeAnswer { response: Response::Topology(topology), from } => (Arc::new(topology), from.node),
@@ -395,6 +407,7 @@ impl Cluster {
         {
             zone.learn(&nodes);
         }
+        self.forget_earlier_cluster();
         self.fetches.fetch_add(1, SeqCst);
         let mut latest = self.topology.lock();
         // A node may have an older view than the one that was asked before.

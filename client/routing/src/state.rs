@@ -214,10 +214,15 @@ impl NamespaceState {
     pub(crate) fn forget(&mut self, id: NamespaceId, epoch: Epoch) -> bool {
         let outdated = epoch > Epoch::default() && (id, epoch) == (self.id, self.epoch);
         if outdated {
-            let sequences = std::mem::take(&mut self.sequences);
-            *self = NamespaceState { sequences, ..NamespaceState::default() };
+            self.clear();
         }
         outdated
+    }
+
+    /// Forgets everything but the numbers of writes, so that each is used once.
+    pub(crate) fn clear(&mut self) {
+        let sequences = std::mem::take(&mut self.sequences);
+        *self = NamespaceState { sequences, ..NamespaceState::default() };
     }
 
     /// Learns from an entry of the catalog.

@@ -69,13 +69,14 @@ pub(super) fn change(
     };
     for key in writer.own.leased.keys_of(writer.step, id)? {
         let Ok(Some(record)) = writer.step.registers.get(&key) else { continue };
-        let Some(Expiry::Renewable { lease, ttl_ms, .. }) = record.body.attributes().expiry else { continue };
+        let Some(expiry @ Expiry::Renewable { lease, ttl_ms, .. }) = record.body.attributes().expiry else {
+            continue;
+        };
         if lease != id {
             continue;
         }
         let value = match change {
-            // A recovery has barred this lease in a strong epoch.
-            LeaseChange::Renew if ttl_ms == 0 => return Ok(Err(Error::LeaseNotFound { lease })),
+            LeaseChange::Renew if expiry.is_barred() => return Ok(Err(Error::LeaseNotFound { lease })),
             LeaseChange::Renew => {
                 full_ms = ttl_ms;
                 // The value stays the same, so it keeps the revisions of an earlier strong epoch.

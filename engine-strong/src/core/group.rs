@@ -334,9 +334,9 @@ impl Group {
         let newest = cx.config.newest;
         let read = |entry: &Entry| Command::decode(&entry.data, newest).unwrap_or_default();
         let commands = message.entries.iter().flat_map(read);
-        let keys = commands.flat_map(|command| match command {
-            Command::Write(write) => write.op.keys().cloned().collect(),
-            _ => Vec::new(),
+        let keys = commands.flat_map(|command| match command.write() {
+            Some(write) => write.op.keys().cloned().collect(),
+            None => Vec::new(),
         });
         prefetch_soon(cx.store, self.id.namespace, keys);
     }

@@ -537,7 +537,7 @@ impl Host {
         reply: Reply,
         now: Instant,
     ) {
-        let DataRequest { op, attempt, consistency, .. } = request;
+        let DataRequest { op, attempt, consistency, options, .. } = request;
         if let Err(error) = self.admit(id, op.is_write()) {
             let _ = reply.send(Err(error));
             return;
@@ -561,7 +561,7 @@ impl Host {
                     group.write(first.counter, renewal);
                 }
                 let write = machine::Write { request, proposed: stamp, attempt, op };
-                group.write(request.counter, WaitingWrite::of_client(write, now, deadline, reply));
+                group.write(request.counter, WaitingWrite::of_client(write, options.key_owner, now, deadline, reply));
                 return Ok(());
             }
             let read = Read { op, arrived: now, deadline, reply };
@@ -649,6 +649,10 @@ impl Host {
         match command {
             Command::Create { spec, reply } => self.create(*spec, reply, now),
             Command::Remove { id, keep_data, reply } => self.remove(id, keep_data, reply),
+            Command::Halt { id, reply } => {
+                self.halt(id);
+                self.confirmations.push(Confirmation::Stored(reply));
+            }
             Command::SetMembers { id, target, reply } => {
                 let result = self.administer(id, now, |group, cx| group.set_members(&target, cx));
                 let _ = reply.send(result);
@@ -779,17 +783,21 @@ impl Host {
         Group::new(&self.config, id, spec.name.clone(), log, machine, now)
     }
 
-    fn remove(&mut self, id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>>) {
-        match self.groups.remove(&id) {
-            None => {
-                let _ = reply.send(Ok(()));
-                return;
-            }
-            Some(Slot::Running(group)) => group.stop("the replica is being removed"),
-            Some(Slot::Failed { .. } | Slot::Removing) => {}
+    /// Stops a replica, and returns whether there is one. Handles list it until its removal.
+    fn halt(&mut self, id: EpochId) -> bool {
+        let Some(slot) = self.groups.get_mut(&id) else { return false };
+        if let Slot::Running(group) = std::mem::replace(slot, Slot::Removing) {
+            group.stop("the replica is being removed");
         }
-        self.groups.insert(id, Slot::Removing);
         self.sends.forget(id);
+        true
+    }
+
+    fn remove(&mut self, id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>>) {
+        if !self.halt(id) {
+            let _ = reply.send(Ok(()));
+            return;
+        }
         Row::destroy(&mut self.batch, id);
         if keep_data {
             // The history ends with its epoch, and would count against the quota of disk space.

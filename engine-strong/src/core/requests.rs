@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{Action, Answer, Error, Level, Op};
+use duet_proto::{Action, Answer, Error, Level, Op, SessionId};
 use raft::eraftpb::Entry;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -45,6 +45,7 @@ impl WaitingWrite {
     /// Creates a client's write.
     pub(crate) fn of_client(
         write: machine::Write,
+        key_owner: Option<SessionId>,
         arrived: Instant,
         deadline: Instant,
         reply: Reply,
@@ -58,7 +59,10 @@ impl WaitingWrite {
             }),
             _ => false,
         };
-        let command = Command::Write(write);
+        let command = match key_owner {
+            Some(owner) => Command::KeyedWrite { write, owner },
+            None => Command::Write(write),
+        };
         let data = command.encode();
         let version = command.version();
         WaitingWrite { data, version, repeatable, alone, proposals: 0, arrived, deadline, reply }
@@ -375,7 +379,7 @@ mod tests {
         for (op, counter) in ops.into_iter().zip(1..) {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
             let write = machine::Write { request, proposed: Hlc(1), attempt: None, op };
-            writes.hold(counter, WaitingWrite::of_client(write, now, now, oneshot::channel().0));
+            writes.hold(counter, WaitingWrite::of_client(write, None, now, now, oneshot::channel().0));
         }
         let seal = |request| Command::Seal { request, next: Epoch(2) };
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 99 };

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, Stamp, Token,
-    WriteId, portion::Portion, receipt, row,
+    BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, SessionId, Stamp,
+    Token, WriteId, portion::Portion, receipt, row,
 };
 use duet_store::{Batch, Family, StoreError, Table, Update, View, conflicts};
 use duet_typed::{Context, Editor, Stored};
@@ -77,7 +77,7 @@ impl Machine {
         self.table.write(&self.state.summary, batch);
         conflicts::put_found(batch, namespace, &changes.conflicts);
         for (position, row) in changes.answers {
-            put(batch, answer_key(namespace, &position.to_bytes()), &row);
+            sessions::put_row(batch, answer_key(namespace, &position.to_bytes()), &row);
         }
         for position in changes.forgotten {
             batch.delete(Family::Namespace, answer_key(namespace, &position.to_bytes()));
@@ -120,7 +120,7 @@ pub(super) struct Changes {
     /// New rows of leases, or `None` for those that have ended.
     pub(super) leases: BTreeMap<LeaseId, Option<Lease>>,
     /// New rows of answers.
-    answers: BTreeMap<Position, Vec<Remembered>>,
+    pub(super) answers: BTreeMap<Position, Vec<Remembered>>,
     /// The positions of stored answers that must be deleted.
     forgotten: Vec<Position>,
     /// The conflicts of late writes.
@@ -166,14 +166,12 @@ impl ApplyRun<'_> {
             let forgotten = self.sessions.expire(self.state.applied, self.bounds, &mut self.state.floor);
             self.forget(forgotten);
         }
-        let ops = entry
-            .commands
-            .iter()
-            .filter_map(|command| if let Command::Write(write) = command { Some(&write.op) } else { None });
+        let ops = entry.commands.iter().filter_map(Command::write).map(|write| &write.op);
         self.view.warm(self.group.namespace, &mut ops.flat_map(Op::keys));
         for command in entry.commands {
             let (request, result) = match command {
-                Command::Write(write) => (write.request, self.write(write)?),
+                Command::Write(write) => (write.request, self.write(write, None)?),
+                Command::KeyedWrite { write, owner } => (write.request, self.write(write, Some(owner))?),
                 Command::Seal { request, next } => (request, self.seal(next)?),
                 Command::Late { request, records } => (request, self.late(records, request.node, None)?),
                 Command::JudgedLate { request, records, seen, now_ms } => {
@@ -399,11 +397,16 @@ impl ApplyRun<'_> {
     }
 
     /// Executes a write unless it was executed before.
-    fn write(&mut self, write: Write) -> Result<Result<Outcome, Error>, MachineError> {
+    fn write(&mut self, write: Write, owner: Option<SessionId>) -> Result<Result<Outcome, Error>, MachineError> {
         let Write { request, proposed, attempt, op } = write;
         let Some(attempt) = attempt else {
             return self.sealed().map_or_else(|error| Ok(Err(error)), |()| self.run(op, proposed, request.node));
         };
+        if let Some(saved) = owner.map(|session| WriteId { session, ..attempt })
+            && let Verdict::Ran(position) = self.sessions.check(&saved, self.state.floor)
+        {
+            return self.recall(position, &saved);
+        }
         match self.sessions.check(&attempt, self.state.floor) {
             Verdict::Fresh => {
                 // The refusal is not remembered, because the next epoch must execute the write.
@@ -411,7 +414,7 @@ impl ApplyRun<'_> {
                     return Ok(Err(error));
                 }
                 let answer = self.run(op, proposed, request.node)?;
-                self.remember(&attempt, answer.clone());
+                self.remember(&attempt, owner, answer.clone());
                 Ok(answer)
             }
             Verdict::Ran(position) => self.recall(position, &attempt),
@@ -567,12 +570,12 @@ impl ApplyRun<'_> {
         self.table.replace(&mut self.state.summary, key, old.as_ref(), new);
     }
 
-    fn remember(&mut self, attempt: &WriteId, answer: Result<Outcome, Error>) {
+    fn remember(&mut self, attempt: &WriteId, owner: Option<SessionId>, answer: Result<Outcome, Error>) {
         let position = self.state.applied;
         let (remembered, forgotten) =
             self.sessions.remember(attempt, position, answer, self.bounds, &mut self.state.floor);
         self.forget(forgotten);
-        self.changes.answers.entry(position).or_default().push(remembered);
+        self.changes.answers.entry(position).or_default().push(Remembered { owner, ..remembered });
     }
 
     fn recall(&self, position: Position, attempt: &WriteId) -> Result<Result<Outcome, Error>, MachineError> {

@@ -15,7 +15,7 @@
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
 //! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
-//! | 6 | 5 | also `BarRenewals` |
+//! | 6 | 5 | also `BarRenewals` and `KeyedWrite` |
 //!
 //! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
 //! entry from which on a corrected rule holds.
@@ -23,7 +23,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, Token, WriteId};
+use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, SessionId, Token, WriteId};
 use serde::{Deserialize, Serialize};
 
 /// The version of entries that the first release can read.
@@ -149,6 +149,13 @@ pub enum Command {
         /// The proposal.
         request: RequestId,
     },
+    /// A client's write with an idempotency key. It does not run either if a snapshot has saved its answer.
+    KeyedWrite {
+        /// The write.
+        write: Write,
+        /// The [owner](duet_proto::idempotency) of the key.
+        owner: SessionId,
+    },
 }
 
 /// A client's write.
@@ -174,10 +181,19 @@ pub struct CommandError {
 }
 
 impl Command {
+    /// Returns the write of a client, if this is one.
+    pub(crate) fn write(&self) -> Option<&Write> {
+        match self {
+            Command::Write(write) | Command::KeyedWrite { write, .. } => Some(write),
+            _ => None,
+        }
+    }
+
     /// Returns the proposal.
     pub(crate) fn request(&self) -> RequestId {
         match self {
             Command::Write(Write { request, .. })
+            | Command::KeyedWrite { write: Write { request, .. }, .. }
             | Command::Seal { request, .. }
             | Command::Late { request, .. }
             | Command::JudgedLate { request, .. }
@@ -203,7 +219,7 @@ impl Command {
             | Command::EndLease { .. }
             | Command::Compact { .. } => FIRST + 1,
             Command::RaiseRevision { .. } | Command::JudgedLate { .. } => FIRST + 3,
-            Command::BarRenewals { .. } => FIRST + 4,
+            Command::BarRenewals { .. } | Command::KeyedWrite { .. } => FIRST + 4,
         }
     }
 
@@ -258,14 +274,14 @@ impl Command {
     /// of their own.
     pub(crate) fn begins_with_write(entry: &[u8]) -> bool {
         // The second byte is the number of the variant.
-        entry.get(1) == Some(&0)
+        matches!(entry.get(1), Some(0 | 12))
     }
 
     /// Returns a size that suffices for the usual write, so that the buffer is allocated only
     /// once.
     fn size_hint(&self) -> usize {
         const FIXED: usize = 128;
-        let Command::Write(Write { op, .. }) = self else { return FIXED };
+        let Some(Write { op, .. }) = self.write() else { return FIXED };
         FIXED + op.written_bytes() + 16 * op.actions().len()
     }
 }
@@ -282,7 +298,7 @@ pub(crate) fn join(entry: &mut Vec<u8>, command: &[u8], version: u8) {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Epoch, Mutation, SessionId};
+    use duet_proto::{Epoch, Mutation};
     use proptest::prelude::*;
 
     use super::*;
@@ -379,5 +395,12 @@ mod tests {
         join(&mut entry, &bar.encode(), bar.version());
         assert_eq!(entry, [6, 11, 3, 4, 5]);
         assert!(Command::decode(&entry, Level::DISASTERS).is_err());
+
+        let write = command.write().unwrap().clone();
+        let keyed = Command::KeyedWrite { write, owner: SessionId(9) };
+        let mut entry = Vec::new();
+        join(&mut entry, &keyed.encode(), keyed.version());
+        assert_eq!(entry, [6, 12, 3, 4, 5, 6, 0, 2, 1, b'k', 0, 1, b'v', 9]);
+        assert!(Command::begins_with_write(&entry));
     }
 }

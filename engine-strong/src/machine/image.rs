@@ -13,7 +13,7 @@ pub use super::history::changes_from;
 use super::{
     Committed, Machine, MachineContext, MachineError, Position, Seal, State, Timeline,
     history::{Replaced, gaps, put_replaced},
-    leases::{Lease, Leases},
+    leases::{BARRED, Lease, Leases, ending},
     rows::{answer_key, gaps_key, get, lease_key, leased_key, leased_row, put, state_key, timeline_key},
     sessions::{self, Remembered},
 };
@@ -33,6 +33,8 @@ pub struct Image {
     pub leases: BTreeMap<LeaseId, u64>,
     /// The records that differ from the stored ones.
     pub unwritten: Overlay,
+    /// The answers after the stored ones.
+    pub unwritten_answers: Vec<SavedAnswer>,
 }
 
 impl Image {
@@ -75,12 +77,30 @@ impl Image {
                     .map_err(|error| StoreError::corrupt(error.to_string()))?],
             )?;
         }
-        Ok(Some(Image::new(
-            machine.state,
-            machine.timeline,
-            &machine.leases,
-            machine.table.changes(&KeyRange::all()),
-        )))
+        let unwritten = machine.table.changes(&KeyRange::all());
+        let answers = machine.changes.answers.into_iter().flat_map(|(entry, answers)| keyed(entry, answers));
+        let image = Image::new(machine.state, machine.timeline, &machine.leases, unwritten);
+        Ok(Some(Image { unwritten_answers: answers.collect(), ..image }))
+    }
+
+    /// Returns the keys of all values that may have a lease.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn expiring_keys<'a>(
+        &'a self,
+        view: &'a dyn View,
+        namespace: NamespaceId,
+    ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>> + 'a, StoreError> {
+        let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
+        let with_deadline = view.scan(Family::Namespace, &from, Some(&to))?;
+        let with_deadline = with_deadline.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1));
+
+        let from = leased_key(namespace, LeaseId(0), &[]);
+        let to = layout::after_prefix(&leased_key(namespace, LeaseId(u64::MAX), &[]));
+        let leased = view.scan(Family::Namespace, &from, Some(&to))?;
+        let leased = leased.map(move |row| row.map(|(row, _)| row.slice(from.len().min(row.len())..)));
+        Ok(with_deadline.chain(leased).chain(self.unwritten.keys().cloned().map(Ok)))
     }
 
     fn new(state: State, timeline: Option<Timeline>, leases: &Leases, unwritten: Overlay) -> Image {
@@ -90,6 +110,7 @@ impl Image {
             timeline: SavedTimeline { revision, begin, ..SavedTimeline::default() },
             leases: leases.iter().map(|(id, ttl_ms, _)| (id, ttl_ms)).collect(),
             unwritten,
+            unwritten_answers: Vec::new(),
         }
     }
 }
@@ -115,17 +136,18 @@ pub fn answers_from(
 fn keyed(Position { epoch, index }: Position, answers: Vec<Remembered>) -> impl Iterator<Item = SavedAnswer> {
     // A client with keys never reports that it has an answer.
     let keyed = answers.into_iter().filter(|answer| answer.answered_below == 0);
-    keyed.zip(0..).map(move |(Remembered { session, sequence, answer, .. }, number)| {
+    keyed.zip(0..).map(move |(Remembered { session, sequence, answer, owner, .. }, number)| {
         let result = match sessions::weight(&answer) {
             ..=SAVED_WEIGHT => answer,
             _ => Err(Error::OutcomeUnknown { why: "it has run, but its answer was too large for a snapshot".into() }),
         };
+        let session = owner.unwrap_or(session);
         SavedAnswer { position: AnswerPosition { epoch, index, number }, session, sequence, result }
     })
 }
 
 /// Adds the next rows of a file to a namespace that has no replica yet, in either mode. All members begin with the same data, so
-/// they need no tombstones. Leases count as renewed at `time_ms`.
+/// they need no tombstones. Leases count as renewed at `time_ms`, and with `bars_leases` for the last time.
 ///
 /// # Errors
 /// If the store cannot be read.
@@ -135,6 +157,7 @@ pub fn load(
     summary: &mut Summary,
     rows: Vec<Row>,
     time_ms: u64,
+    bars_leases: bool,
 ) -> Result<Batch, StoreError> {
     let mut table = Table::open(view, namespace, summary)?;
     let mut history = BTreeMap::new();
@@ -143,15 +166,17 @@ pub fn load(
     for row in rows {
         match row {
             Row::Record(_, record) if record.live().is_none() => {}
-            Row::Record(key, record) => {
+            Row::Record(key, mut record) => {
+                if bars_leases && let Some(expiry) = record.body.attributes().expiry {
+                    record = ending(&record, expiry.barred());
+                }
                 leased_row(namespace, &key, &record).into_iter().for_each(|row| table.set_row(row, true));
                 table.replace(summary, key, None, Some(record));
             }
-            Row::Lease { id, ttl_ms } => put(
-                &mut batch,
-                lease_key(namespace, id),
-                &Lease { ttl_ms, renewed: FOUNDED.index, renewed_ms: time_ms },
-            ),
+            Row::Lease { id, ttl_ms } => {
+                let renewed = if bars_leases { BARRED } else { FOUNDED.index };
+                put(&mut batch, lease_key(namespace, id), &Lease { ttl_ms, renewed, renewed_ms: time_ms });
+            }
             Row::Change { revision, key, stamp, expired, old } => {
                 drop(history.insert((revision, key), Replaced { old, stamp, expired }))
             }
@@ -161,16 +186,16 @@ pub fn load(
                     Entry::Occupied(row) => row.into_mut(),
                     // The block before may have ended within this entry.
                     Entry::Vacant(row) => {
-                        let stored = get(view, row.key())?;
-                        row.insert(stored.unwrap_or_default())
+                        let stored = sessions::get_row(view, row.key())?;
+                        row.insert(stored)
                     }
                 };
-                row.push(Remembered { session, sequence, answered_below: 0, answer: result });
+                row.push(Remembered { session, sequence, answered_below: 0, answer: result, owner: None });
             }
         }
     }
     for (key, row) in answers {
-        put(&mut batch, key, &row);
+        sessions::put_row(&mut batch, key, &row);
     }
     table.write(summary, &mut batch);
     put_replaced(&mut batch, namespace, &history);
@@ -225,34 +250,6 @@ pub fn prepare_eventual(view: &dyn View, id: EpochId) -> Result<Batch, StoreErro
 
 fn has_answers(view: &dyn View, namespace: NamespaceId) -> Result<bool, StoreError> {
     Ok(answers_from(view, namespace, AnswerPosition::default())?.next().transpose()?.is_some())
-}
-
-/// Returns the keys of all values that may have a lease, in either mode.
-///
-/// # Errors
-/// If the store cannot be read.
-pub fn expiring_keys(
-    view: &dyn View,
-    namespace: NamespaceId,
-) -> Result<impl Iterator<Item = Result<Bytes, StoreError>>, StoreError> {
-    let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
-    let with_deadline = view.scan(Family::Namespace, &from, Some(&to))?;
-
-    let from = leased_key(namespace, LeaseId(0), &[]);
-    let to = layout::after_prefix(&leased_key(namespace, LeaseId(u64::MAX), &[]));
-    let leased = view.scan(Family::Namespace, &from, Some(&to))?;
-    let leased = leased.map(move |row| row.map(|(row, _)| row.slice(from.len().min(row.len())..)));
-    Ok(with_deadline.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1)).chain(leased))
-}
-
-/// Returns whether a lease comes from a file, and no entry of the log has renewed it. Returns `None` if the view has no state
-/// of the epoch.
-///
-/// # Errors
-/// If the store cannot be read.
-pub fn is_restored_lease(view: &dyn View, id: EpochId, lease: LeaseId) -> Result<Option<bool>, StoreError> {
-    let found: Option<Lease> = get(view, &lease_key(id.namespace, lease))?;
-    Ok(state_of(view, id)?.map(|_| found.is_some_and(|found| found.renewed == FOUNDED.index)))
 }
 
 /// Returns whether [`prepare`] has written the state with which a new group begins.

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Stands for the last renewal of a lease that cannot be renewed. No log entry has this index.
-const BARRED: u64 = 0;
+pub(super) const BARRED: u64 = 0;
 
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,7 +167,9 @@ impl ApplyRun<'_> {
         for row in self.listed(&from, &to, usize::MAX)? {
             let (_, key) = layout::split_expiry_key(&row)?;
             let Some(old) = self.load(&key)? else { continue };
-            let Some(Expiry::Renewable { lease: id, ttl_ms: ttl_ms @ 1.., .. }) = old.body.attributes().expiry else {
+            let Some(Expiry::Renewable { lease: id, ttl_ms, .. }) =
+                old.body.attributes().expiry.filter(|end| !end.is_barred())
+            else {
                 continue;
             };
             if !self.leases.contains(id) {
@@ -228,15 +230,15 @@ impl ApplyRun<'_> {
         Ok(leased)
     }
 
-    /// Gives each value with a lease a deadline instead: the full time of the lease from now on. A barred lease
-    /// leaves the time 0 for renewals, which both engines refuse.
+    /// Gives each value with a lease a deadline instead: the full time of the lease from now on. A barred lease stays barred.
     pub(super) fn turn_leases_into_deadlines(&mut self) -> Result<(), MachineError> {
         let leases: Vec<(LeaseId, Lease)> = self.leases.leases.iter().map(|(id, lease)| (*id, *lease)).collect();
         for (id, lease) in leases {
             let deadline_ms = self.state.last.hlc.millis() + lease.ttl_ms;
-            let ttl_ms = if lease.renewed == BARRED { 0 } else { lease.ttl_ms };
+            let expiry = Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms: lease.ttl_ms };
+            let expiry = if lease.renewed == BARRED { expiry.barred() } else { expiry };
             for (key, old) in self.leased(id)? {
-                let new = ending(&old, Expiry::Renewable { at_ms: deadline_ms, lease: id, ttl_ms });
+                let new = ending(&old, expiry);
                 self.replace_silently(key, Some(old), Some(new));
             }
             self.forget_lease(id);
@@ -258,7 +260,7 @@ pub(crate) fn needed_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
 }
 
 /// Returns the leases that an operation may give a value, in any branch.
-pub fn written_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
+fn written_leases(op: &Op) -> impl Iterator<Item = LeaseId> {
     op.actions().iter().filter_map(|action| match action {
         Action::Put { lifetime: Lifetime::Lease(id), .. }
         | Action::Update { lifetime: Some(Lifetime::Lease(id)), .. } => Some(*id),

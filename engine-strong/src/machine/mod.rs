@@ -47,7 +47,6 @@ use self::{apply::Changes, leases::Leases, rows::clear_leases, sessions::Bounds}
 pub use self::{
     command::{Command, CommandError, RequestId, Write},
     history::PastPage,
-    leases::written_leases,
     rows::Position,
     timeline::{Changeset, Timeline},
 };
@@ -57,10 +56,10 @@ pub(crate) use self::{
     history::{AsOf, changes_after, compaction, gaps, page_at},
     leases::needed_leases,
     rows::{
-        answer_key, answer_position, answers, clear, decode, drop_answers, drop_history, extra_range, get,
-        install_key, leased_row, put, staging, state_key, timeline_key,
+        answer_key, answer_position, answers, clear, drop_answers, drop_history, extra_range, get, install_key,
+        leased_row, put, staging, state_key, timeline_key,
     },
-    sessions::{Remembered, Sessions, Verdict, recall},
+    sessions::{Sessions, Verdict, decode_row, recall},
 };
 use crate::snapshot::{Installer, Phase};
 

@@ -224,12 +224,17 @@ pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
 
 /// Reads the payload of a row.
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, StoreError> {
+    match decode_first(payload)? {
+        (row, []) => Ok(row),
+        _ => Err(StoreError::corrupt("a row has extra bytes at its end")),
+    }
+}
+
+/// Reads the beginning of a payload, and returns the rest with it.
+pub(super) fn decode_first<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, &[u8]), StoreError> {
     match payload.split_first() {
-        Some((&VERSION, body)) => match postcard::take_from_bytes(body) {
-            Ok((row, [])) => Ok(row),
-            Ok(_) => Err(StoreError::corrupt("a row has extra bytes at its end")),
-            Err(error) => Err(StoreError::corrupt(format!("a row cannot be read: {error}"))),
-        },
+        Some((&VERSION, body)) => postcard::take_from_bytes(body)
+            .map_err(|error| StoreError::corrupt(format!("a row cannot be read: {error}"))),
         Some((version, _)) => {
             Err(StoreError::corrupt(format!("a row has version {version}, but this release supports only {VERSION}")))
         }

@@ -26,8 +26,10 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
-use duet_proto::{ActionResult, BatchResult, Error, NamespaceId, Outcome, SessionId, TxnResult, WriteId, limits};
-use duet_store::{StoreError, View, layout};
+use duet_proto::{
+    ActionResult, BatchResult, Error, NamespaceId, Outcome, SessionId, TxnResult, WriteId, frame, limits,
+};
+use duet_store::{Batch, Family, StoreError, View, layout};
 use serde::{Deserialize, Serialize};
 
 use super::rows::{self, Position};
@@ -57,6 +59,9 @@ pub(crate) struct Remembered {
     /// always have the highest value.
     pub(crate) answered_below: u64,
     pub(crate) answer: Result<Outcome, Error>,
+    /// The session under which a snapshot saves the answer. The owners follow the list, if it has any.
+    #[serde(skip)]
+    pub(crate) owner: Option<SessionId>,
 }
 
 /// Bytes of values that count as one more answer.
@@ -182,6 +187,7 @@ impl Sessions {
             sequence: attempt.sequence,
             answered_below: before.max(attempt.answered_below),
             answer,
+            owner: None,
         };
         forgotten.extend(self.insert(position, &remembered));
         (remembered, forgotten)
@@ -255,7 +261,37 @@ impl Sessions {
 pub(crate) fn decode(key: &Bytes, value: &Bytes) -> Result<(Position, Vec<Remembered>), StoreError> {
     let position = Position::from_bytes(&rows::answer_position(key)?)
         .ok_or_else(|| StoreError::corrupt("a stored answer has no valid position"))?;
-    Ok((position, rows::decode(&layout::unguard(key, value)?)?))
+    Ok((position, decode_row(&layout::unguard(key, value)?)?))
+}
+
+/// Reads the payload of a row.
+pub(crate) fn decode_row(payload: &[u8]) -> Result<Vec<Remembered>, StoreError> {
+    let (mut row, rest) = rows::decode_first::<Vec<Remembered>>(payload)?;
+    if rest.is_empty() {
+        return Ok(row);
+    }
+    let owners = frame::decode::<Vec<Option<SessionId>>>(rest).ok().filter(|owners| owners.len() == row.len());
+    let owners = owners.ok_or_else(|| StoreError::corrupt("the owners in a row of answers cannot be read"))?;
+    for (answer, owner) in row.iter_mut().zip(owners) {
+        answer.owner = owner;
+    }
+    Ok(row)
+}
+
+/// Returns the row under a key, which is empty if there is none.
+pub(super) fn get_row(view: &dyn View, key: &[u8]) -> Result<Vec<Remembered>, StoreError> {
+    match view.get(Family::Namespace, key)? {
+        Some(value) => decode_row(&layout::unguard(key, &value)?),
+        None => Ok(Vec::new()),
+    }
+}
+
+pub(super) fn put_row(batch: &mut Batch, key: Bytes, row: &[Remembered]) {
+    if row.iter().all(|answer| answer.owner.is_none()) {
+        return rows::put(batch, key, &row);
+    }
+    let owners = Vec::from_iter(row.iter().map(|answer| answer.owner));
+    rows::put(batch, key, &(row, owners));
 }
 
 /// Returns the answer to a write from the row of its entry.
@@ -271,6 +307,5 @@ pub(crate) fn recall(
     attempt: &WriteId,
 ) -> Result<Option<Result<Outcome, Error>>, StoreError> {
     let key = rows::answer_key(namespace, &position.to_bytes());
-    let row = rows::get::<Vec<Remembered>>(view, &key)?;
-    Ok(row.and_then(|row| answer_in(&row, attempt).cloned()))
+    Ok(answer_in(&get_row(view, &key)?, attempt).cloned())
 }

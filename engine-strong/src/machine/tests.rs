@@ -14,7 +14,7 @@ use duet_proto::{
 use duet_store::{Store, layout, memory::MemoryStore};
 use proptest::prelude::*;
 
-use super::{rows::encode, *};
+use super::{rows::encode, sessions::Remembered, *};
 
 mod batches;
 mod epochs;
@@ -481,7 +481,7 @@ fn a_cursor_of_another_epoch_says_so() {
 #[test]
 fn the_rows_are_these() {
     let stamp = Stamp { epoch: Epoch(1), hlc: Hlc(2), node: NodeId(3) };
-    let answered = |answer| Remembered { session: SessionId(4), sequence: 5, answered_below: 6, answer };
+    let answered = |answer| Remembered { session: SessionId(4), sequence: 5, answered_below: 6, answer, owner: None };
     let failed = Error::CompareFailed { found: Some(stamp) };
     let row = vec![answered(Ok(Outcome::Written(stamp))), answered(Err(failed))];
     assert_eq!(encode(&row), [1, 2, 4, 5, 6, 0, 2, 1, 2, 3, 4, 5, 6, 1, 2, 1, 1, 2, 3]);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Body, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
 use crate::machine::{
-    MachineContext, Position, Remembered, answer_key, answer_position, clear, decode, extra_range, get, install_key,
+    MachineContext, Position, answer_key, answer_position, clear, decode_row, extra_range, get, install_key,
     leased_row, put, staging, state_key,
 };
 
@@ -258,7 +258,7 @@ impl Installer {
                 }
                 Section::Answers => {
                     let in_place = Position::from_bytes(key).is_some_and(|at| at <= self.header.state.applied);
-                    if !in_place || decode::<Vec<Remembered>>(value).is_err() {
+                    if !in_place || decode_row(value).is_err() {
                         return Err(SnapshotError::Mismatch { what: "a stored answer cannot be read".into() });
                     }
                 }

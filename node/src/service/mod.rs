@@ -10,6 +10,7 @@
 
 mod forwarder;
 mod host;
+mod key_owner;
 mod queries;
 
 use std::pin::pin;
@@ -134,6 +135,9 @@ impl<'a> Service<'a> {
             let response = Box::pin(self.handle_control(client, request, route, deadline)).await?;
             return Ok(queries::filter_visible(client, response));
         };
+        let with_owner = key_owner::add(client.requester(), data)?;
+        let request = with_owner.as_deref().unwrap_or(request);
+
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
         let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
         // A future in a variable would be copied when it is awaited.

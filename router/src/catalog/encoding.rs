@@ -11,13 +11,15 @@ use duet_proto::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    BuildRecord, ClusterLevel, Counters, Extension, LastRevision, NamespaceRecord, NodePlacement, NodeRecord,
-    Predecessor, Reservation, Secret,
+    BuildRecord, ClusterLevel, Counters, Extension, HeldLocks, LastRevision, NamespaceRecord, NodePlacement,
+    NodeRecord, Predecessor, Reservation, Secret,
 };
 
 const VERSION: u8 = 2;
 /// The section with the [`Extension`] of a namespace.
 const EXTENSION: u8 = 4;
+/// The section with the fields of feature level 5.
+const LEVEL_5: u8 = 5;
 
 /// The reason why an entry cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,12 +49,34 @@ impl CatalogRecord for NamespaceRecord {
         if self.extension == Extension::default() {
             return bytes;
         }
-        frame::append(&(EXTENSION, &self.extension), bytes)
+        let bytes = frame::append(&(EXTENSION, &self.extension), bytes);
+        match self.extension.restored.as_ref().and_then(|restored| restored.replaced_ms) {
+            Some(replaced_ms) => frame::append(&(LEVEL_5, replaced_ms), bytes),
+            None => bytes,
+        }
     }
 
     fn take_sections<'a>(&mut self, mut bytes: &'a [u8]) -> postcard::Result<&'a [u8]> {
         if let [EXTENSION, section @ ..] = bytes {
             (self.extension, bytes) = postcard::take_from_bytes(section)?;
+        }
+        if let ([LEVEL_5, section @ ..], Some(restored)) = (bytes, &mut self.extension.restored) {
+            let (replaced_ms, rest) = postcard::take_from_bytes(section)?;
+            restored.replaced_ms = Some(replaced_ms);
+            bytes = rest;
+        }
+        Ok(bytes)
+    }
+}
+
+impl CatalogRecord for Reservation {
+    fn append_sections(&self, bytes: Vec<u8>) -> Vec<u8> {
+        if self.bars_leases { frame::append(&(LEVEL_5, self.bars_leases), bytes) } else { bytes }
+    }
+
+    fn take_sections<'a>(&mut self, mut bytes: &'a [u8]) -> postcard::Result<&'a [u8]> {
+        if let [LEVEL_5, section @ ..] = bytes {
+            (self.bars_leases, bytes) = postcard::take_from_bytes(section)?;
         }
         Ok(bytes)
     }
@@ -64,6 +88,7 @@ impl CatalogRecord for BuildRecord {}
 impl CatalogRecord for ClusterLevel {}
 impl CatalogRecord for Counters {}
 impl CatalogRecord for Generation {}
+impl CatalogRecord for HeldLocks {}
 impl CatalogRecord for History {}
 impl CatalogRecord for LastRevision {}
 impl CatalogRecord for NamespacePolicy {}
@@ -71,7 +96,6 @@ impl CatalogRecord for NamespaceSettings {}
 impl CatalogRecord for NodePlacement {}
 impl CatalogRecord for NodeRecord {}
 impl CatalogRecord for Predecessor {}
-impl CatalogRecord for Reservation {}
 impl CatalogRecord for RightsTable {}
 impl CatalogRecord for Safeguards {}
 impl CatalogRecord for Secret {}

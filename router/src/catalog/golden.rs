@@ -25,6 +25,7 @@ impl Runner for Codec {
         let show = match Key::decode(key.as_bytes()).ok_or("the key is unknown")? {
             Key::Settings(_) => show::<NamespaceSettings>,
             Key::Predecessor(_) => show::<Predecessor>,
+            Key::HeldLocks(_) => show::<super::HeldLocks>,
             Key::Next => show::<Counters>,
             Key::Node(_) => show::<NodeRecord>,
             Key::Namespace(_) => show::<NamespaceRecord>,

@@ -50,6 +50,8 @@ pub(crate) enum Key {
     Generation,
     /// `f/…`.
     Predecessor(NamespaceName),
+    /// `l/…`.
+    HeldLocks(NamespaceName),
 }
 
 impl Key {
@@ -75,6 +77,7 @@ impl Key {
             Key::LastSnapshot => Bytes::from_static(b"c/snapshot"),
             Key::Generation => Bytes::from_static(b"c/generation"),
             Key::Predecessor(name) => format!("f/{name}").into(),
+            Key::HeldLocks(name) => format!("l/{name}").into(),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -104,6 +107,7 @@ impl Key {
             ("c/", "snapshot") => Key::LastSnapshot,
             ("c/", "generation") => Key::Generation,
             ("f/", name) => Key::Predecessor(name.parse().ok()?),
+            ("l/", name) => Key::HeldLocks(name.parse().ok()?),
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),

@@ -3,6 +3,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `records`, `keys`, `encoding` | the entries, their keys and their bytes |
+//! | `locks` | the entry with the locks of a namespace that has ended |
 //! | `released_settings` | the five keys that have the settings of a namespace below feature level 5 |
 //! | `view` | [`View`]: the catalog as a node knows it |
 //! | `plan` | the transactions that change the catalog: administration, members, switches, feature levels |
@@ -13,6 +14,7 @@ mod encoding;
 #[cfg(test)]
 mod golden;
 mod keys;
+mod locks;
 pub(crate) mod plan;
 mod records;
 mod released_settings;
@@ -21,6 +23,7 @@ mod view;
 pub(crate) use self::{
     encoding::{CatalogRecord, EntryError, decode, encode},
     keys::Key,
+    locks::{HeldLocks, Holder},
     records::{
         Base, BuildRecord, ClusterLevel, Counters, Electorate, Extension, Held, LastRevision, NamespaceRecord,
         NodePlacement, NodeRecord, NodeState, Predecessor, Reservation, Restored, StepRecord, Switch,

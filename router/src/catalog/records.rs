@@ -191,6 +191,9 @@ pub struct Reservation {
     pub ids: u32,
     /// The time of its beginning, in milliseconds since 1970.
     pub began_ms: u64,
+    /// Whether the saved leases cannot be renewed. It needs feature level 5, and is stored in that section.
+    #[serde(skip)]
+    pub bars_leases: bool,
 }
 
 /// The beginning of a namespace that comes from a snapshot. Each member that has loaded all blocks derives the same state.
@@ -206,6 +209,9 @@ pub struct Restored {
     pub history: Option<History>,
     /// The revision at which it continues.
     pub revision: u64,
+    /// The time at which it has replaced an eventual namespace, in milliseconds since 1970. It is stored in the section of level 5.
+    #[serde(skip)]
+    pub replaced_ms: Option<u64>,
 }
 
 /// The data with which an epoch began. Every member of the base set had it.

@@ -14,7 +14,7 @@ use duet_proto::{
 use imbl::OrdMap;
 
 use super::{
-    BuildRecord, CatalogRecord, ClusterLevel, Counters, EntryError, Key, LastRevision, NamespaceRecord,
+    BuildRecord, CatalogRecord, ClusterLevel, Counters, EntryError, HeldLocks, Key, LastRevision, NamespaceRecord,
     NamespaceState, NodePlacement, NodeRecord, NodeState, Predecessor, Reservation, Secret, decode,
     released_settings::{self, ReleasedSettings},
 };
@@ -68,6 +68,8 @@ pub struct View {
     pub restores: OrdMap<NamespaceId, Entry<Reservation>>,
     /// The replaced namespaces whose end is not confirmed yet, from feature level 5 on.
     pub predecessors: OrdMap<NamespaceName, Entry<Predecessor>>,
+    /// The locks of deleted and replaced namespaces, from feature level 5 on.
+    pub held_locks: OrdMap<NamespaceName, Entry<HeldLocks>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
     /// The generation of the cluster, after a recovery.
@@ -144,6 +146,7 @@ impl View {
             Key::Revision(id) => set_in(&mut self.revisions, id, value),
             Key::Restore(first) => set_in(&mut self.restores, first, value),
             Key::Predecessor(name) => set_in(&mut self.predecessors, name, value),
+            Key::HeldLocks(name) => set_in(&mut self.held_locks, name, value),
             Key::Rights(id) => self.replace_rights(id, value),
             Key::BalanceHeld => {
                 self.balance_held = value.is_some();

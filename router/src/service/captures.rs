@@ -184,8 +184,7 @@ pub(super) async fn read(
         router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
     planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
     planted_bug!(router, AnswersNotSaved, with_answers = false);
-    let read = if with_answers { Export::block_with_answers } else { Export::block };
-    let (block, next) = storage::off_thread(router, move |_| read(&export, &from)).await?;
+    let (block, next) = storage::off_thread(router, move |_| export.block(&from, with_answers)).await?;
     if next.is_none() {
         router.replicas.captures.open.lock().remove(&number);
     }

@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     RouterState, conflicts,
     epoch_check::{EpochCheck, check_epoch},
-    freshness, past,
+    freshness, held_locks, past,
     reconcile::has_current_replica,
-    remnants, reservations, sessions, storage, watch,
+    reservations, sessions, storage, watch,
 };
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::predecessor};
 
@@ -101,10 +101,8 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     {
         return Err(changing(name, &predecessor::explain(&earlier)));
     }
-    if remnants::applies(&record, request)
-        && let Some(answer) = Box::pin(remnants::answer(router, &record, request, deadline)).await?
-    {
-        return Ok(answer);
+    if let Some(locks) = view.held_locks.get(name) {
+        Box::pin(held_locks::check(router, locks, request, deadline)).await?;
     }
     let token = match check_epoch(router, &record, request)? {
         EpochCheck::Serve(token) => token,
@@ -158,13 +156,16 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     }
 
     // The engine gets a copy, because a switch may require another attempt.
-    let copy = Box::new(DataRequest {
+    let mut copy = Box::new(DataRequest {
         namespace: name.clone(),
         op: request.op.clone(),
         tokens: Vec::from_iter(token),
         options: request.options.clone(),
         ..*request
     });
+    if view.cluster_level().level < Level::TAGGED {
+        copy.options.key_owner = None;
+    }
     let mut answer = if has_freshness {
         Box::pin(freshness::read(router, &record, copy, deadline)).await?
     } else {

@@ -6,7 +6,7 @@
 //! of a numbered write ([`WriteId`]).
 
 use duet_engine_strong::Recall;
-use duet_proto::{Answer, DataRequest, Epoch, Error, Meta, Mode, Token, WriteId, planted_bug};
+use duet_proto::{Answer, DataRequest, Epoch, Error, Meta, Mode, Outcome, Token, WriteId, planted_bug};
 
 use super::RouterState;
 use crate::catalog::{NamespaceRecord, plan::other_mode};
@@ -38,6 +38,9 @@ pub(super) fn check_epoch(
         let mode = record.mode;
         Err(Error::EpochChanged { namespace, epoch, mode })
     };
+    if let Some(answer) = saved_answer(router, record, request)? {
+        return Ok(EpochCheck::Ran(Box::new(answer)));
+    }
     match &request.attempt {
         // If the write has run, then in a namespace that a restore has replaced.
         Some(attempt)
@@ -74,6 +77,29 @@ pub(super) fn check_epoch(
     }
 }
 
+/// Returns the answer that a snapshot has saved for an idempotency key. In strong mode, the group itself finds it.
+fn saved_answer(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+) -> Result<Option<Result<Answer, Error>>, Error> {
+    let Some((attempt, session)) = request.attempt.zip(request.options.key_owner) else { return Ok(None) };
+    if record.mode == Mode::Strong || record.extension.restored.is_none() {
+        return Ok(None);
+    }
+    let table = Epoch(record.epoch.0 - 1);
+    let recalled = router.strong.recall(record.id, table, &WriteId { session, ..attempt });
+    Ok(match recalled.map_err(|error| error.at(router.config.me))? {
+        Recall::Ran(result) => Some(strong_answer(record, *result)),
+        Recall::Never | Recall::Forgotten | Recall::Unknown => None,
+    })
+}
+
+fn strong_answer(record: &NamespaceRecord, result: Result<Outcome, Error>) -> Result<Answer, Error> {
+    let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
+    result.map(|outcome| Answer { outcome, meta })
+}
+
 /// Returns the result of a write that was first sent in an earlier strong epoch, or `None` if
 /// it was not executed and never will be.
 fn recall(
@@ -84,10 +110,7 @@ fn recall(
     let table = if record.mode == Mode::Strong { record.epoch } else { Epoch(record.epoch.0 - 1) };
     let recalled = router.strong.recall(record.id, table, attempt).map_err(|error| error.at(router.config.me))?;
     match recalled {
-        Recall::Ran(result) => {
-            let meta = Meta { epoch: record.epoch, mode: Mode::Strong, ..Meta::default() };
-            Ok(Some(result.map(|outcome| Answer { outcome, meta })))
-        }
+        Recall::Ran(result) => Ok(Some(strong_answer(record, *result))),
         Recall::Never => Ok(None),
         // A new member has no table, but the others do.
         Recall::Unknown if attempt.epoch.0 + 1 == record.epoch.0 => {

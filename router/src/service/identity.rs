@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{
-    Boot, NamespaceName,
+    Boot, Level, NamespaceName,
     founding::{ClusterIdentity, Founding},
     planted_bug,
 };
@@ -57,5 +57,7 @@ pub(super) fn current(router: &RouterState) -> ClusterIdentity {
     for (node, disk) in founding.iter().flat_map(|founding| &founding.0) {
         disks.extend(disk.map(|disk| (*node, disk)));
     }
-    ClusterIdentity { founding, disks, is_new }
+    let founded_ms = view.secret.as_ref().map_or(0, |secret| secret.stamp.hlc.millis());
+    let excludes_released = view.cluster_level().level >= Level::TAGGED;
+    ClusterIdentity { founding, disks, is_new, founded_ms, excludes_released }
 }

@@ -20,6 +20,7 @@
 //! | `placement_driver`, `tie_breaker` | move replicas and leaders |
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `snapshots`, `captures`, `staging` | save and restore snapshots |
+//! | `held_locks`, `replaced` | the locks and the last writes of a namespace that has ended |
 //! | `fallbacks` | keeps the data of an outdated replica until the new one is complete |
 //! | `recovery` | continues without lost nodes |
 //! | `feature_level` | this node's part in raising the feature level |
@@ -45,6 +46,7 @@ mod fallbacks;
 mod feature_level;
 mod freshness;
 mod generations;
+mod held_locks;
 mod identity;
 mod local_catalog;
 mod local_view;
@@ -56,7 +58,7 @@ mod read_quorum;
 mod reconcile;
 mod recovery;
 mod registration;
-mod remnants;
+mod replaced;
 mod reservations;
 mod router;
 mod sessions;

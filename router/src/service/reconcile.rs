@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::queue::Queue;
 pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{RouterState, audit, fallbacks, staging, system_group};
+use super::{RouterState, audit, fallbacks, held_locks, replaced, staging, system_group};
 use crate::{
     catalog::{
         Entry, NamespaceRecord, View,
@@ -195,6 +195,10 @@ async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut T
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
             staging::settle(router, id, None).await?;
+            if !held_locks::note(router, &view, id).await? {
+                return Ok(Pace::AtOnce);
+            }
+            replaced::list_last_writes(router, &view, id).await?;
             fallbacks::keep_replaced(router, &view, id).await?;
             remove_replicas(router, id).await?;
             router.eventual.purge(id).await?;
@@ -216,6 +220,9 @@ async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut T
     if !record.holds(me) {
         if !may_remove(router, &view, id).await {
             return Ok(Pace::Later);
+        }
+        if !held_locks::note(router, &view, id).await? {
+            return Ok(Pace::AtOnce);
         }
         // After the removal, this node no longer knows the revision.
         let revision = router.strong.timeline(id)?.map_or(0, |timeline| timeline.revision);

@@ -13,7 +13,7 @@ use duet_proto::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
-use super::{Router, RouterState, audit, calls, captures, monitor, staging, voters};
+use super::{Router, RouterState, audit, calls, captures, held_locks, monitor, staging, voters};
 use crate::{
     catalog::{
         View,
@@ -178,11 +178,11 @@ pub(super) async fn clean_up(router: &RouterState) -> Error {
         sleep(CLEAN_UP).await;
         router.replicas.captures.drop_idle();
         let view = router.view();
-        router.requests.remnants.drop_outdated(&view);
         let before = std::mem::take(&mut seen);
         if voters::led_group(router).is_none() {
             continue;
         }
+        held_locks::clean_up(router, &view).await;
         for (first, renewal) in Vec::from_iter(view.restores.iter().map(|(first, entry)| (*first, entry.stamp))) {
             let since = *seen.entry(renewal).or_insert(before.get(&renewal).copied().unwrap_or_else(Instant::now));
             if since.elapsed() >= Duration::from_millis(RESTORE_LEASE_MS) {

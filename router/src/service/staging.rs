@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{RouterState, fallbacks, reconcile::EngineError, storage};
 use crate::{
-    catalog::{NamespaceRecord, plan},
+    catalog::{NamespaceRecord, Reservation, plan},
     export::Export,
 };
 
@@ -42,8 +42,9 @@ pub(super) async fn load(
     let _turn = router.replicas.block_turn.lock().await;
     let view = router.view();
     let node = router.config.me;
-    // All members must store the same time with a lease.
-    let time_ms = plan::restore::running(&view, id)?.1.record.began_ms;
+    // All members must store the same leases.
+    let Reservation { began_ms, bars_leases, .. } = *plan::restore::running(&view, id)?.1.record;
+    let bars_leases = bars_leases && !router.has_planted(crate::Planted::RestoredLeasesRenewed);
     let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
     let mut progress = progress(router, id).map_err(|error| error.at(node))?.unwrap_or_default();
     if view.by_id(id).is_some() || number > progress.blocks {
@@ -57,7 +58,7 @@ pub(super) async fn load(
         let loading = storage::off_thread(router, move |strong| {
             let rows = duet_snapshot::block::decode(&block)
                 .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
-            let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, time_ms)?;
+            let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, began_ms, bars_leases)?;
             batch.put(
                 Family::Node,
                 key(id),

@@ -11,7 +11,7 @@ use duet_store::{Committer, NodeClock};
 use super::{
     Config, PeerLink, calls::Calls, captures::Captures, conflicts::ConflictLists, direct_reports::DirectReports,
     freshness::Trackers, generations::Generations, identity::StoredFounding, local_catalog::LocalCatalog,
-    metrics::Counters, monitor::Monitor, reconcile::EngineError, registration::Registration, remnants::Remnants,
+    metrics::Counters, monitor::Monitor, reconcile::EngineError, registration::Registration,
     reservations::QuotaReservations, staging::BlockTurn, storage::Meters, survey::SurveyedSizes,
     timestamps::Timestamps, wakeups::Wakeups,
 };
@@ -44,7 +44,6 @@ pub(super) struct RequestState {
     pub(super) meters: Meters,
     pub(super) freshness: Trackers,
     pub(super) conflicts: ConflictLists,
-    pub(super) remnants: Remnants,
     pub(super) timestamps: Timestamps,
 }
 
@@ -83,7 +82,6 @@ impl RouterState {
                 meters: Meters::default(),
                 freshness: Trackers::default(),
                 conflicts: ConflictLists::default(),
-                remnants: Remnants::default(),
                 timestamps,
             },
             replicas: ReplicaState {

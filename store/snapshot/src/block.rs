@@ -69,14 +69,18 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     Ok(rows)
 }
 
-/// Returns a block that nodes below feature level 5 can read.
+/// Returns a block that nodes below feature level 5 can read. A block without answers keeps its bytes.
 ///
 /// # Errors
 /// If it is malformed.
-pub fn without_answers(block: &[u8]) -> io::Result<Bytes> {
+pub fn without_answers(block: &Bytes) -> io::Result<Bytes> {
     let rows = decode(block).map_err(|fault| io::Error::other(fault.to_string()))?;
+    let is_answer = |row: &Row| matches!(row, Row::Answer(_));
+    if !rows.iter().any(is_answer) {
+        return Ok(block.clone());
+    }
     let mut builder = Builder::default();
-    for row in rows.iter().filter(|row| !matches!(row, Row::Answer(_))) {
+    for row in rows.iter().filter(|row| !is_answer(row)) {
         builder.push(row)?;
     }
     builder.finish()
@@ -92,5 +96,26 @@ fn is_within_limits(row: &Row) -> bool {
         Row::Change { key, old, .. } => fits(key, old.as_ref()),
         Row::Lease { ttl_ms, .. } => *ttl_ms <= limits::LEASE_MS,
         Row::Answer(_) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{LeaseId, Outcome, SessionId, Stamp, snapshot::SavedAnswer};
+
+    use super::*;
+
+    #[test]
+    fn only_the_answers_leave_a_block() {
+        let lease = Row::Lease { id: LeaseId(1), ttl_ms: 1000 };
+        let result = Ok(Outcome::Written(Stamp::default()));
+        let answer = SavedAnswer { position: Default::default(), session: SessionId(2), sequence: 3, result };
+        let mut builder = Builder::default();
+        builder.push(&lease).unwrap();
+        builder.push(&Row::Answer(answer.into())).unwrap();
+
+        let stripped = without_answers(&builder.finish().unwrap()).unwrap();
+        assert_eq!(decode(&stripped).unwrap(), [lease]);
+        assert_eq!(without_answers(&stripped).unwrap(), stripped);
     }
 }

@@ -22,6 +22,25 @@ pub fn overwritten(
         .then(|| new_conflict(key.clone(), cause, loser.into(), winner.into(), now_ms))
 }
 
+/// Returns the conflict of a record that was written after a restore had replaced its namespace, if clients can see that record.
+#[must_use]
+pub fn lost_to_restore(key: &Bytes, record: &Record, restore: Stamp, now_ms: u64) -> Option<Conflict> {
+    let (key, loser) = match Row::parse(key) {
+        _ if row::is_plain(key) => (key.clone(), ConflictWrite::from(record)),
+        _ if let Some(item) = contribution(key, record) => (item.element.key.clone(), item.into()),
+        Some(Row::Part(element, part)) if part.slot == Slot::Value => {
+            let mut removal = ConflictWrite::from(record);
+            removal.element = Some((element.kind, element.name));
+            (element.key, removal)
+        }
+        _ => return None,
+    };
+    // The node does not know the restored value.
+    let mut winner = ConflictWrite::from(&Record::value(restore, Bytes::new()));
+    winner.truncated = true;
+    Some(new_conflict(key, ConflictCause::Restore, loser, winner, now_ms))
+}
+
 /// Returns a conflict if a record gives its key a second type. `has_seen` tells the versions that its sender knew.
 ///
 /// # Errors

@@ -51,7 +51,7 @@ mod read;
 mod rows;
 mod sweep;
 
-pub use conflicts::{overwritten, second_type};
+pub use conflicts::{lost_to_restore, overwritten, second_type};
 pub use edit::{Changes, Context, Deleted, Editor};
 pub use events::{events, notice};
 pub use hidden::hidden;

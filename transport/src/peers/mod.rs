@@ -544,8 +544,9 @@ impl Inner {
     }
 
     fn greeting_fields(&self) -> GreetingFields {
-        let founding = self.cluster.borrow().as_ref().and_then(|cluster| cluster.founding.clone());
-        GreetingFields { founding, ..GreetingFields::default() }
+        let ClusterIdentity { founding, founded_ms, excludes_released, .. } =
+            self.cluster.borrow().clone().unwrap_or_default();
+        GreetingFields { founding, founded_ms, excludes_released, ..GreetingFields::default() }
     }
 
     /// Refuses a node of another cluster.

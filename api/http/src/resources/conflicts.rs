@@ -42,7 +42,7 @@ pub(crate) struct Conflicts {
 struct Conflict {
     id: String,
     key: Text,
-    /// `concurrent`, `late` or `two_types`.
+    /// `concurrent`, `late`, `two_types` or `restore`.
     #[schema(value_type = String)]
     cause: ConflictCause,
     /// When a member found it, in milliseconds since 1970.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duet_cli_common::failure::Failure;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Error, Hlc, Mode, NamespaceId, NodeId, Record,
+    Error, Hlc, Level, Mode, NamespaceId, NodeId, Record,
     recovery::{Replica, SurveyedNamespace},
     snapshot::{Capture, Contents, Publication, Row, SavedNamespace, SavedTimeline, SnapshotAnswer, SnapshotRequest},
 };
@@ -46,11 +46,12 @@ impl Fallbacks {
         let captures = try_join_all(survey.holders(entry).map(|(node, own)| capture(client, node, own))).await?;
         let saved = captures.iter().flatten().map(|capture| &capture.saved);
         let Some(newest) = saved.max_by_key(|saved| saved.coverage.last).cloned() else { return Ok(None) };
+        let with_answers = client.upgrade().await?.level >= Level::TAGGED;
         let sources = captures
             .into_iter()
             .flatten()
             .filter(|capture| contributes(&capture.saved, &newest, &entry.owed))
-            .map(|capture| Source::new(client, capture))
+            .map(|capture| Source::open(client, capture, with_answers))
             .collect();
         Ok(Some(Fallbacks { newest, sources, contents: Contents::default() }))
     }
@@ -86,9 +87,9 @@ impl Fallbacks {
         loop {
             let mut builder = block::Builder::default();
             while !builder.is_full()
-                && let Some((key, record)) = self.next_value().await?
+                && let Some(row) = self.next_row().await?
             {
-                builder.push(&Row::Record(key, record))?;
+                builder.push(&row)?;
             }
             let is_last = !builder.is_full();
             let load = SnapshotRequest::Load { id, number: self.contents.blocks, block: builder.finish()? };
@@ -113,6 +114,15 @@ impl Fallbacks {
             members,
             absent: Vec::new(),
         }
+    }
+
+    /// Returns the next record, and after the last one the answers of the newest copy.
+    async fn next_row(&mut self) -> Result<Option<Row>, Failure> {
+        if let Some((key, record)) = self.next_value().await? {
+            return Ok(Some(Row::Record(key, record)));
+        }
+        let newest = self.sources.iter_mut().find(|source| source.capture.saved.source == self.newest.source);
+        Ok(newest.and_then(|source| source.answers.pop_front()))
     }
 
     /// Returns the next record that is not deleted. Of several with one key, the highest rank wins, as in a replica.

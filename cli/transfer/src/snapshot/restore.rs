@@ -34,9 +34,6 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     // A new cluster needs a moment to reach its feature level.
     reaches(client, Level::DISASTERS).await?;
     let drops_answers = input.supplement().has_answers && !reaches(client, Level::TAGGED).await?;
-    if drops_answers {
-        say("warning: below feature level 5, a restore forgets the idempotency keys of saved writes");
-    }
     let admin = patient(client);
     let selected = if args.namespaces.is_empty() { &header.namespaces } else { &args.namespaces };
     let existing = BTreeMap::from_iter(
@@ -65,6 +62,7 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         header: &header,
         existing,
         drops_answers,
+        has_dropped_answers: false,
         count: selected.len() as u32,
         reservations: Vec::new(),
         staged: BTreeMap::new(),
@@ -75,7 +73,13 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         reservation.end().await;
     }
     let listing = restored?;
-    printer.answer(&listing, || listing.render("restored"))
+    printer.answer(&listing, || listing.render("restored"))?;
+    if restorer.has_dropped_answers {
+        return Err(Failure::incomplete(
+            "all data is restored, but without its idempotency keys, which need feature level 5; a repeated write runs again",
+        ));
+    }
+    Ok(())
 }
 
 fn check_present(args: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> bool) -> Result<(), Failure> {
@@ -93,7 +97,9 @@ struct Restorer<'a> {
     args: &'a RestoreSnapshot,
     header: &'a Header,
     existing: BTreeMap<NamespaceName, NamespaceInfo>,
+    /// Whether the cluster is below feature level 5, and the file may have answers.
     drops_answers: bool,
+    has_dropped_answers: bool,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
     count: u32,
     reservations: Vec<Reservation>,
@@ -208,7 +214,9 @@ impl Restorer<'_> {
         let mut number = 0;
         while let Frame::Block(mut block) = frame {
             if self.drops_answers {
-                block = duet_snapshot::block::without_answers(&block)?;
+                let stripped = duet_snapshot::block::without_answers(&block)?;
+                self.has_dropped_answers |= stripped != block;
+                block = stripped;
             }
             let mut sending = JoinSet::new();
             for &node in members.iter().filter(|node| !self.failed.contains_key(node)) {
@@ -250,14 +258,17 @@ impl Restorer<'_> {
         let nodes = Vec::from_iter(self.client.topology().await?.nodes.iter().map(|node| node.id));
         let known = join_all(nodes.iter().map(|node| self.known_namespaces(*node))).await;
 
+        let fate = match self.client.upgrade().await?.level >= Level::TAGGED {
+            true => "will be listed by duet conflicts",
+            false => "will be dropped",
+        };
         let mut outdated = Vec::new();
         for (node, known) in nodes.into_iter().zip(known) {
             let may_serve = |info: &NamespaceInfo| {
                 info.members.contains(&node) && known.as_ref().is_none_or(|known| known.contains(&info.id))
             };
             let names = Vec::from_iter(eventual.iter().filter(|info| may_serve(info)).map(|info| &info.name));
-            let effect =
-                format!("it serves the earlier data of {}, and its writes there will be dropped", some_of(&names));
+            let effect = format!("it serves the earlier data of {}, and its writes there {fate}", some_of(&names));
             match known {
                 _ if names.is_empty() => {}
                 Some(_) => outdated.push(format!("node {node} is cut off: {effect}")),

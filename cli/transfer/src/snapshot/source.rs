@@ -22,6 +22,8 @@ pub struct Source {
     with_answers: bool,
     reading: JoinSet<Result<SnapshotAnswer, ClientError>>,
     records: VecDeque<(Bytes, Record)>,
+    /// The answers that [`Source::upcoming`] has passed. They follow the last record.
+    pub answers: VecDeque<Row>,
 }
 
 impl Source {
@@ -30,13 +32,15 @@ impl Source {
         Source::open(client, capture, false)
     }
 
-    pub(super) fn open(client: &Client, capture: Capture, with_answers: bool) -> Source {
+    /// The same, also for the answers to writes with an idempotency key. They need feature level 5.
+    pub fn open(client: &Client, capture: Capture, with_answers: bool) -> Source {
         let mut source = Source {
             capture,
             admin: patient(client),
             with_answers,
             reading: JoinSet::new(),
             records: VecDeque::new(),
+            answers: VecDeque::new(),
         };
         source.read_ahead(source.capture.cursor.clone());
         source
@@ -54,7 +58,13 @@ impl Source {
         while self.records.is_empty()
             && let Some(block) = self.next_block().await?
         {
-            self.records = records(&block)?;
+            for row in rows(&block)? {
+                match row {
+                    Row::Record(key, record) => self.records.push_back((key, record)),
+                    Row::Answer(_) => self.answers.push_back(row),
+                    Row::Lease { .. } | Row::Change { .. } => {}
+                }
+            }
         }
         Ok(&mut self.records)
     }
@@ -69,9 +79,12 @@ impl Source {
 
 /// Returns the records in a block.
 pub fn records(block: &[u8]) -> Result<VecDeque<(Bytes, Record)>, Failure> {
-    let rows = block::decode(block).map_err(|fault| Failure::failed(fault.to_string()))?;
-    Ok(rows
+    Ok(rows(block)?
         .into_iter()
         .filter_map(|row| if let Row::Record(key, record) = row { Some((key, record)) } else { None })
         .collect())
+}
+
+fn rows(block: &[u8]) -> Result<Vec<Row>, Failure> {
+    block::decode(block).map_err(|fault| Failure::failed(fault.to_string()))
 }

@@ -96,7 +96,7 @@ class Conflict:
 
     id: str
     key: bytes
-    cause: Literal["concurrent", "late", "two_types"]
+    cause: Literal["concurrent", "late", "two_types", "restore"]
     loser: ConflictWrite
     winner: ConflictWrite
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{add_types_mark, convert, take_types_mark};
 use crate::{
-    Age, Amount, Answer, Balance, CertificateEnd, DefaultQuota, Epoch, Error, LateWrite, Meta, Mode,
+    Age, Amount, Answer, Balance, CertificateEnd, ConflictCause, DefaultQuota, Epoch, Error, LateWrite, Meta, Mode,
     NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeFacts, NodeId, NodeInfo, NodeStatus,
     Outcome, PeerStatus, Placement, Problem, ProblemKind, RecentClient, RecentRequests, Response, Retention,
     Safeguards, SettingGroup, Storage, SwitchInfo, Token, Topology, Ungranted, UpgradeInfo, Usage, Whoami, frame,
@@ -110,7 +110,7 @@ macro_rules! convert_response {
 
 pub(crate) fn encode_response(format: ReplyFormat, response: Response) -> Bytes {
     let old = convert_response!(response, Response => OldResponse, {
-        Response::Data(Answer { outcome, meta }) => OldResponse::Data(outcome, OldMeta::of(meta, format.version)),
+        Response::Data(Answer { outcome, meta }) => OldResponse::Data(old_outcome(outcome), OldMeta::of(meta, format.version)),
         Response::Error(error) => OldResponse::Error(error.for_version(format.version)),
         Response::Problems(all) => OldResponse::Problems(all.into_iter().filter_map(problem_as_text).collect()),
         Response::Settings(settings, safeguards) if let Some(group) = format.group => match group {
@@ -134,6 +134,16 @@ pub(crate) fn decode_response(body: &[u8]) -> Result<(u64, Response), Error> {
         OldResponse::Problems(all) => Response::Problems(all.into_iter().map(problem_of_text).collect()),
     });
     Ok((id, response))
+}
+
+/// Replaces the variants that a released client cannot read.
+fn old_outcome(mut outcome: Outcome) -> Outcome {
+    if let Outcome::Conflicts { conflicts, .. } = &mut outcome {
+        for conflict in conflicts.iter_mut().filter(|conflict| conflict.cause == ConflictCause::Restore) {
+            conflict.cause = ConflictCause::Late;
+        }
+    }
+    outcome
 }
 
 impl OldMeta {

@@ -9,7 +9,7 @@
 use duet_proto::{Level, Mode, NamespaceId, NamespaceName, NodeId};
 
 use super::{Goal, Plan};
-use crate::catalog::{Key, Predecessor, View};
+use crate::catalog::{HeldLocks, Key, Predecessor, View};
 
 /// Returns the namespace that would have to end if this name were replaced now.
 pub(crate) fn of(view: &View, name: &NamespaceName) -> Option<Predecessor> {
@@ -41,6 +41,20 @@ pub(crate) fn replica_removed(view: &View, id: NamespaceId, node: NodeId) -> Opt
     let mut left = Predecessor::clone(&entry.record);
     left.members.retain(|member| *member != node);
     Some(Plan::new(Goal::Done).amend(Key::Predecessor(name.clone()), Some(entry), |_| with_quorum(view, left)))
+}
+
+/// Plans a change of the locks that the earlier namespaces of a name have left. Holders that have ended leave the entry.
+pub(crate) fn change_locks(
+    view: &View,
+    name: &NamespaceName,
+    now_ms: u64,
+    change: impl FnOnce(&mut HeldLocks),
+) -> Plan {
+    Plan::new(Goal::Done).amend(Key::HeldLocks(name.clone()), view.held_locks.get(name), |locks| {
+        let mut locks = locks.unwrap_or_default();
+        change(&mut locks);
+        locks.remaining(now_ms)
+    })
 }
 
 /// Tells an operator what a fence waits for.

@@ -40,14 +40,9 @@ pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan
     let count = namespaces.max(1);
     let first = first_id(&next.record, began_ms);
     let after = Counters { namespace: NamespaceId(first.0 + u64::from(count)), ..*next.record };
-    Ok((
-        Plan::new(Goal::Done).put(Key::Restore(first), &Reservation { ids: count, began_ms }).replace(
-            Key::Next,
-            Some(next),
-            &after,
-        ),
-        first,
-    ))
+    let reservation = Reservation { ids: count, began_ms, bars_leases: view.cluster_level().level >= Level::TAGGED };
+    let plan = Plan::new(Goal::Done).put(Key::Restore(first), &reservation).replace(Key::Next, Some(next), &after);
+    Ok((plan, first))
 }
 
 /// Returns the id for a restored namespace. It is made of the time, so it is above those of the saved cluster, too. Otherwise
@@ -228,6 +223,8 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
             timeline: saved.timeline.clone(),
             history: saved.settings.history,
             revision,
+            replaced_ms: (old.is_some_and(has_eventual_replicas) && view.cluster_level().level >= Level::TAGGED)
+                .then_some(now_ms),
         }),
         recoveries: Vec::from_iter(old.and_then(|old| recovered(view, old, saved))),
         ..Extension::default()
@@ -241,6 +238,12 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
         extension,
         ..NamespaceRecord::new(new.id, saved.mode, members, wanted.copies.clamp(1, count))
     })
+}
+
+/// Returns whether some node may take writes for a namespace without a quorum.
+fn has_eventual_replicas(record: &NamespaceRecord) -> bool {
+    // A member may have missed the switch to strong.
+    record.mode == Mode::Eventual || !record.owed.is_empty()
 }
 
 /// Returns the note for `duet recover --compare`, if a restore takes the lost nodes out of a namespace.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use duet_client::{ClientError, KeyRange, NewNamespace};
-use duet_proto::{Build, Error, Level, Mode, NodeId, Role};
+use duet_proto::{Build, Error, Level, Mode, NodeId, Query, Role};
+use duet_routing::Routed;
 use tokio::time::{sleep, timeout};
 
 use super::{Bug, Finding, Plan, RECOVERY, World, duet, newest_level, placement::check, simulate, text, until};
@@ -55,6 +56,17 @@ pub fn run_earlier_cluster(seed: u64, planted: Option<Bug>) -> Result<(), Findin
         }
         for (key, exists) in [("saved", true), ("lost", false), ("new", true)] {
             check(orders.get(key).await.map_err(text)?.is_some() == exists, &format!("{key} is wrong"))?;
+        }
+
+        // A client that has reached both clusters stays with the later one.
+        let follows = async || {
+            drop(old.routing().ask(NodeId(1), Query::Topology.into()).await);
+            let nodes = old.topology().await.map_err(text)?.nodes.len();
+            let found = old.namespace("orders").map_err(text)?.get("new").await.map_err(text)?;
+            check(nodes == 1 && found.is_some(), "a client stays with the earlier cluster")
+        };
+        if seed.is_multiple_of(2) {
+            until(follows).await?;
         }
 
         let resumed = async { orders.watch(KeyRange::all()).after(cursor).start().await?.next().await.transpose() };

@@ -60,7 +60,7 @@ pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, 
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};
 pub use remnants::{run_restored_answers, run_revived_leases};
-pub use replacements::{run_older_snapshot, run_split_replacement};
+pub use replacements::{run_older_snapshot, run_replaced_locks, run_replaced_writes, run_split_replacement};
 pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk, run_slow_disks};
 pub use restored::{run_restored, run_restored_alone};
 pub use resuming::run_missed_end;

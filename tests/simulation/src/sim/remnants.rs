@@ -92,7 +92,7 @@ async fn switch(client: &Client) -> Result<(), String> {
 }
 
 /// Repeats additions after a restore without one member, and after a second restore into a cluster with another secret.
-/// With odd seeds, the second snapshot is eventual.
+/// With odd seeds, the second snapshot is eventual. Then another user takes the same keys, and a third restore follows.
 ///
 /// # Errors
 /// If a saved addition counts again, or another one does not count.
@@ -129,6 +129,10 @@ pub fn run_restored_answers(seed: u64, planted: Option<Bug>) -> Result<(), Findi
             switch(&operator).await?;
         }
         add_up_to(&mut world, 3 * ADDITIONS).await?;
+
+        add_as(&mut world, 3, ADDITIONS, 4 * ADDITIONS).await?;
+        Saved::take(&operator).await?.replace(&operator).await?;
+        add_as(&mut world, 2, 3 * ADDITIONS, 4 * ADDITIONS).await?;
         world.stop();
         Ok(())
     })
@@ -136,8 +140,12 @@ pub fn run_restored_answers(seed: u64, planted: Option<Bug>) -> Result<(), Findi
 
 /// Sends the first additions of a list, each with its own key, and checks their sum.
 async fn add_up_to(world: &mut World, count: u64) -> Result<(), String> {
+    add_as(world, 2, count, count).await
+}
+
+async fn add_as(world: &mut World, user: u32, count: u64, expected: u64) -> Result<(), String> {
     sleep(Duration::from_secs(1)).await;
-    let ways = Ways::open(world, 2, NAME).await?;
+    let ways = Ways::open(world, user, NAME).await?;
     let add = async |number| {
         let route = Route { idempotency_key: Some(number), ..Route::new(Way::Http, 1 + number as u32 % 3) };
         let request = async || ways.request(&route, "POST", "counters/sum", Some(json!(1))).await;
@@ -145,5 +153,5 @@ async fn add_up_to(world: &mut World, count: u64) -> Result<(), String> {
     };
     try_join_all((0..count).map(add)).await?;
     let sum = ways.namespace.counter("sum").get().await.map_err(text)?;
-    check(sum == Some(count as i64), &format!("{count} additions with keys have the sum {sum:?}"))
+    check(sum == Some(expected as i64), &format!("{expected} additions with keys have the sum {sum:?}"))
 }

@@ -2,12 +2,12 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use duet_client::{Client, Namespace, NewNamespace, SettingsChange};
+use duet_client::{Client, KeyRange, Namespace, NewNamespace, SettingsChange};
 use duet_proto::{Mode, NodeId, Retention, Role};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    Bug, Finding, duet,
+    Bug, Finding, RECOVERY, duet,
     placement::{Run, check},
     simulate, text, until,
 };
@@ -120,6 +120,95 @@ pub fn run_older_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), Finding
 
         protected.replace(&operator).await?;
         check(run.admin.settings("jobs").await.map_err(text)?.protected, "a snapshot lacks a protection")?;
+        run.finish().await
+    })
+}
+
+/// Takes two locks after a save. Then a restore replaces their namespace, or with odd seeds a new one takes its name.
+///
+/// # Errors
+/// If a lock has two holders, or is not given out again.
+pub fn run_replaced_locks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        run.create("jobs", NewNamespace::strong()).await?;
+        let saved = Saved::take(&run.client).await?;
+        let first = run.world.client(2, Role::Client).await?.namespace("jobs").map_err(text)?;
+        let second = run.world.client(3, Role::Client).await?.namespace("jobs").map_err(text)?;
+        let short = first.lock("short").lease_time(Duration::from_secs(30)).acquire().await.map_err(text)?;
+        let long = first.lock("long").lease_time(Duration::from_secs(86_400)).acquire().await.map_err(text)?;
+
+        // One member misses the end, and the first holder notices nothing.
+        run.world.cut_client(2, &[1, 2, 3], true);
+        run.world.crash(1 + seed as u32 % 3);
+        if seed.is_multiple_of(2) {
+            until(async || saved.replace(&run.client).await).await?;
+        } else {
+            until(async || run.admin.delete_namespace("jobs").await.map_err(text)).await?;
+            run.create("jobs", NewNamespace { replicas: Some(2), ..NewNamespace::strong() }).await?;
+        }
+        run.world.boot(1 + seed as u32 % 3).await?;
+
+        let take = async |name| until(async || second.lock(name).acquire().await.map_err(text)).await;
+        drop(take("other").await?);
+        check(!short.is_lost(), "a lock without a holder has to wait")?;
+        drop(timeout(RECOVERY, take("short")).await.map_err(|_| "a lock stays after the end of its lease")??);
+        check(short.is_lost(), "a lock has two holders")?;
+
+        // A release ends the wait for a long lease.
+        run.world.cut_client(2, &[1, 2, 3], false);
+        check(second.lock("long").try_acquire().await.is_err(), "a lock has two holders")?;
+        sleep(Duration::from_secs(10)).await;
+        long.release().await.map_err(text)?;
+        drop(timeout(RECOVERY, take("long")).await.map_err(|_| "a released lock stays")??);
+        run.finish().await
+    })
+}
+
+/// Replaces an eventual namespace while a replica is cut off and goes on with writes. With odd seeds, that node is no member afterwards.
+///
+/// # Errors
+/// If one of these writes is not listed, changes the restored data by itself, or cannot be put back.
+pub fn run_replaced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3 + seed as u32 % 2, "", planted).await?;
+        run.admin.hold_balance(true).await.map_err(text)?;
+        run.create("carts", NewNamespace::eventual()).await?;
+        let carts = run.client.namespace("carts").map_err(text)?;
+        carts.copies(3).put("saved", "old").await.map_err(text)?;
+        let saved = Saved::take(&run.client).await?;
+        let far = run.members("carts").await?[2];
+        let site = run.world.client(2, Role::Client).await?.namespace("carts").map_err(text)?.on(NodeId(far));
+        let operator = confined_client(&mut run, 3, &[far]).await?;
+
+        run.world.cut(&[far], false, true);
+        site.put("before", "given up").await.map_err(text)?;
+        sleep(Duration::from_secs(15)).await;
+        until(async || saved.replace(&operator).await).await?;
+        site.put("saved", "new").await.map_err(text)?;
+        site.delete("first").await.map_err(text)?;
+        site.counter("visits").add(5).await.map_err(text)?;
+        run.world.cut(&[far], false, false);
+
+        let carts = operator.namespace("carts").map_err(text)?;
+        let conflicts = until(async || {
+            let conflicts = carts.conflicts(KeyRange::all()).all().await.map_err(text)?;
+            let mut keys = Vec::from_iter(conflicts.iter().map(|conflict| conflict.key.clone()));
+            keys.sort();
+            check(
+                keys == ["first", "saved", "visits"],
+                &format!("of the writes after a restore, {keys:?} are listed"),
+            )?;
+            Ok(conflicts)
+        })
+        .await?;
+        let value = async || carts.get("saved").await.map(|found| found.map(|found| found.value)).map_err(text);
+        check(value().await? == Some("old".into()), "a write from the replaced data has merged")?;
+
+        let lost = conflicts.iter().find(|conflict| conflict.key == "saved").ok_or("no conflict")?;
+        carts.put_back(lost, None).await.map_err(text)?;
+        check(value().await? == Some("new".into()), "a write is not put back")?;
+        check(carts.put_back(lost, None).await.is_err(), "a write is put back over a newer one")?;
         run.finish().await
     })
 }

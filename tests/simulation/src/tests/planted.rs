@@ -114,6 +114,8 @@ planted! {
     a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
     a_restored_lease_that_is_renewed: older_snapshot, Router::RestoredLeasesRenewed, ["a released lock"];
     a_recovered_lease_that_is_renewed: revived_leases, Router::RestoredLeasesRenewed, ["a released lock"];
+    a_lock_from_before_a_restore: replaced_locks, Router::EarlierLocksForgotten, ["two holders"];
+    a_dropped_write_after_a_restore: replaced_writes, Router::ReplacedWritesDropped, ["of the writes after a restore"];
     a_snapshot_without_answers: restored_answers, Router::AnswersNotSaved, ["additions with keys"];
     a_late_request_that_runs_again: ways_in, WayIn::HttpRepeatsWrites, ["the ways in are not linearizable"];
     a_lock_with_holders_on_two_ways: ways_in, Strong::LeasesEndEarly, ["hold one lock"];

@@ -115,6 +115,8 @@ simulations! {
     cut_off_save, first 1, all 6: |seed, bug| sim::run_cut_off_save(seed, bug).map(scripted), [];
     earlier_cluster, first 1, all 8: |seed, bug| sim::run_earlier_cluster(seed, bug).map(scripted), [];
     split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
+    replaced_locks, first 1, all 6: |seed, bug| sim::run_replaced_locks(seed, bug).map(scripted), [];
+    replaced_writes, first 1, all 4: |seed, bug| sim::run_replaced_writes(seed, bug).map(scripted), [];
     older_snapshot, first 1, all 3: |seed, bug| sim::run_older_snapshot(seed, bug).map(scripted), [];
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
