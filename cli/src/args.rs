@@ -3,6 +3,7 @@
 mod bench;
 mod conflicts;
 mod contexts;
+mod deferred;
 mod disasters;
 pub(crate) mod help;
 mod ns;
@@ -31,6 +32,7 @@ pub(crate) use self::{
     bench::Bench,
     conflicts::Conflicts,
     contexts::Context,
+    deferred::{Deferred, Deferring, WithDeferred},
     disasters::Recover,
     ns::{Ns, Switch, Verify},
     placement::{Balance, Node, Place},
@@ -103,6 +105,8 @@ pub(crate) enum Command {
     Watch(Watch),
     /// List or follow the writes that have lost a conflict, or put one back
     Conflicts(Conflicts),
+    /// List the deferred writes that wait or were refused; run a refused one again, or dismiss it
+    Deferred(Deferred),
     /// Run a command while this machine holds a lock (strong namespaces)
     Lock(Lock),
     /// Write the records of a file into a namespace
@@ -250,6 +254,7 @@ impl Command {
             Command::Txn(args) => &args.namespace,
             Command::Watch(args) => &args.namespace,
             Command::Conflicts(args) => &args.namespace,
+            Command::Deferred(args) => &args.namespace,
             Command::Import(args) => &args.namespace,
             Command::Export(args) => &args.namespace,
             Command::Rewind(args) => &args.namespace,
@@ -274,6 +279,8 @@ pub(crate) struct Put {
     /// Set a counter to the value, which must be a whole number
     #[arg(long)]
     pub(crate) counter: bool,
+    #[command(flatten)]
+    pub(crate) deferring: Deferring,
     #[command(flatten)]
     pub(crate) writing: Writing,
     #[command(flatten)]
@@ -344,11 +351,13 @@ pub(crate) struct Get {
     #[arg(long)]
     pub(crate) raw: bool,
     /// Print the version before the value, for use with `duet cas --expect`
-    #[arg(long)]
+    #[arg(long, conflicts_with = "deferred")]
     pub(crate) version: bool,
     /// Print the type, version, revision and TTL of the key instead of its value
-    #[arg(long, conflicts_with_all = ["raw", "version", "at"])]
+    #[arg(long, conflicts_with_all = ["raw", "version", "at", "deferred"])]
     pub(crate) details: bool,
+    #[command(flatten)]
+    pub(crate) with_deferred: WithDeferred,
     #[command(flatten)]
     pub(crate) reading: Reading,
     #[command(flatten)]
@@ -373,6 +382,8 @@ pub(crate) struct Del {
     pub(crate) range: Range,
     #[command(flatten)]
     pub(crate) writing: Writing,
+    #[command(flatten)]
+    pub(crate) deferring: Deferring,
     /// Delete nothing; print the keys
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -433,6 +444,8 @@ pub(crate) struct Cas {
     #[arg(long, group = "expected")]
     pub(crate) present: bool,
     #[command(flatten)]
+    pub(crate) deferring: Deferring,
+    #[command(flatten)]
     pub(crate) escapes: Escapes,
 }
 
@@ -444,6 +457,8 @@ pub(crate) struct Txn {
     /// standard input
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) deferring: Deferring,
 }
 
 #[derive(Debug, Args)]
@@ -525,6 +540,11 @@ fn history(text: &str) -> Result<History, String> {
 /// Modes, known to completion.
 fn mode() -> impl TypedValueParser<Value = Mode> {
     PossibleValuesParser::new(["strong", "eventual"]).try_map(|mode| mode.parse::<Mode>())
+}
+
+/// A setting that is `on` or `off`.
+fn on_or_off() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|word| word == "on")
 }
 
 /// Roles, known to completion.

@@ -72,6 +72,18 @@ impl Admin {
         Admin { handle: AdminHandle { timeout, ..self.handle.clone() } }
     }
 
+    /// Returns a handle that reads what one node knows if the catalog has no quorum. [`Admin::was_local`] tells whether it has.
+    #[must_use]
+    pub fn or_local(&self) -> Admin {
+        Admin { handle: AdminHandle { was_local: Some(Default::default()), ..self.handle.clone() } }
+    }
+
+    /// Returns whether a read of this handle or its clones has come from one node, and may be out of date.
+    #[must_use]
+    pub fn was_local(&self) -> bool {
+        self.handle.was_local.as_ref().is_some_and(|was_local| was_local.load(std::sync::atomic::Ordering::Relaxed))
+    }
+
     /// Creates a namespace.
     ///
     /// # Errors

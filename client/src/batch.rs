@@ -55,6 +55,10 @@ impl Batch {
         self
     }
 
+    pub(crate) fn into_op(self) -> (Namespace, Op) {
+        (self.namespace, Op::Batch { actions: self.actions })
+    }
+
     pub(crate) fn typed(self, action: TypedAction) -> Batch {
         self.push(Action::Typed(action))
     }

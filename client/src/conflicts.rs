@@ -34,6 +34,7 @@ pub struct Conflicts {
     fetched: VecDeque<Conflict>,
     more: bool,
     follows: bool,
+    is_full: bool,
 }
 
 impl Conflicts {
@@ -50,7 +51,9 @@ impl Conflicts {
                 tokio::time::sleep(POLL).await;
             }
             let scan = ConflictScan { range: self.range.clone(), known: self.known.iter().copied().collect() };
-            match self.namespace.session(false).call(Op::Conflicts(Box::new(scan))).await {
+            let answer = self.namespace.session(false).handle.run(Op::Conflicts(Box::new(scan))).await;
+            self.is_full |= answer.as_ref().is_ok_and(|answer| answer.meta.is_list_full);
+            match answer.map(|answer| answer.outcome) {
                 Ok(Outcome::Conflicts { conflicts, more }) => {
                     self.known.extend(conflicts.iter().map(|conflict| conflict.id));
                     // A list that is renewed faster than it is read would never end.
@@ -64,6 +67,12 @@ impl Conflicts {
             }
         }
         self.fetched.pop_front().map(Ok)
+    }
+
+    /// Returns whether the list had reached a limit when it was read. Older conflicts may be missing then.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.is_full
     }
 
     /// Returns all listed conflicts.
@@ -92,6 +101,7 @@ impl Namespace {
             fetched: VecDeque::new(),
             more: true,
             follows: false,
+            is_full: false,
         }
     }
 

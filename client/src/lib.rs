@@ -38,6 +38,7 @@
 //! | delete a value after some time | [`Namespace::put_for`] |
 //! | delete values when their process ends | [`Lease`] |
 //! | let one process at a time do something | [`NewLock`] |
+//! | keep writing without a quorum | [`Batch::run_or_defer`] |
 //! | handle an unknown outcome | [`ClientError::class`] |
 //! | repeat eventual writes safely | [`Namespace::repeatable`] |
 //! | continue a session in another process | [`SessionToken`] |
@@ -91,6 +92,7 @@ mod batch;
 mod builder;
 mod client;
 mod conflicts;
+mod deferred;
 mod expiry;
 mod freshness;
 mod items;
@@ -113,6 +115,8 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use conflicts::Conflicts;
+pub use deferred::{DeferredWrites, Submitted};
+pub use duet_proto::deferred::{DeferredWrite, Intent, InvalidTicket, Refusal, Ticket};
 pub use duet_proto::{
     ActionResult, Age, Amount, Answered, Attributes, Balance, BaseInfo, BatchResult, BlockedMove, Boot, Build,
     Certificate, CertificateEnd, CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Conflict,

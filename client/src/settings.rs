@@ -24,6 +24,8 @@ pub struct Settings {
     pub pinned: bool,
     /// Whether its deletion, and its replacement by a restore, are refused.
     pub protected: bool,
+    /// Whether a member without a quorum may defer the strong writes that allow it.
+    pub deferred: bool,
     /// The rules by which it is placed.
     pub placement: Placement,
 }
@@ -84,6 +86,11 @@ impl SettingsChange {
         SettingsChange(SettingsPatch { protected: Some(protected), ..self.0 })
     }
 
+    /// Allows or forbids [deferred writes](crate::Batch::run_or_defer). Those that wait already still run.
+    pub fn deferred(self, deferred: bool) -> SettingsChange {
+        SettingsChange(SettingsPatch { deferred: Some(deferred), ..self.0 })
+    }
+
     /// Lets the cluster choose the nodes for the replicas, or fixes them.
     pub fn automatic(self, automatic: bool) -> SettingsChange {
         SettingsChange(SettingsPatch { automatic: Some(automatic), ..self.0 })
@@ -138,6 +145,7 @@ impl Settings {
             recording: settings.policy().recording,
             pinned: settings.pinned,
             protected: settings.protected,
+            deferred: settings.deferred,
             placement: settings.placement(),
         }
     }

@@ -392,7 +392,8 @@ async fn a_write_of_an_earlier_epoch_is_acknowledged_and_comes_in_late() {
     assert_eq!(orders.put("a", "v").await.unwrap(), stamp(9));
     assert_eq!(orders.epoch(), Epoch(2), "it does not go back");
     let shown = vec![late.clone()];
-    assert_eq!(orders.tokens(), shown, "until an epoch stands for it");
+    let epoch = Token { epoch: Epoch(2), seen: Vec::new() };
+    assert_eq!(orders.tokens(), [late, epoch.clone()], "until an epoch stands for it");
     // At first no member has the late write, then it is merged.
     let mut asked = 0;
     fake.script(move |_, request| {
@@ -404,7 +405,7 @@ async fn a_write_of_an_earlier_epoch_is_acknowledged_and_comes_in_late() {
         data(Outcome::Value(None), Meta { epoch: Epoch(2), ..crate::fake::meta(7) })
     });
     orders.get("a").await.unwrap();
-    assert_eq!(orders.tokens(), [], "the strong answer stands for it");
+    assert_eq!(orders.tokens(), [epoch], "the strong answer stands for it");
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,7 +95,7 @@ fn log_change(clock: &NodeClock, logged: &mut (Standing, bool)) {
             Standing::Confirmed => tracing::info!("the nodes agree on a time"),
             Standing::Comparing => {}
             Standing::Silent => {
-                tracing::warn!("most nodes are silent; values with a TTL stay until their clocks are known")
+                tracing::warn!("most nodes are silent; this node continues from the last time on its disk")
             }
             Standing::Disputed(fault) => tracing::warn!(
                 differs_ms = fault.ahead_ms,

@@ -15,7 +15,7 @@ use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
     Boot, ClusterName, Consistency, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc, MemberProgress, Mode,
     Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Op, PeerStatus, Phase,
-    QuorumHealth, Request,
+    QuorumHealth, Request, deferred::OutboxStatus,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_store::{
@@ -27,7 +27,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Busy, Conflicts, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    metrics::{Backlog, Busy, Conflicts, Deferred, Drivers, Durable, Metrics, Placement, Seen, Teams},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -107,6 +107,11 @@ fn text() -> String {
     metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
     metrics.collect(Placement(duet_router::Metrics::default));
     metrics.collect(Conflicts(|| vec![("carts".parse().unwrap(), 1)]));
+    metrics.collect(Deferred(|| {
+        let namespace = "orders".parse().unwrap();
+        let outbox = OutboxStatus { namespace, accepts: true, waiting: 1, refused: 1, bytes: 9, oldest_ms: Some(1) };
+        Some(Backlog { now_ms: 9, cut_off_since_ms: Some(1), outboxes: vec![outbox] })
+    }));
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };
         let amount = Some(duet_proto::Amount { bytes: Some(1), ..Default::default() });

@@ -40,6 +40,7 @@ pub mod log;
 mod memory;
 mod metrics;
 mod node;
+mod outage;
 pub mod probe;
 mod quic;
 mod rotate;

@@ -16,8 +16,9 @@ use std::{
 use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
-    Boot, Build, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId,
-    NodeStatus, Problem, ProblemKind, Process, Request, founding::ClusterIdentity, recovery::Generation,
+    Answer, Boot, Build, DataRequest, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName,
+    NamespaceStatus, NodeId, NodeStatus, Problem, ProblemKind, Process, Request, Response, founding::ClusterIdentity,
+    recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
@@ -28,7 +29,7 @@ use duet_store::{
 use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
     FutureExt,
-    future::{Shared, join},
+    future::{BoxFuture, Shared, join},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -42,7 +43,8 @@ use crate::{
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
-    metrics::{Busy, CountedRequest, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    outage::{self, LastContact},
     quic, scrub,
     service::{Forwarder, Service},
     settings::{self, Settings},
@@ -51,6 +53,8 @@ use crate::{
 
 /// If one sync takes longer than this, the node is sick: clients should use a better one, but a restart is too early.
 const SLOW_DISK_TIME: Duration = Duration::from_secs(2);
+/// A node that has found no majority in this time after its start is cut off, and serves what it can.
+const STARTS_ALONE: Duration = Duration::from_secs(3);
 /// The greatest number of late writes that the metrics count for one namespace.
 const MAX_LATE_COUNTED: usize = 10_000;
 /// The time for which metrics and the status line wait for the engines.
@@ -114,6 +118,7 @@ struct Inner {
     store: Arc<dyn Store>,
     committer: Committer,
     clock: Arc<NodeClock>,
+    last_contact: LastContact,
     disk: DiskGuard,
     disks: Arc<DiskLatencies>,
     endpoint: Endpoint,
@@ -170,6 +175,17 @@ impl Sensors for WeakNode {
         let Some(node) = self.inner.upgrade() else { return };
         node.endpoint.fence(generation);
         node.forwarder.get().inspect(|forwarder| forwarder.fence(generation));
+    }
+
+    fn forward(&self, request: DataRequest, timeout: Duration) -> BoxFuture<'static, Result<Answer, Error>> {
+        let node = self.upgrade();
+        Box::pin(async move {
+            let node = node?;
+            match node.forwarder()?.send(None, &Request::Data(request), timeout).await? {
+                Response::Data(answer) => Ok(answer),
+                _ => Err(Error::Internal { node: node.config().node, why: "an operation has another answer".into() }),
+            }
+        })
     }
 
     fn connected(&self) -> Vec<NodeId> {
@@ -229,11 +245,12 @@ impl Node {
         let settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
+        let last_contact = LastContact::load(&*store, &clock)?;
         settings::plant_clock(&clock, parts.planted);
         let disk = DiskGuard::new(store.clone(), config.disk.reserve_bytes);
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
-        let time = TimeSource::new(move || time.now_ms());
+        let time = TimeSource::new(move || time.latest_ms());
         let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let settings = settings.follow(endpoint.peers().round_trips());
@@ -267,6 +284,8 @@ impl Node {
             link,
             follow_peers(endpoint.peers().clone()),
         );
+        // A node that has founded its cluster alone may have got peers since.
+        clock.start_comparing(&clocks::others(&config, &router.view()));
         endpoint.peers().refuse_superseded(router.superseded_starts());
         let mut metrics = Metrics::new(VERSION, COMMIT, config.node.0, config.cluster.as_str());
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });
@@ -285,28 +304,34 @@ impl Node {
             eventual: engines.1.busy_us(),
         }));
         let (draining, engines_drained) = oneshot::channel();
+        let id = config.node;
         let node = Node {
-            inner: Arc::new(Inner {
-                started: Instant::now(),
-                boot,
-                store,
-                committer,
-                clock,
-                disk,
-                disks,
-                endpoint,
-                strong,
-                eventual,
-                router,
-                metrics,
-                certificates,
-                forwarder: OnceLock::new(),
-                stopping: AtomicBool::new(false),
-                engines_drained: engines_drained.shared(),
-                failure: OnceLock::new(),
-                watchers: Mutex::default(),
-                tasks: Mutex::default(),
-                config,
+            inner: Arc::new_cyclic(|inner| {
+                let node = WeakNode { inner: inner.clone(), id };
+                metrics.collect(Deferred(move || node.upgrade().ok().map(|node| node.backlog())));
+                Inner {
+                    started: Instant::now(),
+                    boot,
+                    store,
+                    committer,
+                    clock,
+                    disk,
+                    disks,
+                    endpoint,
+                    strong,
+                    eventual,
+                    router,
+                    metrics,
+                    certificates,
+                    forwarder: OnceLock::new(),
+                    stopping: AtomicBool::new(false),
+                    engines_drained: engines_drained.shared(),
+                    failure: OnceLock::new(),
+                    watchers: Mutex::default(),
+                    tasks: Mutex::default(),
+                    last_contact,
+                    config,
+                }
             }),
         };
 
@@ -323,6 +348,7 @@ impl Node {
         node.run("the router", follow.map(|error| error.to_string()));
         node.run("the cluster's feature level", keep_out_old_builds(node.clone()));
         node.run("the comparison of clocks", clocks::compare(node.clone()));
+        node.run("the record of the time", outage::keep_times(node.clone()));
         node.run("the report of a slow disk", signals::report_slow_disk(node.clone()));
         node.run("the node's identity", stop_if_copied(node.clone()));
         node.run("the node's disk", refuse_old_disk(node.clone()));
@@ -366,9 +392,8 @@ impl Node {
     /// Checks that the node serves: a quorum knows of this start, the node has applied the catalog,
     /// and the catalog has a leader.
     ///
-    /// A node with a replica of an eventual namespace also counts as ready without a leader.
-    /// Otherwise a load balancer would leave out the nodes that still accept writes in a network
-    /// partition.
+    /// A node that accepts eventual or deferred writes also counts as ready without a leader, also if it has started so.
+    /// Otherwise a load balancer would leave out the nodes that still accept writes in a network partition.
     ///
     /// # Errors
     /// The missing condition.
@@ -460,12 +485,49 @@ impl Node {
         match group.leader {
             Some(_) if is_registered => None,
             Some(_) => Some(Problem::new(Starting, "reading the latest changes of the catalog")),
-            None if is_registered && !self.inner.eventual.replicas().is_empty() => {
+            None if (is_registered || self.inner.started.elapsed() >= STARTS_ALONE) && self.writes_alone() => {
                 let problem = Problem::new(NoMajority, "the node does not reach a majority of the cluster");
                 Some(Problem { unready: false, ..problem })
             }
             None => Some(Problem::new(NoMajority, "waiting until the catalog has a leader")),
         }
+    }
+
+    /// Returns whether the node accepts some writes without a majority.
+    fn writes_alone(&self) -> bool {
+        !self.inner.eventual.replicas().is_empty() || self.router().outboxes().iter().any(|outbox| outbox.accepts)
+    }
+
+    /// Returns whether the node knows a leader of the catalog.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.inner.strong.leader(NamespaceId::SYSTEM, Epoch::FIRST).is_some_and(|(leader, _)| leader.is_some())
+    }
+
+    fn backlog(&self) -> Backlog {
+        Backlog {
+            now_ms: self.clock().latest_ms(),
+            cut_off_since_ms: self.cut_off_since_ms(),
+            outboxes: self.router().outboxes(),
+        }
+    }
+
+    /// Returns the time of the last contact with a majority, if the node is cut off. An election is no outage.
+    pub(crate) fn cut_off_since_ms(&self) -> Option<u64> {
+        let voters =
+            self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).filter(|group| group.leader.is_none())?.voters;
+        let connected = self.endpoint().peers().connected();
+        let reached =
+            voters.iter().filter(|voter| **voter == self.config().node || connected.contains(voter)).count();
+        (2 * reached <= voters.len() && self.inner.started.elapsed() >= STARTS_ALONE)
+            .then(|| self.inner.last_contact.time_ms())
+    }
+
+    pub(crate) fn last_contact(&self) -> &LastContact {
+        &self.inner.last_contact
+    }
+
+    pub(crate) fn committer(&self) -> &Committer {
+        &self.inner.committer
     }
 
     /// Waits for a failure that the node cannot recover from, and returns the reason. The node

@@ -880,6 +880,48 @@ tests:
         exp_samples: []
 
   # Node a expects another mode for orders. For carts, this lasts only five minutes.
+  # The link of node c is down for 90 minutes, and that of node b for 30.
+  - name: DuetDeferredWritesWait
+    interval: 1m
+    input_series:
+      - series: 'duet_deferred_oldest_seconds{job="duet", instance="c:7401", namespace="stock"}'
+        values: '0+60x90 0+0x30'
+      - series: 'duet_deferred_oldest_seconds{job="duet", instance="b:7401", namespace="stock"}'
+        values: '0+0x50 60+60x29 0+0x40'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetDeferredWritesWait", alertstate="firing"}'
+        eval_time: 75m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetDeferredWritesWait", alertstate="firing", severity="warning", job="duet", instance="c:7401", namespace="stock"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetDeferredWritesWait", alertstate="firing"}'
+        eval_time: 55m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="DuetDeferredWritesWait", alertstate="firing"}'
+        eval_time: 95m
+        exp_samples: []
+
+  # An operator dismisses the refused writes after 20 minutes.
+  - name: DuetDeferredWritesRefused
+    interval: 1m
+    input_series:
+      - series: 'duet_deferred_refused{job="duet", instance="c:7401", namespace="stock"}'
+        values: '2+0x20 0+0x10'
+      - series: 'duet_deferred_refused{job="duet", instance="c:7401", namespace="orders"}'
+        values: '0+0x30'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetDeferredWritesRefused", alertstate="firing"}'
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetDeferredWritesRefused", alertstate="firing", severity="warning", job="duet", namespace="stock"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetDeferredWritesRefused", alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="DuetDeferredWritesRefused", alertstate="firing"}'
+        eval_time: 25m
+        exp_samples: []
+
   - name: DuetModeUnexpected
     interval: 1m
     input_series:

@@ -363,6 +363,24 @@ groups:
           summary: "Late writes to {{ $labels.namespace }} have been waiting for a day"
           description: "{{ $value }} writes are on the disk of a member that a switch left out, but not in the namespace. `duet ns show {{ $labels.namespace }} --late` lists them. They are merged when that member reaches a leader; in an eventual namespace, after it is strong again. To discard them, run `duet ns forget {{ $labels.namespace }} NODE`."
 
+      - alert: DuetDeferredWritesWait
+        expr: duet_deferred_oldest_seconds > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Deferred writes to {{ $labels.namespace }} have been waiting on {{ $labels.instance }} for over an hour"
+          description: "Only this node has them, so do not remove it or wipe its disk. They run when the node reaches a majority of the replicas again; `duet status` on that node says since when it is cut off. `duet deferred {{ $labels.namespace }}` lists them."
+
+      - alert: DuetDeferredWritesRefused
+        expr: sum by (job, namespace) (duet_deferred_refused) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Deferred writes to {{ $labels.namespace }} were refused"
+          description: "Clients have got tickets for {{ $value }} writes that will never run by themselves. `duet deferred {{ $labels.namespace }} --refused` lists them with their reasons. Run each one again (`--run-again TICKET`), or dismiss it (`--dismiss TICKET`)."
+
       - alert: DuetModeUnexpected
         expr: max by (job, namespace) (duet_namespace_mode_unexpected) == 1
         for: 10m

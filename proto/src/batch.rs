@@ -312,6 +312,12 @@ impl Action {
         }
     }
 
+    /// Returns whether the action only reads.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self, Action::Read { .. } | Action::Typed(_)) && !self.is_write()
+    }
+
     /// Returns the lowest protocol version that has this action.
     pub(crate) fn version(&self) -> u32 {
         match self {

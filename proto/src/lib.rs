@@ -17,6 +17,7 @@ pub mod audit;
 mod batch;
 mod bounded;
 mod conflict;
+pub mod deferred;
 mod digest;
 mod error;
 pub mod founding;

@@ -92,6 +92,10 @@ pub const CONFLICT_MS: u64 = 30 * 24 * 3600 * 1000;
 pub const ADDITION_ID: usize = 255;
 /// The time for which a namespace knows the id of an addition, in milliseconds: one hour.
 pub const ADDITION_ID_MS: u64 = 3600 * 1000;
+/// Deferred writes on one node, waiting or refused: a week of 16 per second.
+pub const OUTBOX_WRITES: u64 = 10_000_000;
+/// The size of these writes, in bytes.
+pub const OUTBOX_BYTES: u64 = 8 << 30;
 /// Timestamps in one request.
 pub const TIMESTAMPS: u32 = 1 << 20;
 

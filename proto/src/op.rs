@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Action, ConflictId, ConflictScan, Epoch, Error, IntoBytes, ItemScan, LeaseId, Lifetime, Resource, Stamp,
-    TypedAction, Watch, batch, bounded::list, limits, next_key, row,
+    TypedAction, Watch, batch, bounded::list, deferred::Replay, limits, next_key, row,
 };
 
 /// The longest list in a request. A frame with a longer one is malformed. For shorter ones,
@@ -114,6 +114,8 @@ pub enum Op {
         /// The time, in milliseconds since 1970.
         time_ms: u64,
     },
+    /// Runs deferred writes, and returns the value of their mark. Only nodes may send it. From protocol version 5 on.
+    Replay(Box<Replay>),
 }
 
 /// The change of a lease.
@@ -308,11 +310,12 @@ impl Op {
             | Op::Lease { .. }
             | Op::Leases { .. }
             | Op::Conflicts(_)
+            | Op::Replay(_)
             | Op::Compact { .. } => (None, &[], &[], &[], &[]),
         };
         let compared = compares.iter().map(|compare| &compare.key);
         let changed = then.iter().chain(otherwise).map(|mutation| &mutation.key);
-        let acted = self.actions().iter().flat_map(Action::keys);
+        let acted = self.actions().iter().chain(self.replayed()).flat_map(Action::keys);
         key.into_iter().chain(compared).chain(changed).chain(reads).chain(acted)
     }
 
@@ -320,6 +323,17 @@ impl Op {
     #[must_use]
     pub fn actions(&self) -> &[Action] {
         if let Op::Batch { actions } = self { actions } else { &[] }
+    }
+
+    /// Returns the changes of a replay, and none for other operations.
+    fn replayed(&self) -> impl Iterator<Item = &Action> {
+        if let Op::Replay(replay) = self { Some(replay.changes()) } else { None }.into_iter().flatten()
+    }
+
+    /// Returns whether the operation returns data that it does not write itself.
+    #[must_use]
+    pub fn has_reads(&self) -> bool {
+        !self.is_write() || self.actions().iter().any(Action::is_read)
     }
 
     /// Returns the actions on typed values.
@@ -341,7 +355,7 @@ impl Op {
         match self {
             Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => mutation.bytes(),
             Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).map(Mutation::bytes).sum(),
-            op => op.actions().iter().map(Action::written_bytes).sum(),
+            op => op.actions().iter().chain(op.replayed()).map(Action::written_bytes).sum(),
         }
     }
 
@@ -359,6 +373,7 @@ impl Op {
             | Op::WatchAll(_)
             | Op::Conflicts(_) => false,
             Op::Batch { actions } => actions.iter().any(Action::is_write),
+            Op::Replay(replay) => !replay.writes.is_empty(),
             Op::Write { .. }
             | Op::CompareAndSet { .. }
             | Op::Transaction { .. }
@@ -372,7 +387,7 @@ impl Op {
     #[must_use]
     pub fn has_lifetime(&self) -> bool {
         let ends = |lifetime: &Lifetime| matches!(lifetime, Lifetime::Millis(_) | Lifetime::Renewable { .. });
-        self.actions().iter().any(|action| match action {
+        self.actions().iter().chain(self.replayed()).any(|action| match action {
             Action::Put { lifetime, .. } => ends(lifetime),
             Action::Update { lifetime, .. } => lifetime.as_ref().is_some_and(ends),
             Action::Typed(action) => {
@@ -395,7 +410,7 @@ impl Op {
             Op::Items(_) | Op::WatchAll(_) => 3,
             Op::Conflicts(_) | Op::Dismiss { .. } => 4,
             Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
-            Op::RevisionAt { .. } => 5,
+            Op::RevisionAt { .. } | Op::Replay(_) => 5,
         }
     }
 
@@ -416,7 +431,7 @@ impl Op {
         let is_harmless = |action: &Action| {
             !action.is_write() || matches!(action, Action::Typed(TypedAction::Expire { renew: false, .. }))
         };
-        matches!(self, Op::Dismiss { .. })
+        matches!(self, Op::Dismiss { .. } | Op::Replay(_))
             || self.actions().iter().any(adds_once)
                 && self.actions().iter().all(|action| adds_once(action) || is_harmless(action))
                 && !self.is_conditional()
@@ -442,6 +457,7 @@ impl Op {
             | Op::Lease { .. }
             | Op::Leases { .. }
             | Op::Conflicts(_)
+            | Op::Replay(_)
             | Op::Dismiss { .. } => false,
         }
     }
@@ -490,6 +506,8 @@ impl Op {
                 }
                 Err(Error::InvalidRequest { why: "the time of a lease must be from 1 second to 285 years".into() })
             }
+            // Its node has checked each write.
+            Op::Replay(_) => Ok(()),
             Op::Lease { .. } | Op::Leases { .. } | Op::Compact { .. } | Op::RevisionAt { .. } => Ok(()),
         }
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CertificateEnd, NamespaceName, NodeFacts, NodeStatus, PeerStatus, Storage, Topology, UpgradeInfo, Usage,
-    tagged::tagged,
+    deferred::OutboxStatus, tagged::tagged,
 };
 
 tagged! {
@@ -36,6 +36,10 @@ tagged! {
         optional 12 => storage_error: Option<String>,
         /// The namespaces that serve no clients because of a restore, each with the reason.
         optional 13 => held_back: Vec<(NamespaceName, String)>,
+        /// The outboxes that have writes, or would get some without a quorum.
+        optional 14 => outboxes: Vec<OutboxStatus>,
+        /// If it is cut off, the time of its last contact with a majority, in milliseconds since 1970.
+        optional 15 => cut_off_since_ms: Option<u64>,
     }
 }
 

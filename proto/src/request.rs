@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Admin, Epoch, Error, Freshness, Hlc, NamespaceId, NamespaceName, NodeId,
     bounded::list,
+    deferred::{Defer, OutboxRequest},
     op::{MANY, Op},
     tagged::tagged,
 };
@@ -32,7 +33,7 @@ tagged! {
         mandatory 1 => namespace_id: Option<NamespaceId>,
         /// The limits for the stamp of an eventual write. Strong namespaces order writes by their log.
         mandatory 2 => stamp_window: StampWindow = StampWindow::ANY,
-        /// The freshness of a read.
+        /// The freshness of a read. With [`Freshness::IfPossible`], administration reads the view of a node without a quorum.
         mandatory 3 => freshness: Freshness,
         /// The members that must sync an eventual write, if the namespace asks for fewer.
         mandatory 4 => copies: u32,
@@ -44,6 +45,10 @@ tagged! {
         optional 7 => has_idempotency_key: bool,
         /// The [owner](crate::idempotency::owner) of that key. Only the node that knows the client sets it.
         optional 8 => key_owner: Option<SessionId>,
+        /// Whether the node that knows the client may defer a strong write.
+        mandatory 9 => defer: Defer,
+        /// Whether a read shows the node's own copy, with the deferred writes that wait there.
+        mandatory 10 => with_deferred: bool,
     }
 }
 
@@ -120,6 +125,8 @@ pub enum Query {
     RecentRequests(NamespaceName),
     /// The whole report of the node. Most other queries return a part of it.
     Report,
+    /// The deferred writes of a namespace on the node.
+    Outbox(NamespaceName, OutboxRequest),
 }
 
 /// An operation on the data of a namespace.

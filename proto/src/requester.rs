@@ -2,6 +2,8 @@
 
 use std::{fmt, net::SocketAddr};
 
+use serde::{Deserialize, Serialize};
+
 use crate::{NamespaceName, NodeId, Role};
 
 /// Who makes a request, and from where. It goes with each request from the connection to the router, which decides
@@ -14,8 +16,8 @@ pub struct Requester {
     pub address: Option<SocketAddr>,
 }
 
-/// The one who makes a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The one who makes a request. Outboxes store it, so new variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Who {
     /// A node of the cluster.
     Node(NodeId),
@@ -31,7 +33,7 @@ pub enum Who {
 }
 
 /// A client of another protocol. It uses one namespace, as if that were a whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guest {
     /// The namespace.
     pub namespace: NamespaceName,
@@ -40,7 +42,7 @@ pub struct Guest {
 }
 
 /// The way in which a client has proved the name of its user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
     /// With a password from the node's configuration, which gives the user the whole namespace.
     File,

@@ -8,7 +8,11 @@ use crate::{
     Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
     NamespaceSettings, NodeFacts, NodeId, NodeReport, NodeStatus, PeerStatus, Placement, Problem, RecentClient,
     RecentRequests, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage,
-    WatchPage, Whoami, recovery::Inventory, snapshot::SnapshotAnswer, tagged::tagged,
+    WatchPage, Whoami,
+    deferred::{OutboxPage, Ticket},
+    recovery::Inventory,
+    snapshot::SnapshotAnswer,
+    tagged::tagged,
 };
 
 /// The answer to a [`Request`](crate::Request).
@@ -94,6 +98,8 @@ pub enum Response {
     Settings(Box<NamespaceSettings>, Safeguards),
     /// To `Report`.
     Report(Box<NodeReport>),
+    /// To `Outbox`.
+    Outbox(OutboxPage),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.
@@ -131,6 +137,8 @@ tagged! {
         optional 6 => age: Age,
         /// In eventual mode, whether the operation has written or found counters, sets or maps.
         optional 7 => used_types: bool,
+        /// Whether the list of conflicts has reached a limit, so that older ones may be missing.
+        optional 8 => is_list_full: bool,
     }
 }
 
@@ -177,6 +185,8 @@ pub enum Outcome {
         /// Whether there are more.
         more: bool,
     },
+    /// The write has not run: a node has stored it for later. Only a request that allows this gets it.
+    Deferred(Ticket),
 }
 
 /// The result of a transaction.

@@ -6,6 +6,8 @@
 //!   RESERVED · key · type · name · writer · slot     one writer's part of an element
 //!   RESERVED · "" · 4 · …                            the receipt of an addition with an id
 //!   RESERVED · "" · 5 · …                            the marker of a late write
+//!   RESERVED · "" · 6 · …                            the tombstone of a range
+//!   RESERVED · "" · 7 · …                            the mark of an outbox
 //! ```
 //!
 //! Keys and names are [escaped](crate::escape), so rows sort as these do.
@@ -25,9 +27,13 @@ pub const RESERVED: &[u8] = b"\xff\xff\x00duet\x00";
 /// The first key after all rows.
 const AFTER_RESERVED: &[u8] = b"\xff\xff\x00duet\x01";
 /// The prefix of receipts. They belong to the empty key, which no user can write.
-pub(crate) const RECEIPTS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x04";
+pub const RECEIPTS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x04";
 /// The prefix of the markers of late writes.
 pub const MARKERS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x05";
+/// The prefix of the tombstones of ranges.
+pub const RANGE_TOMBSTONES: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x06";
+/// The prefix of the [marks](crate::deferred::Mark) of outboxes.
+pub const OUTBOX_MARKS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x07";
 /// The first key after those of the empty key.
 const FIRST_VALUE: &[u8] = b"\xff\xff\x00duet\x00\x00\x01";
 const LIFE: u8 = 0;
@@ -96,6 +102,10 @@ pub struct Life {
     /// left. From feature level 4 on, it follows the other fields if it is present.
     #[serde(skip)]
     pub removed: Option<Stamp>,
+    /// The time of the first setting that this one has continued without an end in between. Only writers that may not have seen all
+    /// settings store it, from feature level 5 on. It follows `removed`, for which the lowest version then means none.
+    #[serde(skip)]
+    pub born: Option<Hlc>,
 }
 
 /// The order in which records of one key replace each other: the greater one wins.
@@ -105,6 +115,12 @@ pub type Rank = (Stamp, bool, Stamp);
 #[must_use]
 pub fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED)
+}
+
+/// Returns whether a key is reserved for a record that belongs to no typed value.
+#[must_use]
+pub fn is_bookkeeping(key: &[u8]) -> bool {
+    [MARKERS, RANGE_TOMBSTONES, OUTBOX_MARKS].iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Returns whether a plain value can have this key.
@@ -229,8 +245,16 @@ impl Life {
     /// Returns the lifetime as it was written, also after its deadline.
     fn stored(body: &Body) -> Option<Life> {
         let (life, rest): (Life, _) = postcard::take_from_bytes(body.value()?).ok()?;
-        let removed = if rest.is_empty() { None } else { Some(frame::decode(rest).ok()?) };
-        Some(Life { removed, ..life })
+        if rest.is_empty() {
+            return Some(life);
+        }
+        let (removed, rest) = postcard::take_from_bytes(rest).ok()?;
+        let born = if rest.is_empty() { None } else { Some(frame::decode(rest).ok()?) };
+        Some(Life {
+            removed: Some(removed).filter(|removed| born.is_none() || *removed != Stamp::default()),
+            born,
+            ..life
+        })
     }
 
     /// Returns the lifetime as it is at a time.
@@ -245,7 +269,11 @@ impl Life {
     /// Returns the content of its record.
     #[must_use]
     pub fn body(&self) -> Body {
-        let value = self.removed.map_or_else(|| frame::encode(self), |version| frame::encode(&(self, version)));
+        let value = match (self.removed, self.born) {
+            (None, None) => frame::encode(self),
+            (Some(removed), None) => frame::encode(&(self, removed)),
+            (removed, Some(born)) => frame::encode(&(self, removed.unwrap_or_default(), born)),
+        };
         Body::new(value, Attributes { expiry: self.deadline_ms.map(Expiry::At), revisions: None })
     }
 }
@@ -281,14 +309,14 @@ impl Record {
         }
         if is_life(key) {
             let life = Life::of(Some(&self.body));
-            return Some(if life.removed.is_some() { self.stamp.hlc } else { life.cut })
-                .filter(|time| *time > Hlc::ZERO);
+            let may_go = life.removed.is_some() || life.born.is_some() && life.deadline_ms.is_none();
+            return Some(if may_go { self.stamp.hlc } else { life.cut }).filter(|time| *time > Hlc::ZERO);
         }
         self.removed_sum(key).map(|_| self.stamp.hlc)
     }
 
     fn removed_sum(&self, key: &[u8]) -> Option<Count> {
-        let removed = is_reserved(key) && key.last() == Some(&(Slot::Removed as u8));
+        let removed = is_reserved(key) && key.last() == Some(&(Slot::Removed as u8)) && !is_bookkeeping(key);
         if removed { Count::of(self) } else { None }
     }
 }
@@ -393,10 +421,16 @@ mod tests {
         assert_eq!(&part_key(&element, part)[..], b"\xff\xff\0duet\0a\0\xff\0\0\x02f\0\0\0\0\0\x03\0\0\0\0\x01");
         let stamp = Stamp { epoch: Epoch(1), hlc: Hlc(9), node: NodeId(3) };
         assert_eq!(Count { stamp, sum: -2 }.body(), Body::Value(Bytes::from_static(&[1, 9, 3, 3])));
-        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into(), removed: None };
+        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into(), removed: None, born: None };
         assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's']);
         let life = Life { removed: Some(stamp), ..life };
         assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's', 1, 9, 3]);
         assert_eq!(Life::of(Some(&life.body())), life);
+
+        for (removed, bytes) in [(Some(stamp), [1, 9, 3]), (None, [0, 0, 0])] {
+            let life = Life { removed, born: Some(Hlc(4)), ..life.clone() };
+            assert_eq!(life.body().value().unwrap()[..], [&[5, 1, 7, 1, b's'][..], &bytes, &[4]].concat());
+            assert_eq!(Life::of(Some(&life.body())), life);
+        }
     }
 }

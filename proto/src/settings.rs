@@ -86,6 +86,8 @@ settings! {
     12 => leader_zone: Option<Zone>, in LeaderZone;
     /// Whether its deletion and its replacement are refused.
     13 => protected: bool, in Protection;
+    /// Whether a member without a quorum may defer the strong writes that allow it.
+    14 => deferred: bool, in Deferral;
 }
 
 /// Settings that share a feature level, a permission, and an entry in the audit log.
@@ -107,6 +109,8 @@ pub enum SettingGroup {
     Placement,
     /// The protection against deletion.
     Protection,
+    /// Deferred writes.
+    Deferral,
 }
 
 impl SettingGroup {
@@ -120,6 +124,7 @@ impl SettingGroup {
             SettingGroup::Pin => (Level::SAFEGUARDS, "pins"),
             SettingGroup::LeaderZone | SettingGroup::Placement => (Level::PLACEMENT, "moves of replicas"),
             SettingGroup::Protection => (Level::TAGGED, "protected namespaces"),
+            SettingGroup::Deferral => (Level::TAGGED, "deferred writes"),
         }
     }
 }

@@ -39,6 +39,8 @@ tagged! {
         optional 1 => protected: Vec<NamespaceName>,
         /// Whether blocks may contain [`Row::Answer`].
         mandatory 2 => has_answers: bool,
+        /// The namespaces that defer writes.
+        optional 3 => deferred: Vec<NamespaceName>,
     }
 }
 

@@ -333,9 +333,13 @@ pub(crate) fn has_answers(view: &View) -> bool {
 
 /// Returns the supplement of the header.
 pub(crate) fn supplement(view: &View) -> Supplement {
-    let protected = view.namespaces.iter().filter(|(_, entry)| view.settings_of(entry.record.id).protected);
+    let names = |has: fn(&duet_proto::NamespaceSettings) -> bool| {
+        let chosen = view.namespaces.iter().filter(|(_, entry)| has(view.settings_of(entry.record.id)));
+        chosen.map(|(name, _)| name.clone()).collect()
+    };
     Supplement {
-        protected: protected.map(|(name, _)| name.clone()).collect(),
+        protected: names(|settings| settings.protected),
+        deferred: names(|settings| settings.deferred),
         has_answers: has_answers(view),
         ..Supplement::default()
     }

@@ -92,6 +92,14 @@ pub enum Planted {
     EarlierLocksForgotten,
     /// Drops the writes that a cut-off replica has taken after a restore has replaced it.
     ReplacedWritesDropped,
+    /// Replays deferred writes that have run already.
+    ReplaysIgnoreMark,
+    /// Lets a deferred write replace a value that its node has not seen.
+    ReplaysWithoutConditions,
+    /// Deletes a refused write as if it had run.
+    RefusalsForgotten,
+    /// Gives out a ticket before its write is durable.
+    TicketsBeforeSync,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

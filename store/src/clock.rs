@@ -73,12 +73,25 @@ impl NodeClock {
         self.time().standing()
     }
 
-    /// Returns the time if it is known to be that of the cluster. Nothing may be deleted because of
-    /// another time.
+    /// Returns the time if it has passed for certain. Nothing may be deleted because of another time.
     #[must_use]
-    pub fn confirmed_ms(&self) -> Option<u64> {
+    pub fn passed_ms(&self) -> Option<u64> {
         let mut time = self.time();
-        (time.standing() == Standing::Confirmed).then(|| time.now_ms(self.wall.now_ms(), self.steady_ms()))
+        time.has_passed().then(|| time.now_ms(self.wall.now_ms(), self.steady_ms()))
+    }
+
+    /// Returns the best guess of the present time. A node that starts alone is behind by its downtime, which only its wall clock
+    /// knows. Certificates and records for people use this time, but no stamp does.
+    #[must_use]
+    pub fn latest_ms(&self) -> u64 {
+        let now_ms = self.now_ms();
+        if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.wall_ms()) }
+    }
+
+    /// Returns how far this start of the node was behind when it learned the time of the cluster, in milliseconds.
+    #[must_use]
+    pub fn lag_ms(&self) -> u64 {
+        self.time().lag_ms()
     }
 
     /// Returns the time of the wall clock, in milliseconds since the Unix epoch.
@@ -119,6 +132,11 @@ impl NodeClock {
         self.time().note_reached(time_ms);
     }
 
+    /// Notes a time that had passed before this start of the node.
+    pub fn note_passed(&self, time_ms: u64) {
+        self.time().note_passed(time_ms);
+    }
+
     /// Returns what this node tells a peer that asks for its clocks.
     #[must_use]
     pub fn reading(&self) -> Reading {
@@ -132,7 +150,7 @@ impl NodeClock {
     }
 
     /// Notes the time that a message of a peer carried. It matters only while the peer's build does
-    /// not compare clocks.
+    /// not compare clocks, or neither node knows the time.
     pub fn note_message(&self, peer: NodeId, time_ms: u64) {
         self.time().note_message(peer, self.steady_ms(), time_ms);
     }

@@ -60,6 +60,7 @@ pub fn only_deletes(op: &Op) -> bool {
         | Op::Items(_)
         | Op::Conflicts(_) => false,
         Op::Dismiss { .. } => true,
+        Op::Replay(replay) => replay.changes().all(|change| matches!(change, Action::Delete { .. })),
         Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
         Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).all(deletes),
         Op::Batch { actions } => actions.iter().all(|action| match action {

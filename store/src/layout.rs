@@ -11,7 +11,7 @@
 //! | `namespace` | namespace 8, kind 1, the rest depends on the kind |
 
 use bytes::{BufMut, Bytes, BytesMut};
-use duet_proto::{Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, limits};
+use duet_proto::{Boot, Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, limits};
 
 use crate::StoreError;
 
@@ -40,6 +40,10 @@ pub const FOUNDING: &[u8] = b"founding";
 pub const STAGED: &[u8] = b"staged/";
 /// In `node`, before the id of a namespace: the description of its fallback copy.
 pub const FALLBACK: &[u8] = b"fallback/";
+/// In `node`: the last time that had passed, and that of the last contact with a majority.
+pub const TIME: &[u8] = b"time";
+/// In `node`, before the rows of deferred writes.
+pub const OUTBOX: &[u8] = b"outbox/";
 
 /// A key that is greater than every key of every family.
 static TOP: [u8; limits::KEY_MAX + 64] = [0xff; limits::KEY_MAX + 64];
@@ -227,6 +231,29 @@ const SIZE: u8 = 0x24;
 #[must_use]
 pub fn size_key(namespace: NamespaceId) -> Bytes {
     namespace_key(namespace, SIZE, &[])
+}
+
+const UNCONFIRMED: u8 = 0x26;
+
+/// In `namespace`: returns the key that lists a value whose TTL a start of the node has given by an unconfirmed time. The row has
+/// an empty value.
+#[must_use]
+pub fn unconfirmed_key(namespace: NamespaceId, boot: Boot, key: &[u8]) -> Bytes {
+    namespace_key(namespace, UNCONFIRMED, &[&boot.0.to_be_bytes(), key].concat())
+}
+
+/// Returns the prefix of a namespace's list of such values.
+#[must_use]
+pub fn unconfirmed_prefix(namespace: NamespaceId) -> Bytes {
+    namespace_key(namespace, UNCONFIRMED, &[])
+}
+
+/// Splits a key of that list into the start and the user's key.
+///
+/// # Errors
+/// If the key is too short.
+pub fn split_unconfirmed_key(bytes: &Bytes) -> Result<(Boot, Bytes), StoreError> {
+    split_expiry_key(bytes).map(|(boot, key)| (Boot(boot), key))
 }
 
 const LITTER: u8 = 0x25;

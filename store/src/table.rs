@@ -125,7 +125,9 @@ impl Table {
     pub fn clear(namespace: NamespaceId, batch: &mut Batch) {
         let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
         batch.delete_range(Family::Data, from, to);
-        for list in [layout::tombstone_prefix, layout::expiry_prefix, layout::litter_prefix] {
+        for list in
+            [layout::tombstone_prefix, layout::expiry_prefix, layout::litter_prefix, layout::unconfirmed_prefix]
+        {
             let (from, to) = layout::prefix_range(list(namespace));
             batch.delete_range(Family::Namespace, from, to);
         }
@@ -242,7 +244,7 @@ impl Table {
                 self.tombstones_from = self.tombstones_from.min(new.stamp);
             }
             self.gaps.get_mut().fill(&key);
-            self.typed |= row::is_reserved(&key) && !key.starts_with(row::MARKERS);
+            self.typed |= row::is_reserved(&key) && !row::is_bookkeeping(&key);
             if let Some(time) = new.litter(&key).filter(|time| old.and_then(|old| old.litter(&key)) != Some(*time)) {
                 let row = layout::litter_key(self.namespace, time, &key);
                 self.litter_from = self.litter_from.take().into_iter().chain([row]).min();

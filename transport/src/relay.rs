@@ -8,13 +8,15 @@
 //! ```
 //!
 //! The port identifies a sender: nodes send from the port that they listen on, and a client on one
-//! side of a partition uses a [`Beside`]. All traffic stays on loopback. The sender of a dropped
+//! side of a partition uses a [`Beside`]. A node forwards requests from a further port, which Linux tells
+//! for its [process](Links::add_process). All traffic stays on loopback. The sender of a dropped
 //! datagram gets no error, as on a network that is down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs, io,
     net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -50,6 +52,7 @@ pub struct Links {
 #[derive(Debug, Default)]
 struct Sides {
     ports: Mutex<BTreeMap<u16, NodeId>>,
+    processes: Mutex<BTreeMap<NodeId, u32>>,
     cut: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -64,6 +67,34 @@ impl Sides {
     fn place(&self, port: u16, node: NodeId) {
         self.ports.lock().insert(port, node);
     }
+
+    /// Places a new sender beside the node whose process has its port, if there is one.
+    fn identify(&self, port: u16) {
+        let processes = self.processes.lock().clone();
+        if processes.is_empty() || self.ports.lock().contains_key(&port) {
+            return;
+        }
+        let sockets = sockets_with_port(port);
+        if let Some((node, _)) = processes.into_iter().find(|(_, pid)| has_any_open(*pid, &sockets)) {
+            self.place(port, node);
+        }
+    }
+}
+
+/// Returns the UDP sockets with a port, by the names that Linux gives them among the files of a process.
+fn sockets_with_port(port: u16) -> Vec<PathBuf> {
+    let tables = ["/proc/net/udp", "/proc/net/udp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
+    let socket = |line: &str| {
+        let columns = Vec::from_iter(line.split_whitespace());
+        let (address, inode) = (columns.get(1)?, columns.get(9)?);
+        address.ends_with(&format!(":{port:04X}")).then(|| format!("socket:[{inode}]").into())
+    };
+    tables.iter().flat_map(|table| table.lines()).filter_map(socket).collect()
+}
+
+fn has_any_open(pid: u32, files: &[PathBuf]) -> bool {
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    open.filter_map(|file| fs::read_link(file.path()).ok()).any(|file| files.contains(&file))
 }
 
 impl Links {
@@ -86,6 +117,11 @@ impl Links {
     /// Drops all datagrams between these nodes and the others. Replaces an earlier partition.
     pub fn cut(&self, nodes: impl IntoIterator<Item = NodeId>) {
         *self.sides.cut.lock() = nodes.into_iter().collect();
+    }
+
+    /// Lets a partition separate all sockets of a process together with `node`. This needs Linux.
+    pub fn add_process(&self, node: NodeId, pid: u32) {
+        self.sides.processes.lock().insert(node, pid);
     }
 
     /// Ends the partition.
@@ -176,6 +212,7 @@ impl Relay {
         if self.senders.lock().len() >= SENDERS {
             return None;
         }
+        self.sides.identify(from.port());
         let socket = Arc::new(socket(0).ok()?);
         socket.connect((Ipv4Addr::LOCALHOST, self.inside)).await.ok()?;
         let sender = Sender { socket: socket.clone(), heard: Instant::now() };
@@ -254,6 +291,20 @@ mod tests {
         assert_eq!(hears(&two).await.unwrap().0, b"c");
         two.send_to(b"d", via).await.unwrap();
         assert_eq!(hears(&one).await.unwrap().0, b"d");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn each_socket_of_a_node_is_cut_off_with_it() {
+        let links = Links::open([(NodeId(1), 0, 1), (NodeId(2), 0, 2)]).unwrap();
+        let forwarder = socket(0).unwrap();
+        let port = forwarder.local_addr().unwrap().port();
+        links.cut([NodeId(2)]);
+        for (pid, passes) in [(std::os::unix::process::parent_id(), true), (std::process::id(), false)] {
+            links.add_process(NodeId(2), pid);
+            links.sides.identify(port);
+            assert_eq!(links.sides.pass(port, NodeId(1)), passes);
+        }
     }
 
     #[tokio::test]

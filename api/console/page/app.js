@@ -12,6 +12,7 @@ import { permissionsPage } from "./permissions.js";
 import { quotasPage } from "./quotas.js";
 import { address, failure, waiting } from "./parts.js";
 import { conflictsPage } from "./conflicts.js";
+import { deferredPage } from "./deferred.js";
 import { switchPage } from "./switch.js";
 import { counted, list, sentence, title } from "./words.js";
 
@@ -27,6 +28,7 @@ const PAGES = {
   keys: withNamespace(keysPage),
   switch: withNamespace(switchPage),
   conflicts: withNamespace(conflictsPage),
+  deferred: withNamespace(deferredPage),
 };
 
 const SECTIONS = [["", "Namespaces"], ["nodes", "Nodes"], ["permissions", "Permissions"], ["quotas", "Quotas"], ["audit", "Audit"]];

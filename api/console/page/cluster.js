@@ -1,6 +1,7 @@
 // The first page: the namespaces with their troubles, and the load of the cluster.
 
 import { createNamespace } from "./create.js";
+import { cutOffNotice, deferredNotice } from "./deferred.js";
 import { h } from "./dom.js";
 import { loadCard } from "./load.js";
 import { address, command, heading, mode, namespaceLink, searchField, state } from "./parts.js";
@@ -29,7 +30,8 @@ export function trouble({ failing, trouble, effect, cause, nodes: ids, namespace
 export function overviewPage() {
   let filter = "";
   const load = loadCard({});
-  const view = ({ affected, problems, notes, namespaces, nodes: all }) => {
+  const view = ({ affected, problems, notes, namespaces, nodes: all, deferred }) => {
+    const cutOff = all.map(({ row }) => cutOffNotice(row)).filter(Boolean);
     const worst = new Map(affected.toReversed().flatMap((group) => group.namespaces.map((name) => [name, group])));
     const rank = ({ name }) => (name === "_system" ? 3 : worst.has(name) ? +!worst.get(name).failing : 2);
     const found = namespaces.filter(({ name }) => name.includes(filter.trim().toLowerCase())).sort((a, b) => rank(a) - rank(b));
@@ -40,6 +42,8 @@ export function overviewPage() {
         searchField("Filter by name", filter, (text) => (filter = text), "Filter namespaces by name"),
         h("button.primary", { onclick: () => createNamespace(all.length) }, "New namespace"),
       ),
+      cutOff.slice(0, 10),
+      Object.entries(deferred).map(([name, counts]) => deferredNotice(name, counts)).filter(Boolean).slice(0, 10),
       affected.slice(0, 10).map(trouble),
       !filter && load.view(),
       h(
@@ -52,7 +56,7 @@ export function overviewPage() {
       problems.length + notes.length > 0 &&
         h(
           "details.card",
-          { open: affected.length === 0 },
+          { open: affected.length === 0 || cutOff.length > 0 },
           h("summary", list([problems.length && counted(problems.length, "problem"), notes.length && counted(notes.length, "note")].filter(Boolean)), " of ", h("code", "duet status")),
           h("ul.lines", lines("bad", problems), lines("warning", notes)),
         ),

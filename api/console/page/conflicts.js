@@ -59,10 +59,11 @@ export function conflictsPage({ name }) {
 
   const view = () => {
     if (!list.value) return waiting(list);
-    const { conflicts } = list.value;
+    const { conflicts, full } = list.value;
     if (conflicts.length === 0) return card("Conflicts", h("p", "No conflicts are listed."), h("p.quiet", "If two replicas write a key at the same time, the write that loses appears here."));
     const rest = conflicts.length > SHOWN ? `; the latest ${SHOWN} are shown` : "";
-    return [failure(list.error), h("p", `${counted(conflicts.length, "conflict")}${rest}.`), conflicts.slice(-SHOWN).reverse().map(conflictOf).map(item)];
+    const dropped = full && h("p.notice.warning", "The list is full, so older conflicts may have been dropped.");
+    return [failure(list.error), dropped, h("p", `${counted(conflicts.length, "conflict")}${rest}.`), conflicts.slice(-SHOWN).reverse().map(conflictOf).map(item)];
   };
   return { view, leave: () => list.stop() };
 }

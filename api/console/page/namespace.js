@@ -2,6 +2,7 @@
 
 import { trouble } from "./cluster.js";
 import { isJustCreated } from "./create.js";
+import { deferredNotice } from "./deferred.js";
 import { h } from "./dom.js";
 import { loadCard } from "./load.js";
 import { address, card, facts, mode, state } from "./parts.js";
@@ -9,7 +10,7 @@ import { quotasCard } from "./quotas.js";
 import { ranked, table } from "./table.js";
 import { NONE, count, counted, moment, nodes, size, span } from "./words.js";
 
-const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["conflicts", "Conflicts"], ["switch", "Switch mode"]];
+const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["conflicts", "Conflicts"], ["deferred", "Deferred"], ["switch", "Switch mode"]];
 
 /** Puts the name and the tabs of a namespace above a page. Its `view` gets the namespace, and then the whole state. */
 export const withNamespace = (make) => (parameters, latest, open) => {
@@ -32,11 +33,12 @@ export const withNamespace = (make) => (parameters, latest, open) => {
 
 export function namespacePage({ name }) {
   const load = loadCard({ namespace: name });
-  const view = ({ row, traffic, details }, { affected }) => {
+  const view = ({ row, traffic, details }, { affected, deferred }) => {
     const keys = Math.max(0, ...row.members.map(({ replica }) => replica?.keys ?? 0));
     const figure = (label, value) => h("div", h("dt", label), h("dd", value));
     return [
       affected.filter((group) => group.namespaces.includes(row.name)).map(trouble),
+      deferredNotice(name, deferred[name]),
       row.switching && h("p.notice.warning", `A switch is under way. It is ${row.switching}.`),
       h(
         "dl.card.figures",

@@ -1,5 +1,6 @@
 // The nodes of the cluster by zone, and the page of one node.
 
+import { cutOffNotice } from "./deferred.js";
 import { h } from "./dom.js";
 import { loadCard } from "./load.js";
 import { address, card, command, facts, heading, state } from "./parts.js";
@@ -51,6 +52,7 @@ function details({ row, requests, replicas, leads, lag_entries, lag_ms, certific
   const lag = [lag_entries > 0 && `${count(lag_entries)} in the log`, lag_ms > 0 && span(lag_ms)].filter(Boolean).join(", ");
   return [
     h("p", row.disk_full ? state("bad", "Disk full") : state("good", `Up for ${span(row.uptime_ms)}`)),
+    cutOffNotice(row),
     facts(
       ["Address", row.address],
       ["Requests/s", count(requests)],

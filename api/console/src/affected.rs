@@ -39,7 +39,8 @@ pub(crate) fn affected(report: &Report, traffic: Option<&BTreeMap<String, Traffi
         for found in
             [of_members(report, row), of_disks(report, row), of_quotas(report, row, traffic)].into_iter().flatten()
         {
-            let group = groups.entry((!found.failing, found.trouble, found.cause.clone())).or_insert(found);
+            let group =
+                groups.entry((!found.failing, found.trouble, found.cause.clone(), found.effect)).or_insert(found);
             group.namespaces.push(row.name.clone());
         }
     }
@@ -75,6 +76,9 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Affected> {
     };
     Some(match row.mode {
         _ if left == 0 => found(true, "No replica answers", "Reads and writes fail."),
+        Mode::Strong if row.quorum == QuorumHealth::Lost && report.deferred.contains_key(name) => {
+            found(true, "No quorum", "Reads and ordinary writes are refused. Deferred writes wait on their node.")
+        }
         Mode::Strong if row.quorum == QuorumHealth::Lost => found(true, "No quorum", "Reads and writes are refused."),
         Mode::Eventual if left < row.copies as usize => {
             found(true, "Too few replicas for writes", "Writes cannot be acknowledged. Reads continue.")

@@ -91,6 +91,7 @@ impl Observer {
             "affected": affected(report, by_namespace.as_ref()),
             "problems": report.problems,
             "notes": report.notes,
+            "deferred": report.deferred,
             "nodes": Vec::from_iter(report.nodes.iter().map(node)),
             "namespaces": Vec::from_iter(report.namespaces.iter().map(line)),
             "namespace": shown.map(|row| json!({ "row": row, "traffic": traffic(row), "details": details })),
@@ -131,7 +132,7 @@ impl Observer {
 /// Returns the settings of a namespace. Each part is null if the user may not see it, or if it does not arrive in time.
 async fn details(client: &Client, name: Option<&NamespaceName>) -> Value {
     let Some(name) = name else { return Value::Null };
-    let admin = client.admin().timeout(ASIDE);
+    let admin = client.admin().timeout(ASIDE).or_local();
     let (switches, history, usage, storage) = tokio::join!(
         admin.switch(name.as_str()),
         admin.history(name.as_str()),

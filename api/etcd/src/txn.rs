@@ -54,7 +54,11 @@ pub(crate) async fn run(namespace: &EtcdNamespace, request: TxnRequest) -> Resul
     let mut may_wait = true;
     let done = loop {
         let actions = choose(&request.compare, branches(&request, &mut aborts(&past))?)?;
-        let ran = match namespace.try_batch(Consistency::Linearizable, actions).await {
+        let deletes_range =
+            |action: &Action| matches!(action, Action::Delete { range, .. } if range.only_key().is_none());
+        let gathers = actions.iter().any(deletes_range) && namespace.is_eventual();
+        let member = if gathers { Box::pin(namespace.gather()).await } else { None };
+        let ran = match namespace.try_batch_on(member, Consistency::Linearizable, actions).await {
             Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
                 Box::pin(run_without_aborts(namespace, &request, &past)).await?
             }

@@ -18,6 +18,7 @@ use duet_client::{
 };
 use duet_proto::{
     Action, Op, Outcome, WayInBug,
+    deferred::{Defer, Intent},
     readable::{parse_span, quoted},
 };
 use duet_routing::Routed;
@@ -127,12 +128,41 @@ impl Call {
         }
     }
 
-    /// Runs an operation in the namespace and the session of the request.
+    /// Runs an operation in the namespace and the session of the request. A deferred write ends the handler, with the status 202.
     pub(crate) async fn run(&self, op: Op) -> Result<Outcome, Problem> {
         let has_key = idempotency::attempt(self)?.is_some() || self.headers.contains_key(idempotency::KEY);
-        match op.is_write() && has_key && !op.is_idempotent() {
-            true => Box::pin(idempotency::run(self, op)).await,
-            false => Ok(self.namespace()?.routing().run(op).await?.outcome),
+        if op.is_write() && self.flag("deferred")? {
+            return Err(Problem::invalid("the parameter deferred is for reads; a write takes defer"));
+        }
+        let defer = self.defer()?;
+        if defer != Defer::Never {
+            Intent::of(&op)?;
+        }
+        let outcome = match defer {
+            Defer::Never if !op.is_write() || !has_key || op.is_idempotent() => {
+                self.namespace()?.routing().run(op).await?.outcome
+            }
+            Defer::Allowed if !has_key => Box::pin(self.namespace()?.routing().run_or_defer(op)).await?.outcome,
+            _ => Box::pin(idempotency::run(self, op, defer)).await?,
+        };
+        match outcome {
+            Outcome::Deferred(ticket) => Err(Problem::deferred(ticket)),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Returns whether the write may be deferred.
+    pub(crate) fn defer(&self) -> Result<Defer, Problem> {
+        if self.bytes("defer").is_some_and(|text| text == "repeated") {
+            return match self.headers.contains_key(idempotency::KEY) {
+                true => Ok(Defer::Repeated),
+                false => Err(Problem::invalid("defer=repeated needs the Idempotency-Key of the earlier request")),
+            };
+        }
+        match self.flag("defer") {
+            Ok(true) => Ok(Defer::Allowed),
+            Ok(false) => Ok(Defer::Never),
+            Err(_) => Err(Problem::invalid("the parameter defer must be true, false or repeated")),
         }
     }
 
@@ -172,7 +202,10 @@ impl Call {
             copies: self.parsed("copies")?.unwrap_or_default(),
             ..CallOptions::default()
         };
-        let shared = self.user.client.namespace(self.name())?.with(options);
+        let mut shared = self.user.client.namespace(self.name())?.with(options);
+        if self.flag("deferred")? {
+            shared = shared.with_deferred();
+        }
         let namespace = Namespace::from(shared.routing().separate_session(&tokens).track_age());
         Ok(self.namespace.get_or_init(|| namespace))
     }

@@ -11,8 +11,10 @@
 //! With the true position, the namespace notices when it may have forgotten an answer. Without it, a late retry runs again.
 
 use axum::http::{HeaderName, HeaderValue};
-use duet_client::{ClientError, Epoch, Error, Mode, Namespace, NamespaceId};
-use duet_proto::{Op, Outcome, RequestOptions, SessionId, TypedAction, WayInBug, WriteId, idempotency};
+use duet_client::{CallOptions, ClientError, Consistency, Epoch, Error, Mode, Namespace, NamespaceId};
+use duet_proto::{
+    Op, Outcome, RequestOptions, SessionId, TypedAction, WayInBug, WriteId, deferred::Defer, idempotency,
+};
 use duet_routing::{Position, Routed};
 
 use crate::{call::Call, problem::Problem};
@@ -37,7 +39,7 @@ pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, WriteId)>, Pro
 }
 
 /// Runs a write whose request has one of the headers.
-pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
+pub(crate) async fn run(call: &Call, op: Op, defer: Defer) -> Result<Outcome, Problem> {
     let namespace = call.namespace()?;
     let key = call.header(&KEY)?.unwrap_or_default();
     let user = call.user.id.as_bytes();
@@ -51,22 +53,29 @@ pub(crate) async fn run(call: &Call, op: Op) -> Result<Outcome, Problem> {
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
         let session = idempotency::session(&[b"key", user, &call.users.authenticator.secret()]);
-        return once(namespace, session, key, op).await;
+        return once(namespace, session, key, op, defer).await;
     };
     let number = WriteId { session: idempotency::session(&[b"attempt", user, key]), ..number };
-    if position(namespace).await?.id > id {
+    if position(namespace, defer).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
-    Ok(namespace.routing().run_numbered(op, number, None).await?.outcome)
+    let options = RequestOptions { defer, ..RequestOptions::default() };
+    Ok(namespace.routing().run_numbered(op, number, Some(&options)).await?.outcome)
 }
 
 /// Runs a write unless the namespace remembers its answer.
-async fn once(namespace: &Namespace, session: SessionId, key: &[u8], op: Op) -> Result<Outcome, Problem> {
+async fn once(
+    namespace: &Namespace,
+    session: SessionId,
+    key: &[u8],
+    op: Op,
+    defer: Defer,
+) -> Result<Outcome, Problem> {
     let sequence = idempotency::sequence(key, &op);
-    let options = RequestOptions { has_idempotency_key: true, ..RequestOptions::default() };
+    let options = RequestOptions { has_idempotency_key: true, defer, ..RequestOptions::default() };
     let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
     for _ in 0..ROUNDS {
-        let known = position(namespace).await?;
+        let known = position(namespace, defer).await?;
         let (epoch, seen) = match known.mode {
             Mode::Strong => (known.epoch, known.index),
             // These cannot run now. But the members know the answer if an earlier copy has run before the switch.
@@ -101,10 +110,13 @@ async fn once(namespace: &Namespace, session: SessionId, key: &[u8], op: Op) -> 
     Err(Error::Overloaded { why: "the log of the namespace moves too fast for a write with a key".into() }.into())
 }
 
-async fn position(namespace: &Namespace) -> Result<Position, Problem> {
+async fn position(namespace: &Namespace, defer: Defer) -> Result<Position, Problem> {
     if namespace.routing().position().is_none() {
+        // A write that may be deferred must not need a quorum for this.
+        let consistency = if defer == Defer::Never { Consistency::Linearizable } else { Consistency::Local };
+        let reader = namespace.with(CallOptions { consistency, ..namespace.options() });
         // An empty batch needs no right to any key.
-        Box::pin(namespace.batch().run()).await?;
+        Box::pin(reader.batch().run()).await?;
     }
     Ok(namespace.routing().position().ok_or_else(|| Error::Changing {
         namespace: namespace.name().clone(),

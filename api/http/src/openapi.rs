@@ -13,6 +13,7 @@ use utoipa::{
 use crate::{
     parameters::{Form, PARAMETERS, SESSION_HEADERS, VALUE_HEADERS, is_header},
     problem::Details,
+    resources::deferred::Deferred,
     routes::{ROUTES, Route},
 };
 
@@ -94,6 +95,12 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         "headers": Map::from_iter(headers.map(|(name, description)| (name.to_string(), header(description)))),
         "content": content(route.answers, schemas),
     });
+    if takes("defer") {
+        operation["responses"]["202"] = json!({
+            "description": "The write is deferred. It has not run yet, and may be refused.",
+            "content": content(&[json::<Deferred>()], schemas),
+        });
+    }
     if route.method == Method::GET && takes("If-None-Match") {
         operation["responses"]["304"] = json!({ "description": "The answer still has this ETag." });
     }

@@ -4,20 +4,24 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use duet_client::{Class, ClientError, Error};
+use duet_client::{Class, ClientError, Error, Ticket};
 use serde::Serialize;
 use utoipa::ToSchema;
+
+use crate::{answer::document, resources::deferred::Deferred};
 
 /// The longest explanation, in bytes. It can quote the request.
 const DETAIL_BYTES: usize = 2000;
 
-/// The reason why a request has failed.
+/// The reason why a request has no result: it has failed, or its write was deferred.
 #[derive(Debug)]
 pub(crate) struct Problem {
     status: StatusCode,
     code: &'static str,
     class: Class,
     detail: String,
+    /// The ticket of a deferred write. The answer is then no error.
+    ticket: Option<Ticket>,
 }
 
 /// An error, as in RFC 9457.
@@ -37,7 +41,12 @@ pub(crate) struct Details {
 impl Problem {
     /// Returns an error of a request that is wrong.
     pub(crate) fn new(status: StatusCode, code: &'static str, detail: impl ToString) -> Problem {
-        Problem { status, code, class: Class::Caller, detail: detail.to_string() }
+        Problem { status, code, class: Class::Caller, detail: detail.to_string(), ticket: None }
+    }
+
+    /// Ends a handler whose write was deferred, so that it cannot answer as if the write had run.
+    pub(crate) fn deferred(ticket: Ticket) -> Problem {
+        Problem { ticket: Some(ticket), ..Problem::new(StatusCode::ACCEPTED, "deferred", ticket) }
     }
 
     pub(crate) fn invalid(detail: impl ToString) -> Problem {
@@ -53,7 +62,7 @@ impl Problem {
     }
 
     pub(crate) fn document(&self) -> String {
-        let &Problem { status, code, class, ref detail } = self;
+        let &Problem { status, code, class, ref detail, .. } = self;
         let detail = detail[..detail.floor_char_boundary(DETAIL_BYTES)].to_owned();
         let title = status.canonical_reason().unwrap_or_default();
         serde_json::to_string(&Details { title, status: status.as_u16(), detail, code, class }).unwrap_or_default()
@@ -88,12 +97,15 @@ impl<E: Into<ClientError>> From<E> for Problem {
             (Some(Error::TooLarge { .. }), _) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Class::Caller) => StatusCode::BAD_REQUEST,
         };
-        Problem { status, code: error.code(), class: error.class(), detail: error.to_string() }
+        Problem { status, code: error.code(), class: error.class(), detail: error.to_string(), ticket: None }
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
+        if let Some(ticket) = self.ticket {
+            return (self.status, document(Deferred { deferred: ticket.to_string() })).into_response();
+        }
         let mut response =
             (self.status, [(header::CONTENT_TYPE, "application/problem+json")], format!("{}\n", self.document()))
                 .into_response();

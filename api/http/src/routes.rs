@@ -10,13 +10,15 @@ use crate::{
         Shape::{self, AnyJson, Bytes, Events, Number, Version},
         json,
     },
-    resources::{batch, cluster, conflicts, history, keys, leases, lists, quotas, rights, switches, typed, watch},
+    resources::{
+        batch, cluster, conflicts, deferred, history, keys, leases, lists, quotas, rights, switches, typed, watch,
+    },
     users,
 };
 
 pub(crate) const LOGIN: &str = "/v1/login";
 const READ: &str = "Duet-Session revision local freshness";
-const WRITE: &str = "Duet-Session Idempotency-Key Duet-Attempt copies";
+const WRITE: &str = "Duet-Session Idempotency-Key Duet-Attempt copies defer";
 const PAGE: &str = "limit cursor";
 const RANGE: &str = "prefix from to";
 
@@ -65,7 +67,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/keys", lists::keys, "Lists plain keys in order")
         .takes(&[READ, PAGE, RANGE, "keys_only"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
     route!(GET "/v1/ns/{namespace}/keys/{key}", keys::get, "Reads a value")
-        .takes(&[READ, "If-Match If-None-Match"]).answers(StatusCode::OK, &[Bytes]),
+        .takes(&[READ, "deferred If-Match If-None-Match"]).answers(StatusCode::OK, &[Bytes]),
     route!(PUT "/v1/ns/{namespace}/keys/{key}", keys::put, "Writes a value")
         .takes(&[WRITE, "ttl lease If-Match If-None-Match"]).body(Bytes).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(PATCH "/v1/ns/{namespace}/keys/{key}", keys::expire, "Sets the TTL of a key of any type")
@@ -77,7 +79,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/revision", history::revision, "Returns the present revision, or that of a time")
         .takes(&["time_ms"]).answers(StatusCode::OK, &[json::<history::Revision>()]),
     route!(POST "/v1/ns/{namespace}/batch", batch::run, "Runs a batch or a transaction")
-        .takes(&[WRITE, "freshness"]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
+        .takes(&[WRITE, "freshness deferred"]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
     route!(GET "/v1/ns/{namespace}/watch", watch::follow, "Follows changes")
         .takes(&[RANGE, "Duet-Session Last-Event-ID key present previous"]).answers(StatusCode::OK, &[Events]),
 
@@ -85,13 +87,13 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/elements", lists::elements, "Lists counters, members and fields in order")
         .takes(&[READ, PAGE, RANGE, "key keys_only"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
     route!(GET "/v1/ns/{namespace}/counters/{key}", typed::get, "Reads a counter")
-        .takes(&[READ]).answers(StatusCode::OK, &[Number]),
+        .takes(&[READ, "deferred"]).answers(StatusCode::OK, &[Number]),
     route!(PUT "/v1/ns/{namespace}/counters/{key}", typed::put, "Sets a counter")
         .takes(&[WRITE, "ttl"]).body(Number).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(POST "/v1/ns/{namespace}/counters/{key}", typed::add, "Adds a number, or 1, and returns the sum")
         .takes(&[WRITE, "ttl window id"]).body(Number).answers(StatusCode::OK, &[Number]),
     route!(GET "/v1/ns/{namespace}/sets/{key}", typed::get, "Lists or counts the members, or looks for one")
-        .takes(&[READ, PAGE, "member size"]).answers(StatusCode::OK, &[json::<typed::Elements>(), Bytes]),
+        .takes(&[READ, PAGE, "member size deferred"]).answers(StatusCode::OK, &[json::<typed::Elements>(), Bytes]),
     route!(PUT "/v1/ns/{namespace}/sets/{key}", typed::put, "Adds a member, without the permission to read")
         .takes(&[WRITE, "member! ttl"]).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(POST "/v1/ns/{namespace}/sets/{key}", typed::insert, "Adds a member, and tells whether it is new")
@@ -99,7 +101,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(DELETE "/v1/ns/{namespace}/sets/{key}", typed::remove, "Removes a member")
         .takes(&[WRITE, "member!"]).answers(StatusCode::OK, &[json::<typed::Removed>()]),
     route!(GET "/v1/ns/{namespace}/maps/{key}", typed::get, "Lists or counts the fields, or reads one")
-        .takes(&[READ, PAGE, "field size"]).answers(StatusCode::OK, &[json::<typed::Elements>(), Bytes]),
+        .takes(&[READ, PAGE, "field size deferred"]).answers(StatusCode::OK, &[json::<typed::Elements>(), Bytes]),
     route!(PUT "/v1/ns/{namespace}/maps/{key}", typed::put, "Sets a field")
         .takes(&[WRITE, "field! ttl"]).body(Bytes).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(POST "/v1/ns/{namespace}/maps/{key}", typed::add, "Adds a number, or 1, to a field")
@@ -114,6 +116,19 @@ pub(crate) static ROUTES: &[Route] = &[
         .takes(&["Duet-Session conflict! copies If-Match If-None-Match"]).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(DELETE "/v1/ns/{namespace}/conflicts/{key}", conflicts::dismiss, "Removes a conflict from the list")
         .takes(&["conflict!"]),
+
+    // Deferred writes.
+    route!(GET "/v1/ns/{namespace}/deferring", deferred::setting, "Shows whether the namespace allows deferred writes")
+        .answers(StatusCode::OK, &[json::<deferred::Deferring>()]),
+    route!(PUT "/v1/ns/{namespace}/deferring", deferred::set, "Allows or forbids deferred writes")
+        .body(json::<deferred::Deferring>()),
+    route!(GET "/v1/ns/{namespace}/deferred", deferred::list, "Lists the deferred writes that wait or were refused")
+        .takes(&[PAGE, "refused"]).answers(StatusCode::OK, &[json::<deferred::DeferredWrites>()]),
+    route!(GET "/v1/ns/{namespace}/deferred/{ticket}", deferred::show, "Shows a deferred write, unless it has run or was dismissed")
+        .answers(StatusCode::OK, &[json::<deferred::DeferredWrite>()]),
+    route!(POST "/v1/ns/{namespace}/deferred/{ticket}", deferred::run_again, "Runs a refused write on the present values, and dismisses it")
+        .takes(&["Duet-Session"]).answers(StatusCode::NO_CONTENT, &[Version]),
+    route!(DELETE "/v1/ns/{namespace}/deferred/{ticket}", deferred::dismiss, "Removes a refused write from the list"),
 
     // Leases and locks. A repetition does no harm, with or without a key.
     route!(POST "/v1/ns/{namespace}/leases", leases::grant, "Creates a lease")

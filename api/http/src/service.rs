@@ -89,10 +89,13 @@ async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answ
     };
     let user = users.user(request.headers()).await?;
     let call = Call::read(route, user, users, request).await?;
-    let mut response = handler(&call).await.into_response();
-    if response.status().is_success() {
+    let mut answer = handler(&call).await;
+    if let Ok(response) = &mut answer
+        && response.status().is_success()
+    {
         *response.status_mut() = route.status;
     }
+    let mut response = answer.into_response();
     call.add_session(response.headers_mut());
     Ok(response)
 }

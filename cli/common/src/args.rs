@@ -6,7 +6,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf, time::Durati
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use duet_proto::{Freshness, readable::parse_span};
+use duet_proto::{Freshness, NodeId, readable::parse_span};
 use duet_report::text::unescape;
 
 use crate::{contexts::ContextName, moment::Moment};
@@ -43,6 +43,9 @@ pub struct Globals {
     /// Zone of this client; eventual requests and local reads prefer replicas there
     #[arg(long, global = true, env = "DUET_ZONE", value_name = "ZONE")]
     pub zone: Option<String>,
+    /// Talk only to these nodes, as a client at a cut-off site does; ids separated by commas
+    #[arg(long, global = true, env = "DUET_ONLY_NODES", value_delimiter = ',', value_name = "ID")]
+    pub only_nodes: Vec<NodeId>,
     /// Output format
     #[arg(short, long, global = true, env = "DUET_OUTPUT", default_value = "table", value_name = "FORMAT")]
     pub output: Output,

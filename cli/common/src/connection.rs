@@ -1,8 +1,10 @@
 //! The connection to a cluster, as the global options describe it.
 
-use duet_client::{Builder, Client, Consistency, Namespace};
+use std::{io, net::SocketAddr, sync::Arc};
+
+use duet_client::{Builder, Client, Consistency, Error, Namespace};
 use duet_proto::NamespaceName;
-use duet_transport::Part;
+use duet_transport::{AbsentPorts, AsyncUdpSocket, BoxFuture, Network, Part, Udp};
 
 use crate::{
     args::{Globals, Writing},
@@ -11,7 +13,43 @@ use crate::{
 
 /// Connects to the first node that answers.
 pub async fn connect(globals: &Globals) -> Result<Client, Failure> {
-    Ok(builder(globals)?.connect().await?)
+    let client = builder(globals)?.connect().await?;
+    if globals.only_nodes.is_empty() {
+        return Ok(client);
+    }
+
+    // The first client only finds the addresses of the nodes.
+    let topology = client.topology().await?;
+    let mut endpoints = Vec::new();
+    for &node in &globals.only_nodes {
+        let known = topology.nodes.iter().find(|known| known.id == node).ok_or(Error::NodeNotFound { node })?;
+        endpoints.push(known.address.clone());
+    }
+    let site = Arc::new(Site { addresses: endpoints.clone() });
+    Ok(builder(&Globals { endpoints, ..globals.clone() })?.network(site).connect().await?)
+}
+
+/// The network of `--only-nodes`, in which the addresses of all other nodes are unknown.
+#[derive(Debug)]
+struct Site {
+    addresses: Vec<String>,
+}
+
+impl Network for Site {
+    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        Udp.bind(address)
+    }
+
+    fn bind_reporting(&self, address: SocketAddr, absent: &AbsentPorts) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        Udp.bind_reporting(address, absent)
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        if self.addresses.iter().any(|known| known == address) {
+            return Udp.resolve(address);
+        }
+        Box::pin(async { Err(io::Error::other("--only-nodes leaves this node out")) })
+    }
 }
 
 /// The settings of a client.

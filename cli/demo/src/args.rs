@@ -4,15 +4,21 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Subcommand};
+use duet_proto::NodeId;
 
-#[derive(Clone, Debug, Args)]
+const DEFAULT_DIR: &str = ".playground";
+
+#[derive(Clone, Debug, Default, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Playground {
+    #[command(subcommand)]
+    pub outage: Option<Outage>,
     /// Number of nodes, 1 to 9 [default: 3, or as many as the directory already has]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: Option<u32>,
     /// Directory for configuration, certificates, logs and data
-    #[arg(long, default_value = ".playground", value_name = "DIR")]
+    #[arg(long, default_value = DEFAULT_DIR, value_name = "DIR")]
     pub dir: PathBuf,
     /// Let node N listen on PORT + N; 0 selects free ports [default: the ports in the directory,
     /// else the first free ones from 7400]
@@ -21,6 +27,28 @@ pub struct Playground {
     /// Serve etcd clients, too: the namespace `default` answers as an etcd
     #[arg(long)]
     pub etcd: bool,
+    /// Connect the nodes of a new playground directly: that is faster, but their links cannot be cut
+    #[arg(long)]
+    pub direct: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Outage {
+    /// Cut the links between some nodes of a running playground and the others
+    Cut {
+        /// Ids of the nodes on one side, separated by commas
+        #[arg(required = true, value_delimiter = ',', value_name = "ID")]
+        nodes: Vec<NodeId>,
+        /// Directory of the playground
+        #[arg(long, default_value = DEFAULT_DIR, value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Restore all links of a running playground
+    Heal {
+        /// Directory of the playground
+        #[arg(long, default_value = DEFAULT_DIR, value_name = "DIR")]
+        dir: PathBuf,
+    },
 }
 
 #[derive(Clone, Debug, Args)]

@@ -11,7 +11,7 @@ const DETAILS: &str = include_str!("details.txt");
 
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Getting started", &["playground", "demo", "context", "completion", "version"]),
-    ("Data", &["put", "get", "del", "scan", "expire", "add", "set", "map", "watch", "conflicts"]),
+    ("Data", &["put", "get", "del", "scan", "expire", "add", "set", "map", "watch", "conflicts", "deferred"]),
     ("Coordination", &["cas", "txn", "lock", "timestamp"]),
     ("Cluster", &["ns", "node", "balance", "upgrade"]),
     ("Monitoring", &["status", "top", "web", "bench"]),

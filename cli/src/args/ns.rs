@@ -105,6 +105,14 @@ pub(crate) enum Ns {
         #[arg(value_parser = super::history, value_name = "TIME|NUMBER|off")]
         history: Option<History>,
     },
+    /// Let a strong namespace accept deferred writes without its quorum; without a value, print the setting
+    SetDeferred {
+        /// Name of the namespace
+        name: NamespaceName,
+        /// Whether a node without a quorum stores the writes that have --defer
+        #[arg(value_parser = super::on_or_off(), value_name = "on|off", action = ArgAction::Set)]
+        deferred: Option<bool>,
+    },
     /// Set the quotas of a namespace; without options, show them and their use
     Quota(super::Quota),
     /// Set the quotas with which new namespaces begin; without options, show them

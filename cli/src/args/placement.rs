@@ -16,6 +16,9 @@ pub(crate) enum Node {
     Remove {
         /// Id of the node
         node: NodeId,
+        /// Do not ask for confirmation if the node has deferred writes
+        #[arg(long, short)]
+        yes: bool,
     },
 
     /// Move all replicas and leaders away from a node, and wait for that
@@ -42,6 +45,9 @@ pub(crate) enum Node {
         /// Address of the new node [default: that of the old one, which must not run]
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
+        /// Do not ask for confirmation if the node has deferred writes
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Check that every namespace keeps serving without a node; the exit code is 5 if one would not
     Stoppable {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use duet_cli_common::args::{Reading, Writing};
 use duet_proto::NamespaceName;
 
-use super::{Escapes, parse_lifetime};
+use super::{Deferring, Escapes, WithDeferred, parse_lifetime};
 
 /// The typed value that a command concerns.
 #[derive(Debug, Args)]
@@ -42,6 +42,8 @@ pub(crate) struct Addition {
     pub(crate) id: Option<String>,
     #[command(flatten)]
     pub(crate) ends: Ends,
+    #[command(flatten)]
+    pub(crate) deferring: Deferring,
 }
 
 #[derive(Debug, Args)]
@@ -79,8 +81,10 @@ pub(crate) enum Set {
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<OsString>,
         /// Print how many of the members are new; needs the permission to read
-        #[arg(long)]
+        #[arg(long, conflicts_with = "defer")]
         new: bool,
+        #[command(flatten)]
+        deferring: Deferring,
         #[command(flatten)]
         ends: Ends,
         #[command(flatten)]
@@ -94,6 +98,8 @@ pub(crate) enum Set {
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<OsString>,
         #[command(flatten)]
+        deferring: Deferring,
+        #[command(flatten)]
         writing: Writing,
     },
     /// Check for a member; the exit code is 4 if it is missing
@@ -103,6 +109,8 @@ pub(crate) enum Set {
         /// The member
         #[arg(allow_negative_numbers = true)]
         member: OsString,
+        #[command(flatten)]
+        with_deferred: WithDeferred,
         #[command(flatten)]
         reading: Reading,
     },
@@ -142,6 +150,8 @@ pub(crate) enum Map {
         #[arg(allow_negative_numbers = true)]
         value: OsString,
         #[command(flatten)]
+        deferring: Deferring,
+        #[command(flatten)]
         ends: Ends,
         #[command(flatten)]
         writing: Writing,
@@ -173,6 +183,8 @@ pub(crate) enum Map {
         #[arg(required = true, allow_negative_numbers = true)]
         fields: Vec<OsString>,
         #[command(flatten)]
+        deferring: Deferring,
+        #[command(flatten)]
         writing: Writing,
     },
     /// Print the value of one field, or some or all fields with their values; the exit code is 4 if one is missing
@@ -182,6 +194,8 @@ pub(crate) enum Map {
         /// The fields [default: all]
         #[arg(allow_negative_numbers = true)]
         fields: Vec<OsString>,
+        #[command(flatten)]
+        with_deferred: WithDeferred,
         #[command(flatten)]
         reading: Reading,
     },

@@ -2,8 +2,10 @@
 
 use duet_cli_common::{connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_client::Client;
-use duet_proto::{Change, Expect};
+use duet_proto::{Change, Expect, Mutation, Op, Outcome};
+use duet_routing::Routed;
 
+use super::deferred::print_ticket;
 use crate::args::Cas;
 
 /// Runs the command.
@@ -19,6 +21,15 @@ pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result
         Some(text) => Change::Put(value(text, args.escapes).await?),
         None => Change::Delete,
     };
-    let stamp = namespace.cas(key.clone(), expect, change).await?;
+    let stamp = if args.deferring.defer {
+        let op = Op::CompareAndSet { expect, mutation: Mutation { key: key.clone(), change } };
+        match namespace.routing().run_or_defer(op).await?.outcome {
+            Outcome::Written(stamp) => stamp,
+            Outcome::Deferred(ticket) => return print_ticket(ticket, printer),
+            _ => return Err(Failure::failed("the cluster has given an unexpected answer to the write")),
+        }
+    } else {
+        namespace.cas(key.clone(), expect, change).await?
+    };
     printer.answer(&Row::new(key, None, Some(stamp)), || stamp.to_string())
 }

@@ -3,10 +3,10 @@
 use duet_cli_common::{
     entries::Row,
     failure::Failure,
-    output::{Printer, counted, say},
+    output::{Printer, count, counted, say},
     signals::Stop,
 };
-use duet_client::{Client, ClientError, Conflict, ConflictId, ConflictWrite, Error, Expect, Namespace};
+use duet_client::{Client, ClientError, Conflict, ConflictId, ConflictWrite, Error, Expect, Namespace, limits};
 use duet_report::{
     conflict::{content, describe},
     text::{Text, escape},
@@ -19,11 +19,15 @@ use crate::args::Conflicts;
 pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> Result<(), Failure> {
     let name = &args.namespace;
     let namespace = client.namespace(args.namespace.as_str())?;
-    let conflicts = namespace.conflicts(args.range.resolve()?);
+    let mut conflicts = namespace.conflicts(args.range.resolve()?);
     if args.follow {
         return follow(conflicts.follow(), printer).await;
     }
-    let listed = conflicts.all().await?;
+    let mut listed = Vec::new();
+    while let Some(conflict) = conflicts.next().await {
+        listed.push(conflict?);
+    }
+    let is_full = conflicts.is_full();
     let find = |id: ConflictId| {
         let found = listed.iter().find(|conflict| conflict.id == id);
         found.ok_or_else(|| Failure::not_found(format!("namespace {name} lists no conflict {id}")))
@@ -41,7 +45,7 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
             format!("dismissed {}", counted(chosen.len() as u64, "conflict"))
         });
     }
-    printer.answer(&json!({ "conflicts": Vec::from_iter(listed.iter().map(document)) }), || {
+    printer.answer(&json!({ "conflicts": Vec::from_iter(listed.iter().map(document)), "full": is_full }), || {
         listed.iter().map(describe).collect()
     })?;
     match listed.len() as u64 {
@@ -51,6 +55,12 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
             "{}; to write a loser again, repeat this command with --put-back ID",
             counted(number, "conflict")
         )),
+    }
+    if is_full && !printer.json() {
+        let most = count(limits::CONFLICTS as u64);
+        say(format!(
+            "the list is full: a namespace keeps up to {most} conflicts, so older ones may have been dropped"
+        ));
     }
     Ok(())
 }

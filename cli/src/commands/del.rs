@@ -10,7 +10,7 @@ use duet_cli_common::{
     output::{Printer, count, counted, on_terminal, say},
     prompt::confirm,
 };
-use duet_client::{Client, Namespace, Stamp, limits};
+use duet_client::{Client, Namespace, Stamp, Submitted, limits};
 use duet_report::text::{escape, shorten};
 use duet_transfer::import::bar;
 use futures::{
@@ -20,6 +20,7 @@ use futures::{
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::deferred::print_ticket;
 use crate::args::Del;
 
 /// The result for a range.
@@ -33,6 +34,9 @@ struct Deleted {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Del, printer: Printer) -> Result<(), Failure> {
+    if args.deferring.defer && args.keys.len() != 1 {
+        return Err(Failure::usage("--defer works with one key; to delete several keys, use duet txn --defer"));
+    }
     if args.keys.is_empty() { range(client, args, printer).await } else { single(client, args, printer).await }
 }
 
@@ -44,8 +48,14 @@ async fn single(client: &Client, args: &Del, printer: Printer) -> Result<(), Fai
     }
     let distinct = BTreeSet::from_iter(&keys).len() as u64;
     let mut rows: Vec<Option<Row>> = keys.iter().map(|_| None).collect();
-    let answered = |number: usize, key: Bytes, stamp| rows[number] = Some(Row::new(key, None, Some(stamp)));
-    delete(&namespace, stream::iter(keys.into_iter().map(Ok)), args.concurrency, answered).await?;
+    let mut answered = |number: usize, key: Bytes, stamp| rows[number] = Some(Row::new(key, None, Some(stamp)));
+    match &keys[..] {
+        [key] if args.deferring.defer => match namespace.batch().delete(key.clone()).run_or_defer().await? {
+            Submitted::Committed(done) => answered(0, key.clone(), done.stamp),
+            Submitted::Deferred(ticket) => return print_ticket(ticket, printer),
+        },
+        _ => delete(&namespace, stream::iter(keys.into_iter().map(Ok)), args.concurrency, answered).await?,
+    }
     // The answer to a delete does not say whether the key existed. Scripts expect no output.
     let text = || {
         if on_terminal() { format!("{} deleted or already absent", counted(distinct, "key")) } else { String::new() }

@@ -9,16 +9,16 @@ use duet_cli_common::{
     output::{Printer, moment, say, span},
     reading::{aged, missing, tell_age},
 };
-use duet_client::{ActionResult, Client, KeyRange, Kind, Namespace, Value};
+use duet_client::{ActionResult, Client, Element, KeyRange, Kind, Namespace, Value};
 use duet_report::text::{Text, escape};
 use serde_json::json;
 
-use super::typed::list;
+use super::{deferred::version, typed::list};
 use crate::args::Get;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result<(), Failure> {
-    let namespace = args.reading.open(client, &args.namespace).await?;
+    let namespace = args.with_deferred.open(&args.reading, client, &args.namespace).await?;
     let key = args.escapes.bytes(&args.key)?;
     if args.details {
         return details(&namespace, key, printer).await;
@@ -26,7 +26,17 @@ pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result
     let found = namespace.get(key.clone()).await?;
     tell_age(&namespace, printer);
     let row = match found {
-        Some(Value { value, stamp }) => Row::new(key, Some(value), Some(stamp)),
+        Some(Value { value, stamp }) => Row::new(key, Some(value), version(stamp)),
+        None if args.with_deferred.deferred => {
+            let counter = Element::counter(key.clone());
+            let Some(Value { value, stamp }) = namespace.element(counter.clone()).await? else {
+                let name = namespace.name();
+                let message =
+                    format!("the key {} has no plain value and no counter in namespace {name}", escape(&key));
+                return Err(missing(&namespace, message));
+            };
+            Row::element(counter, Some(value), version(stamp))
+        }
         None => {
             let mut items = namespace.items(KeyRange::key(key.clone()));
             match next_item(&mut items).await? {

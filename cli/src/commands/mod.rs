@@ -7,6 +7,7 @@ mod cas;
 mod completion;
 mod conflicts;
 mod context;
+mod deferred;
 mod del;
 mod get;
 mod lock;
@@ -120,6 +121,7 @@ pub(crate) async fn with_cluster(
         Command::Audit(args) => return audit::of_cluster(client, &args, printer).await,
         Command::Timestamp(args) => timestamp::run(client, &args, printer).await,
         Command::Conflicts(args) => conflicts::run(client, &args, printer).await,
+        Command::Deferred(args) => return deferred::run(client, &args, printer).await,
         Command::Watch(args) => watch::run(client, &args, printer).await,
         Command::Lock(args) => return lock::run(client, &args, printer).await,
         Command::Txn(args) => return txn::run(client, &args, printer).await,

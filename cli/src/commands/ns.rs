@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_cli_common::{
     entries::next_item,
     failure::{Exit, Failure},
-    output::{Printer, counted, label, on_terminal, span, table},
+    output::{Printer, counted, label, on_terminal, say, span, table},
     prompt::confirm,
 };
-use duet_client::{Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
+use duet_client::{Admin, Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
 use duet_proto::{
     KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
     Retention, Safeguards,
@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     args::{History, Ns},
-    commands::{quotas, switch, verify},
+    commands::{deferred::error_of, quotas, switch, verify},
 };
 
 /// The number of late writes that are listed for each member.
@@ -50,10 +50,12 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
             printer.answer(&json!({ "namespace": name, "compacted": revision }), String::new)
         }
         Ns::SetHistory { name, history } => {
+            let reader = admin.or_local();
             let history = match history {
                 Some(History(keep)) => admin.set_history(name.as_str(), keep).await?,
-                None => admin.history(name.as_str()).await?,
+                None => reader.history(name.as_str()).await?,
             };
+            tell_if_local(&reader);
             let text = match history {
                 None => "off".to_owned(),
                 Some(Retention::Revisions(count)) => counted(count, "revision"),
@@ -61,6 +63,7 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
             };
             printer.answer(&json!({ "namespace": name, "history": history }), || text)
         }
+        Ns::SetDeferred { name, deferred } => set_deferred(client, &name, deferred, printer).await,
         Ns::Place(args) => super::balance::place(client, &args, printer).await,
         Ns::Pin { name } => pin(client, &name, true, printer).await,
         Ns::Unpin { name } => pin(client, &name, false, printer).await,
@@ -71,13 +74,17 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
         Ns::Record(args) => quotas::record(client, &args, printer).await,
         Ns::List => {
             let mut list = match admin.namespaces().await.map_err(Failure::from) {
-                Err(failure) if failure.exit == Exit::Unhealthy && !printer.json() => {
+                Err(failure) if failure.exit == Exit::Unhealthy => {
                     let Ok(mut known) = client.topology().await.map(|topology| topology.namespaces.clone()) else {
                         return Err(failure);
                     };
                     known.retain(|info| info.id != NamespaceId::SYSTEM);
-                    printer.bytes(namespace_table(&known).as_bytes())?;
-                    return Err(failure.context("this list comes from one node, and may be out of date"));
+                    let failure = failure.context("this list comes from one node, and may be out of date");
+                    let namespaces = Vec::from_iter(known.iter().map(Document::of));
+                    let document = json!({ "namespaces": namespaces, "error": error_of(&failure) });
+                    printer.answer(&document, || namespace_table(&known))?;
+                    say(format!("duet: {failure}"));
+                    return Ok(failure.exit);
                 }
                 list => list?,
             };
@@ -136,6 +143,29 @@ async fn protect(client: &Client, name: &NamespaceName, protected: bool, printer
     printer.answer(&json!({ "namespace": name, "protected": protected }), String::new)
 }
 
+async fn set_deferred(
+    client: &Client,
+    name: &NamespaceName,
+    new: Option<bool>,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let reader = client.admin().or_local();
+    let settings = match new {
+        Some(new) => client.admin().change_settings(name.as_str(), SettingsChange::default().deferred(new)).await?,
+        None => reader.settings(name.as_str()).await?,
+    };
+    tell_if_local(&reader);
+    let document = json!({ "namespace": name, "deferred": settings.deferred });
+    printer.answer(&document, || if settings.deferred { "on" } else { "off" }.into())
+}
+
+/// Says so if a read of this handle has used one node's view of the catalog.
+pub(super) fn tell_if_local(reader: &Admin) {
+    if reader.was_local() {
+        say("the catalog has no quorum, so this answer comes from one node, and may be out of date");
+    }
+}
+
 /// The failure of a deletion, with the nodes that it waits for.
 async fn unfinished(client: &Client, name: &NamespaceName, error: ClientError) -> Failure {
     let mut failure = Failure::from(error);
@@ -189,6 +219,7 @@ struct Shown<'a> {
     info: Document<'a>,
     pinned: bool,
     protected: bool,
+    deferred: bool,
     restoring: bool,
     agreed: bool,
     converged: Option<bool>,
@@ -206,18 +237,26 @@ struct LateWrites {
 }
 
 async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printer) -> Result<Exit, Failure> {
-    let mut switches = client.admin().switch(name.as_str()).await?;
+    // Without a quorum each read waits, so all of them wait together.
+    let reader = client.admin().or_local();
+    let (switches, safeguards, settings) =
+        tokio::join!(reader.switch(name.as_str()), reader.safeguards(name.as_str()), reader.settings(name.as_str()));
+    let mut switches = switches?;
+    let settings = settings?;
+    tell_if_local(&reader);
+
     find_leaders(client, std::slice::from_mut(&mut switches.namespace)).await;
     let info = &switches.namespace;
     let late = if late { Some(late_writes(client, &switches).await) } else { None };
     let report = report(client).await?;
     // The answering node may not know a new namespace yet.
     let row = report.namespaces.iter().find(|row| row.id == info.id.0);
-    let Safeguards { pinned, restoring, .. } = client.admin().safeguards(name.as_str()).await.unwrap_or_default();
+    let Safeguards { pinned, restoring, .. } = safeguards.unwrap_or_default();
     let shown = Shown {
         info: Document::of(info),
         pinned,
-        protected: client.admin().settings(name.as_str()).await?.protected,
+        protected: settings.protected,
+        deferred: settings.deferred,
         restoring,
         agreed: row.is_none_or(|row| row.agreed),
         converged: row.and_then(|row| row.converged),
@@ -243,6 +282,9 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
         if shown.protected {
             text +=
                 &format!("\nthe namespace is protected; duet ns unprotect {name} allows to delete or replace it\n");
+        }
+        if shown.deferred {
+            text += &format!("\nthe namespace accepts deferred writes; duet deferred {name} lists them\n");
         }
         if restoring {
             text += "\nthe namespace is being restored, and serves only the role admin; \

@@ -15,7 +15,10 @@ use crate::{args, args::Limit};
 /// Runs `duet ns quota`.
 pub(super) async fn quota(client: &Client, args: &args::Quota, printer: Printer) -> Result<(), Failure> {
     let name = args.name.as_str();
-    let settings = settings::change(client.admin().routing(), &args.name, &patch(&args.limits)).await?;
+    let patch = patch(&args.limits);
+    let admin = if patch == SettingsPatch::default() { client.admin().or_local() } else { client.admin() };
+    let settings = settings::change(admin.routing(), &args.name, &patch).await?;
+    super::ns::tell_if_local(&admin);
     let quota = settings.quota();
     let disk = settings.max_disk;
 

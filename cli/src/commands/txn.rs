@@ -12,13 +12,14 @@ use duet_cli_common::{
     output::Printer,
     prompt::standard_input,
 };
-use duet_client::{Client, Namespace};
+use duet_client::Client;
 use duet_proto::{ActionResult, Outcome, Stamp};
 use duet_report::text::escape;
 use duet_routing::Routed;
 use duet_transfer::records::Name;
 
 use self::document::Transaction;
+use super::deferred::print_ticket;
 use crate::args::Txn;
 
 /// Runs the command.
@@ -30,7 +31,17 @@ pub(super) async fn run(client: &Client, args: &Txn, printer: Printer) -> Result
     };
     let txn =
         Transaction::parse(&text).map_err(|why| Failure::usage(format!("the transaction is not valid: {why}")))?;
-    let (held, stamp, found) = commit(&open(client, &args.namespace, false)?, &txn).await?;
+    let namespace = open(client, &args.namespace, false)?;
+    let answer = if args.deferring.defer {
+        namespace.routing().run_or_defer(txn.batch()).await?
+    } else {
+        namespace.routing().run(txn.op()).await?
+    };
+    if let Outcome::Deferred(ticket) = answer.outcome {
+        return print_ticket(ticket, printer).map(|()| Exit::Done);
+    }
+
+    let Committed { held, stamp, found } = Committed::of(answer.outcome, &txn)?;
     let reads = txn.reads.into_iter().zip(found).map(|(name, found)| {
         let (stamp, value) = found.unzip();
         match name {
@@ -51,22 +62,31 @@ pub(super) async fn run(client: &Client, args: &Txn, printer: Printer) -> Result
     Ok(if held { Exit::Done } else { Exit::NotFound })
 }
 
-/// Runs a transaction. Returns whether its comparisons held, its version, and the values that it has read.
-async fn commit(
-    namespace: &Namespace,
-    txn: &Transaction,
-) -> Result<(bool, Stamp, Vec<Option<(Stamp, Bytes)>>), Failure> {
-    match namespace.routing().run(txn.op()).await?.outcome {
-        Outcome::Transaction(result) => Ok((result.held, result.stamp, result.reads)),
-        Outcome::Batch(mut batch) => {
-            let held = batch.results.first() == Some(&ActionResult::If { held: true });
-            let reads = batch.results.split_off(batch.results.len().saturating_sub(txn.reads.len()));
-            let reads = reads.into_iter().map(|read| match read {
-                ActionResult::Read { mut entries, .. } => entries.pop().map(|entry| (entry.stamp, entry.value)),
-                _ => None,
-            });
-            Ok((held, batch.stamp, reads.collect()))
+/// The result of a transaction that has run.
+struct Committed {
+    /// Whether its comparisons held.
+    held: bool,
+    stamp: Stamp,
+    /// The values that it has read.
+    found: Vec<Option<(Stamp, Bytes)>>,
+}
+
+impl Committed {
+    fn of(outcome: Outcome, txn: &Transaction) -> Result<Committed, Failure> {
+        match outcome {
+            Outcome::Transaction(result) => {
+                Ok(Committed { held: result.held, stamp: result.stamp, found: result.reads })
+            }
+            Outcome::Batch(mut batch) => {
+                let held = batch.results.first() == Some(&ActionResult::If { held: true });
+                let reads = batch.results.split_off(batch.results.len().saturating_sub(txn.reads.len()));
+                let reads = reads.into_iter().map(|read| match read {
+                    ActionResult::Read { mut entries, .. } => entries.pop().map(|entry| (entry.stamp, entry.value)),
+                    _ => None,
+                });
+                Ok(Committed { held, stamp: batch.stamp, found: reads.collect() })
+            }
+            _ => Err(Failure::failed("the cluster has given an unexpected answer to the transaction")),
         }
-        _ => Err(Failure::failed("the cluster has given an unexpected answer to the transaction")),
     }
 }

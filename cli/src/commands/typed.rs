@@ -10,12 +10,14 @@ use duet_cli_common::{
     prompt,
     reading::{aged, missing, tell_age},
 };
-use duet_client::{ActionResult, Batch, BatchResult, Client, Element, Item, Items, Kind, Namespace, limits};
+use duet_client::{ActionResult, Batch, Client, Element, Item, Items, Kind, Namespace, Submitted, limits};
 use duet_proto::TypedAction;
 use duet_report::text::{Text, escape};
+use futures::future::try_join_all;
 use serde_json::json;
 
-use crate::args::{Add, Addition, Ends, Expire, Map, Set, Target};
+use super::deferred::{print_ticket, version};
+use crate::args::{Add, Addition, Deferring, Ends, Expire, Map, Set, Target};
 
 /// The elements that share a request. Their names together must fit a transaction.
 const AT_ONCE: usize = limits::TXN_OPS / 4;
@@ -50,9 +52,8 @@ pub(super) async fn expire(client: &Client, args: &Expire, printer: Printer) -> 
 /// Runs `duet set`.
 pub(super) async fn set(client: &Client, args: &Set, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
-        Set::Has { of, reading, .. } | Set::Size { of, reading } | Set::List { of, reading, .. } => {
-            reading.open(client, &of.namespace).await?
-        }
+        Set::Has { of, reading, with_deferred, .. } => with_deferred.open(reading, client, &of.namespace).await?,
+        Set::Size { of, reading } | Set::List { of, reading, .. } => reading.open(client, &of.namespace).await?,
         Set::Add { of, writing, .. } | Set::Remove { of, writing, .. } => writing.open(client, &of.namespace)?,
     };
     let done = run_set(Value::new(namespace.clone(), args.target(), printer)?, args, printer).await;
@@ -63,7 +64,8 @@ pub(super) async fn set(client: &Client, args: &Set, printer: Printer) -> Result
 async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), Failure> {
     let set = value.namespace.set(value.key.clone());
     match args {
-        Set::Add { members, ends, new, .. } => {
+        Set::Add { members, ends, new, deferring, .. } => {
+            fits_one_write(members, *deferring)?;
             let mut version = None;
             let mut absent = 0;
             for members in value.elements(Kind::Set, members)?.chunks(if *new { AT_ONCE / 2 } else { AT_ONCE }) {
@@ -72,7 +74,10 @@ async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), F
                         .into_iter()
                         .chain([TypedAction::Put(member.clone(), Bytes::new())])
                 });
-                let done = value.write(actions, Some(*ends)).await?;
+                let done = match deferring.submit(value.batch(actions, Some(*ends))).await? {
+                    Submitted::Committed(done) => done,
+                    Submitted::Deferred(ticket) => return print_ticket(ticket, printer),
+                };
                 absent += done
                     .results
                     .iter()
@@ -88,7 +93,7 @@ async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), F
             }
         }
         Set::Size { .. } => value.print_size(set.size().await?),
-        Set::Remove { members, .. } => value.remove(Kind::Set, members).await,
+        Set::Remove { members, deferring, .. } => value.remove(Kind::Set, members, *deferring).await,
         Set::Has { member, .. } => {
             let member = value.element(Kind::Set, member)?;
             if !set.contains(member.name.clone()).await? {
@@ -109,7 +114,8 @@ async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), F
 /// Runs `duet map`.
 pub(super) async fn map(client: &Client, args: &Map, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
-        Map::Get { of, reading, .. } | Map::Size { of, reading } => reading.open(client, &of.namespace).await?,
+        Map::Get { of, reading, with_deferred, .. } => with_deferred.open(reading, client, &of.namespace).await?,
+        Map::Size { of, reading } => reading.open(client, &of.namespace).await?,
         Map::Set { of, writing, .. } | Map::Add { of, writing, .. } | Map::Remove { of, writing, .. } => {
             writing.open(client, &of.namespace)?
         }
@@ -122,25 +128,37 @@ pub(super) async fn map(client: &Client, args: &Map, printer: Printer) -> Result
 async fn run_map(value: Value<'_>, args: &Map, printer: Printer) -> Result<(), Failure> {
     let map = value.namespace.map(value.key.clone());
     match args {
-        Map::Set { of, field, value: text, ends, .. } => {
+        Map::Set { of, field, value: text, ends, deferring, .. } => {
             let field = value.element(Kind::Map, field)?;
             let text = prompt::value(text, of.escapes).await?;
-            let stamp = value.write([TypedAction::Put(field.clone(), text)], Some(*ends)).await?.stamp;
-            printer.answer(&Row::element(field, None, Some(stamp)), String::new)
+            match deferring.submit(value.batch([TypedAction::Put(field.clone(), text)], Some(*ends))).await? {
+                Submitted::Committed(done) => {
+                    printer.answer(&Row::element(field, None, Some(done.stamp)), String::new)
+                }
+                Submitted::Deferred(ticket) => print_ticket(ticket, printer),
+            }
         }
         Map::Add { field, addition, .. } => value.add(value.element(Kind::Map, field)?, addition).await,
         Map::Size { .. } => value.print_size(map.size().await?),
-        Map::Remove { fields, .. } => value.remove(Kind::Map, fields).await,
+        Map::Remove { fields, deferring, .. } => value.remove(Kind::Map, fields, *deferring).await,
+        Map::Get { fields, with_deferred, .. } if fields.is_empty() && with_deferred.deferred => {
+            Err(Failure::usage("--deferred reads single fields; name them after the key"))
+        }
         Map::Get { fields, .. } if fields.is_empty() => {
             list(&value.namespace, Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
         }
-        Map::Get { fields, .. } => {
+        Map::Get { fields, with_deferred, .. } => {
             let fields = value.elements(Kind::Map, fields)?;
-            let found = map.get_many(fields.iter().map(|field| field.name.clone())).await?;
+            let names = fields.iter().map(|field| field.name.clone());
+            let found = if with_deferred.deferred {
+                try_join_all(names.map(|name| map.get(name))).await?
+            } else {
+                map.get_many(names).await?
+            };
             let mut rows = Vec::new();
             for (field, found) in fields.into_iter().zip(found) {
                 let found = found.ok_or_else(|| value.lacks("field", &field.name))?;
-                rows.push(Row::element(field, Some(found.value), Some(found.stamp)));
+                rows.push(Row::element(field, Some(found.value), version(found.stamp)));
             }
             match &rows[..] {
                 [Row { field_value: Some(Text(text)), .. }] if !printer.json() => {
@@ -197,6 +215,14 @@ pub(super) async fn list(
     Ok(())
 }
 
+/// Checks that a command with `--defer` needs only one request, because its answer is one ticket.
+fn fits_one_write(names: &[OsString], deferring: Deferring) -> Result<(), Failure> {
+    if deferring.defer && names.len() > AT_ONCE {
+        return Err(Failure::usage(format!("--defer works with up to {AT_ONCE} elements; split the command")));
+    }
+    Ok(())
+}
+
 fn listed(kind: Kind, key: Bytes, rows: &[Row], more: bool) -> serde_json::Value {
     json!({ "key": Text(key), "type": kind, "elements": rows, "more": more })
 }
@@ -231,15 +257,7 @@ impl<'a> Value<'a> {
         missing(&self.namespace, format!("the key {key} has no {what} {name} in namespace {namespace}"))
     }
 
-    /// Runs actions in one request, and then sets the lifetime.
-    async fn write(
-        &self,
-        actions: impl IntoIterator<Item = TypedAction>,
-        ends: Option<Ends>,
-    ) -> Result<BatchResult, Failure> {
-        Ok(self.batch(actions, ends).run().await?)
-    }
-
+    /// Returns a batch that runs actions, and then sets the TTL.
     fn batch(&self, actions: impl IntoIterator<Item = TypedAction>, ends: Option<Ends>) -> Batch {
         let mut batch = self.namespace.batch();
         batch.extend(actions);
@@ -250,11 +268,18 @@ impl<'a> Value<'a> {
         }
     }
 
-    async fn add(&self, element: Element, Addition { amount, id, ends }: &Addition) -> Result<(), Failure> {
+    async fn add(
+        &self,
+        element: Element,
+        Addition { amount, id, ends, deferring }: &Addition,
+    ) -> Result<(), Failure> {
         let mut batch =
             self.batch([TypedAction::addition(element.clone(), *amount, id.clone().map(Bytes::from))], Some(*ends));
         batch.extend([TypedAction::Get(element.clone())]);
-        let done = batch.run().await?;
+        let done = match deferring.submit(batch).await? {
+            Submitted::Committed(done) => done,
+            Submitted::Deferred(ticket) => return print_ticket(ticket, self.printer),
+        };
         let expires_ms = match done.results.last() {
             Some(ActionResult::Read { attributes, .. }) => {
                 attributes.first().and_then(|(_, known)| known.expiry?.deadline())
@@ -269,10 +294,15 @@ impl<'a> Value<'a> {
         self.printer.answer(&Row { expires_ms, ..Row::element(element, number, Some(done.stamp)) }, || text)
     }
 
-    async fn remove(&self, kind: Kind, names: &[OsString]) -> Result<(), Failure> {
+    async fn remove(&self, kind: Kind, names: &[OsString], deferring: Deferring) -> Result<(), Failure> {
+        fits_one_write(names, deferring)?;
         let mut removed = 0;
         for elements in self.elements(kind, names)?.chunks(AT_ONCE) {
-            let done = self.write(elements.iter().cloned().map(TypedAction::Remove), None).await?;
+            let batch = self.batch(elements.iter().cloned().map(TypedAction::Remove), None);
+            let done = match deferring.submit(batch).await? {
+                Submitted::Committed(done) => done,
+                Submitted::Deferred(ticket) => return print_ticket(ticket, self.printer),
+            };
             removed += done
                 .results
                 .iter()

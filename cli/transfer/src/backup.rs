@@ -77,6 +77,9 @@ pub(super) struct BackedUpNamespace {
     pub(super) pinned: bool,
     #[serde(default)]
     pub(super) protected: bool,
+    /// Whether it accepts deferred writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) deferred: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader_zone: Option<duet_client::Zone>,
     /// The revision of a strong namespace when its last record was read.
@@ -131,14 +134,15 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         }
         let closed = is_closed(&tables, &info.name);
         let pinned = safeguards.pinned;
-        let is_protected = async { admin.settings(info.name.as_str()).await.map(|settings| settings.protected) };
-        let protected = setting(args, &info.name, "protection", is_protected).await?;
+        let settings = async { admin.settings(info.name.as_str()).await.map(Some) };
+        let settings = setting(args, &info.name, "protection", settings).await?;
         list.namespaces.push(BackedUpNamespace {
             terms,
             disk_quota,
             closed,
             pinned,
-            protected,
+            protected: settings.as_ref().is_some_and(|settings| settings.protected),
+            deferred: settings.is_some_and(|settings| settings.deferred),
             ..keep(client, args, info, node).await?
         });
     }
@@ -240,6 +244,7 @@ async fn keep(
         closed: false,
         pinned: false,
         protected: false,
+        deferred: false,
         leader_zone: placement.leader_zone,
         revision,
         incomplete,

@@ -143,6 +143,17 @@ pub(super) async fn once_supported<T>(change: impl AsyncFn() -> Result<T, Client
     }
 }
 
+/// Lets a restored namespace accept deferred writes, as it did when it was saved.
+pub(crate) async fn accept_deferred(client: &Client, name: &NamespaceName) -> Result<(), Failure> {
+    let change = SettingsChange::default().deferred(true);
+    match once_supported(async || client.admin().change_settings(name.as_str(), change.clone()).await).await {
+        Ok(_) => Ok(()),
+        Err(error) => {
+            Err(Failure::from(error).context(format!("{name} is restored, but accepts no deferred writes")))
+        }
+    }
+}
+
 /// Protects a restored namespace, as it was when it was saved.
 pub(crate) async fn protect(client: &Client, name: &NamespaceName) -> Result<(), Failure> {
     let change = SettingsChange::default().protected(true);

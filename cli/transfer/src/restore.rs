@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, continue_revisions, once_supported, protect, reaches},
+    continuity::{Access, START_TIME, accept_deferred, continue_revisions, once_supported, protect, reaches},
     import::{Trust, import_file},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -161,6 +161,9 @@ impl Restorer<'_> {
                 admin.set_pinned(name.as_str(), true).await?;
             }
             admin.set_restoring(name.as_str(), false).await?;
+            if kept.deferred && mode == kept.mode {
+                accept_deferred(client, name).await?;
+            }
             if kept.protected {
                 protect(client, name).await?;
             }

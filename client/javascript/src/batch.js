@@ -42,3 +42,32 @@ import { Entry } from "./encoding.js";
  * @returns {BatchResult}
  */
 export const batchResult = (answer) => ({ ...answer, results: answer.results.map((row) => ("value" in row ? { entry: new Entry(row) } : row)) });
+
+/** A write that one node has synced. It has not run yet, and may be refused. */
+export class Deferred {
+  /** @param {string} ticket */
+  constructor(ticket) {
+    /** The name of the write, such as `3-17`. */
+    this.ticket = ticket;
+  }
+}
+
+/**
+ * @typedef {object} DeferredWrite A write that waits or was refused.
+ * @property {string} ticket
+ * @property {number} node
+ * @property {string} [reason] The code of the refusal, such as `condition`. A write that waits has none.
+ * @property {string} [detail] The reason, for people.
+ * @property {string} [user]
+ * @property {number} deferredMs The time at which it was deferred, in milliseconds since 1970.
+ * @property {Record<string, any>[]} conditions As in the JSON of the HTTP API.
+ * @property {Record<string, any>[]} steps
+ */
+
+/**
+ * @param {any} found
+ * @returns {DeferredWrite}
+ */
+export function deferredWriteOf({ ticket, node, reason, detail, user, deferred_ms: deferredMs, if: conditions, then: steps }) {
+  return { ticket, node, reason, detail, user, deferredMs, conditions, steps };
+}

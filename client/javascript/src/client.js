@@ -65,6 +65,15 @@ export class Client {
   }
 
   /**
+   * Allows or forbids deferred writes in a strong namespace.
+   * @param {string} name
+   * @param {boolean} enabled
+   */
+  async setDeferred(name, enabled) {
+    await this.request("PUT", `${pathOf(name)}/deferring`, { enabled });
+  }
+
+  /**
    * Predicts a switch, and changes nothing.
    * @param {string} name
    * @param {Mode} to

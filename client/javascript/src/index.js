@@ -1,5 +1,6 @@
 // A client for the HTTP API of Duet. The manual is docs/languages.md. All times are in milliseconds.
 
+export { Deferred } from "./batch.js";
 export { Client } from "./client.js";
 export { Entry } from "./encoding.js";
 export { DuetError } from "./error.js";
@@ -9,6 +10,7 @@ export { Watch } from "./watch.js";
 
 /** @typedef {import("./batch.js").BatchResult} BatchResult */
 /** @typedef {import("./batch.js").Condition} Condition */
+/** @typedef {import("./batch.js").DeferredWrite} DeferredWrite */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
 /** @typedef {import("./encoding.js").Conflict} Conflict */

@@ -1,11 +1,11 @@
-import { batchResult } from "./batch.js";
+import { Deferred, batchResult, deferredWriteOf } from "./batch.js";
 import { Entry, bytes, checked, conflictOf, data, encodeJson, entryOf, span, text } from "./encoding.js";
 import { ignoring, isPassing } from "./error.js";
 import { Lease, Lock } from "./lease.js";
 import { pause } from "./transport.js";
 import { Watch } from "./watch.js";
 
-/** @import { Condition, Step } from "./batch.js" */
+/** @import { BatchResult, Condition, DeferredWrite, Step } from "./batch.js" */
 /** @import { Conflict, Data, Query, Row } from "./encoding.js" */
 /** @import { LockOptions } from "./lease.js" */
 /** @import { Session } from "./session.js" */
@@ -23,7 +23,14 @@ const KNOWN_CONFLICTS = 2000;
  */
 const preconditions = (ifVersion, ifAbsent) => ({ "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" });
 
+/** @param {string} ticket */
+function ticketPath(ticket) {
+  if (!/^\d+-\d+$/.test(ticket)) throw new TypeError("a ticket is a node and a number, such as 3-17");
+  return `deferred/${ticket}`;
+}
+
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
+/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, together with the writes that wait there. */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
 /** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
@@ -78,7 +85,7 @@ export class Namespace {
   /**
    * Reads a key. If it still has the version of `known`, its value is not transferred again.
    * @param {Data} key
-   * @param {Read & { known?: Entry | null }} options
+   * @param {ReadOne & { known?: Entry | null }} options
    * @returns {Promise<Entry | null>}
    */
   async get(key, { known, ...options } = {}) {
@@ -174,7 +181,7 @@ export class Namespace {
   /**
    * Reads a counter. An absent one is `null`.
    * @param {Data} key
-   * @param {Read} options
+   * @param {ReadOne} options
    */
   async counter(key, options = {}) {
     const found = await this.#element("counters/", key, options);
@@ -216,7 +223,7 @@ export class Namespace {
   /**
    * @param {Data} key
    * @param {Data} member
-   * @param {Read} options
+   * @param {ReadOne} options
    */
   async hasMember(key, member, options = {}) {
     return (await this.#element("sets/", key, { member: bytes(member), ...options })) !== null;
@@ -253,7 +260,7 @@ export class Namespace {
   /**
    * @param {Data} key
    * @param {Data} field
-   * @param {Read} options
+   * @param {ReadOne} options
    */
   field(key, field, options = {}) {
     return this.#element("maps/", key, { field: bytes(field), ...options });
@@ -301,6 +308,61 @@ export class Namespace {
    */
   async transaction(conditions, then, otherwise = []) {
     return batchResult(await this.#json("POST", "batch", {}, encodeJson({ if: conditions, then, else: otherwise })));
+  }
+
+  /**
+   * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
+   * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
+   * @param {Step[]} steps
+   * @param {{ conditions?: Condition[] }} options
+   * @returns {Promise<BatchResult | Deferred>}
+   */
+  async runOrDefer(steps, options = {}) {
+    const { conditions = [] } = checked(options, "conditions");
+    const answer = await this.#json("POST", "batch", { defer: true }, encodeJson({ if: conditions, then: steps }));
+    return "deferred" in answer ? new Deferred(answer.deferred) : batchResult(answer);
+  }
+
+  /**
+   * Lists the writes that wait or were refused, on all nodes. The writes of the `silent` nodes are missing.
+   * @param {{ refused?: boolean }} options `refused` leaves out the writes that wait.
+   * @returns {Promise<{ writes: DeferredWrite[], silent: number[] }>}
+   */
+  async deferredWrites(options = {}) {
+    const { refused } = checked(options, "refused");
+    const writes = [];
+    const silent = new Set();
+    for (let cursor = null; ; ) {
+      /** @type {{ writes: unknown[], next: string | null, silent: number[] }} */
+      const page = await this.#json("GET", "deferred", { refused, cursor });
+      writes.push(...page.writes.map(deferredWriteOf));
+      for (const node of page.silent) silent.add(node);
+      if ((cursor = page.next) === null) return { writes, silent: [...silent] };
+    }
+  }
+
+  /**
+   * Returns the write of a ticket, or `null` if it has run or was dismissed.
+   * @param {string} ticket
+   */
+  async deferredWrite(ticket) {
+    return this.#json("GET", ticketPath(ticket), {}).then(deferredWriteOf, ignoring("not_found"));
+  }
+
+  /**
+   * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
+   * @param {string} ticket
+   */
+  async runAgain(ticket) {
+    await this.#send("POST", ticketPath(ticket), { copies: null }, { repeat: "never" });
+  }
+
+  /**
+   * Removes a refused write from the list.
+   * @param {string} ticket
+   */
+  async dismissDeferred(ticket) {
+    await this.#send("DELETE", ticketPath(ticket), { copies: null }, { repeat: "always" });
   }
 
   /**

@@ -4,6 +4,8 @@
 class Writes {
   /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
   position = "0.0.0";
+  /** @type {{ node: number } | null} The node where writes of this client may still wait, as an index into its addresses. */
+  outbox = null;
   #key = crypto.getRandomValues(new Uint32Array(4)).join("-");
   #last = 0;
   /** @type {Set<number>} In ascending order. */
@@ -18,6 +20,18 @@ class Writes {
   /** @param {number} number */
   end(number) {
     this.#open.delete(number);
+  }
+
+  /**
+   * Notes the answer to a write that may be deferred.
+   * @param {number} node
+   * @param {boolean} isDeferred
+   * @param {Writes["outbox"] | undefined} before The outbox when the write was sent.
+   */
+  submitted(node, isDeferred, before) {
+    if (isDeferred) this.outbox = { node };
+    // A node runs such a write at once only if no earlier write waits.
+    else if (before === this.outbox && before?.node === node) this.outbox = null;
   }
 
   /**

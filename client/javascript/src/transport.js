@@ -110,10 +110,17 @@ export class Transport {
     const deadline = performance.now() + timeout;
     let position = number ? session?.writes.position : null;
     let mayHaveRun = false;
+    const mayDefer = Boolean(request.query?.defer);
+    let node = this.#current;
     for (let round = 0; ; round++) {
-      const [node, shown] = [this.#current, session?.tokens ?? []];
+      const outbox = mayDefer || request.query?.deferred ? session?.writes.outbox : null;
+      // Only the same node knows whether it has deferred the earlier copy.
+      const isRepeated = mayDefer && mayHaveRun;
+      if (!isRepeated) node = outbox?.node ?? this.#current;
+      const query = isRepeated ? { ...request.query, defer: "repeated" } : request.query;
+      const shown = session?.tokens ?? [];
       const headers = { ...request.headers, "duet-session": shown.join(), ...(position && session?.writes.headers(number, position)) };
-      const { answer, error } = await this.#attempt(this.#addresses[node], { ...request, headers }, Math.min(timeout / 3, 60_000));
+      const { answer, error } = await this.#attempt(this.#addresses[node], { ...request, query, headers }, Math.min(timeout / 3, 60_000));
       if (answer) request.onAnswer?.(answer);
       // After `epoch_changed`, no copy has run. After `session_expired`, only this copy is known not to have.
       const isOutdated = position && (error?.code === "epoch_changed" || (error?.code === "session_expired" && !mayHaveRun));
@@ -121,6 +128,7 @@ export class Transport {
         session.answered(shown, answer.headers.get("duet-session"));
         if (!error || isOutdated) session.writes.position = answer.headers.get("duet-position");
       }
+      if (!error && mayDefer) session?.writes.submitted(node, answer.status === 202, outbox);
       if (!error) return answer;
       if (isOutdated) [position, mayHaveRun] = [session?.writes.position, false];
       else if (isPassing(error)) this.rotate(node);
@@ -128,7 +136,11 @@ export class Transport {
       const backoff = round < this.#addresses.length ? 0 : Math.min(500, 10 * 2 ** round) * (0.5 + Math.random() / 2);
       const delay = answer?.status === 429 ? 1000 * Number(answer.headers.get("retry-after")) : backoff;
       const isSafe = !mayHaveRun || repeat === "idempotent" || (position && error.code !== "session_expired");
-      if (!isPassing(error) || !isSafe || performance.now() + delay >= deadline) throw finalError(error, mayHaveRun);
+      if (!isPassing(error) || !isSafe || performance.now() + delay >= deadline) {
+        // A node that is down must not hold the client while the others have a quorum.
+        if (session && outbox && mayDefer && error.code === "unreachable") session.writes.outbox = null;
+        throw finalError(error, mayHaveRun);
+      }
       if (delay) await pause(delay);
     }
   }

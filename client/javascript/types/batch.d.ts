@@ -161,3 +161,48 @@ export declare const batchResult: (answer: {
         more?: boolean;
     })[];
 }) => BatchResult;
+/** A write that one node has synced. It has not run yet, and may be refused. */
+export declare class Deferred {
+    /** The name of the write, such as `3-17`. */
+    ticket: string;
+    /** @param {string} ticket */
+    constructor(ticket: string);
+}
+export type DeferredWrite = {
+    ticket: string;
+    node: number;
+    /**
+     * The code of the refusal, such as `condition`. A write that waits has none.
+     */
+    reason?: string;
+    /**
+     * The reason, for people.
+     */
+    detail?: string;
+    user?: string;
+    /**
+     * The time at which it was deferred, in milliseconds since 1970.
+     */
+    deferredMs: number;
+    /**
+     * As in the JSON of the HTTP API.
+     */
+    conditions: Record<string, any>[];
+    steps: Record<string, any>[];
+};
+/**
+ * @typedef {object} DeferredWrite A write that waits or was refused.
+ * @property {string} ticket
+ * @property {number} node
+ * @property {string} [reason] The code of the refusal, such as `condition`. A write that waits has none.
+ * @property {string} [detail] The reason, for people.
+ * @property {string} [user]
+ * @property {number} deferredMs The time at which it was deferred, in milliseconds since 1970.
+ * @property {Record<string, any>[]} conditions As in the JSON of the HTTP API.
+ * @property {Record<string, any>[]} steps
+ */
+/**
+ * @param {any} found
+ * @returns {DeferredWrite}
+ */
+export declare function deferredWriteOf({ ticket, node, reason, detail, user, deferred_ms: deferredMs, if: conditions, then: steps }: any): DeferredWrite;

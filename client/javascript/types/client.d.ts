@@ -80,6 +80,12 @@ export declare class Client {
      */
     deleteNamespace(name: string): Promise<void>;
     /**
+     * Allows or forbids deferred writes in a strong namespace.
+     * @param {string} name
+     * @param {boolean} enabled
+     */
+    setDeferred(name: string, enabled: boolean): Promise<void>;
+    /**
      * Predicts a switch, and changes nothing.
      * @param {string} name
      * @param {Mode} to

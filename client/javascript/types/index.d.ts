@@ -1,3 +1,4 @@
+export { Deferred } from "./batch.js";
 export { Client } from "./client.js";
 export { Entry } from "./encoding.js";
 export { DuetError } from "./error.js";
@@ -6,6 +7,7 @@ export { Namespace } from "./namespace.js";
 export { Watch } from "./watch.js";
 export type BatchResult = import("./batch.js").BatchResult;
 export type Condition = import("./batch.js").Condition;
+export type DeferredWrite = import("./batch.js").DeferredWrite;
 export type Step = import("./batch.js").Step;
 export type Mode = import("./client.js").Mode;
 export type Conflict = import("./encoding.js").Conflict;
@@ -15,6 +17,7 @@ export type Options = import("./transport.js").Options;
 export type WatchEvent = import("./watch.js").WatchEvent;
 /** @typedef {import("./batch.js").BatchResult} BatchResult */
 /** @typedef {import("./batch.js").Condition} Condition */
+/** @typedef {import("./batch.js").DeferredWrite} DeferredWrite */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
 /** @typedef {import("./encoding.js").Conflict} Conflict */

@@ -1,7 +1,8 @@
+import { Deferred } from "./batch.js";
 import { Entry } from "./encoding.js";
 import { Lease, Lock } from "./lease.js";
 import { Watch } from "./watch.js";
-import type { Condition, Step } from "./batch.js";
+import type { BatchResult, Condition, DeferredWrite, Step } from "./batch.js";
 import type { Conflict, Data } from "./encoding.js";
 import type { LockOptions } from "./lease.js";
 import type { Session } from "./session.js";
@@ -9,6 +10,9 @@ import type { Transport } from "./transport.js";
 export type Read = {
     revision?: bigint;
     local?: boolean;
+};
+export type ReadOne = Read & {
+    deferred?: boolean;
 };
 export type Range = {
     prefix?: Data;
@@ -24,6 +28,7 @@ export type Tuning = {
     copies?: number;
 };
 /** @typedef {{ revision?: bigint, local?: boolean }} Read */
+/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, together with the writes that wait there. */
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 /** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
 /** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
@@ -54,10 +59,10 @@ export declare class Namespace {
     /**
      * Reads a key. If it still has the version of `known`, its value is not transferred again.
      * @param {Data} key
-     * @param {Read & { known?: Entry | null }} options
+     * @param {ReadOne & { known?: Entry | null }} options
      * @returns {Promise<Entry | null>}
      */
-    get(key: Data, { known, ...options }?: Read & {
+    get(key: Data, { known, ...options }?: ReadOne & {
         known?: Entry | null;
     }): Promise<Entry | null>;
     /**
@@ -129,9 +134,9 @@ export declare class Namespace {
     /**
      * Reads a counter. An absent one is `null`.
      * @param {Data} key
-     * @param {Read} options
+     * @param {ReadOne} options
      */
-    counter(key: Data, options?: Read): Promise<bigint | null>;
+    counter(key: Data, options?: ReadOne): Promise<bigint | null>;
     /**
      * @param {Data} key
      * @param {number | bigint} number
@@ -160,9 +165,9 @@ export declare class Namespace {
     /**
      * @param {Data} key
      * @param {Data} member
-     * @param {Read} options
+     * @param {ReadOne} options
      */
-    hasMember(key: Data, member: Data, options?: Read): Promise<boolean>;
+    hasMember(key: Data, member: Data, options?: ReadOne): Promise<boolean>;
     /**
      * @param {Data} key
      * @param {Read} options
@@ -186,9 +191,9 @@ export declare class Namespace {
     /**
      * @param {Data} key
      * @param {Data} field
-     * @param {Read} options
+     * @param {ReadOne} options
      */
-    field(key: Data, field: Data, options?: Read): Promise<Entry | null>;
+    field(key: Data, field: Data, options?: ReadOne): Promise<Entry | null>;
     /**
      * Removes a field, and returns whether the map had it.
      * @param {Data} key
@@ -210,14 +215,50 @@ export declare class Namespace {
      * Runs steps in one request. In a strong namespace, they are atomic.
      * @param {Step[]} steps
      */
-    batch(steps: Step[]): Promise<import("./batch.js").BatchResult>;
+    batch(steps: Step[]): Promise<BatchResult>;
     /**
      * Runs one of two lists of steps, atomically. It needs a strong namespace.
      * @param {Condition[]} conditions
      * @param {Step[]} then
      * @param {Step[]} otherwise
      */
-    transaction(conditions: Condition[], then: Step[], otherwise?: Step[]): Promise<import("./batch.js").BatchResult>;
+    transaction(conditions: Condition[], then: Step[], otherwise?: Step[]): Promise<BatchResult>;
+    /**
+     * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
+     * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
+     * @param {Step[]} steps
+     * @param {{ conditions?: Condition[] }} options
+     * @returns {Promise<BatchResult | Deferred>}
+     */
+    runOrDefer(steps: Step[], options?: {
+        conditions?: Condition[];
+    }): Promise<BatchResult | Deferred>;
+    /**
+     * Lists the writes that wait or were refused, on all nodes. The writes of the `silent` nodes are missing.
+     * @param {{ refused?: boolean }} options `refused` leaves out the writes that wait.
+     * @returns {Promise<{ writes: DeferredWrite[], silent: number[] }>}
+     */
+    deferredWrites(options?: {
+        refused?: boolean;
+    }): Promise<{
+        writes: DeferredWrite[];
+        silent: number[];
+    }>;
+    /**
+     * Returns the write of a ticket, or `null` if it has run or was dismissed.
+     * @param {string} ticket
+     */
+    deferredWrite(ticket: string): Promise<DeferredWrite | null>;
+    /**
+     * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
+     * @param {string} ticket
+     */
+    runAgain(ticket: string): Promise<void>;
+    /**
+     * Removes a refused write from the list.
+     * @param {string} ticket
+     */
+    dismissDeferred(ticket: string): Promise<void>;
     /**
      * Lists the writes that have lost a conflict, the oldest first.
      * @param {Range & { key?: Data }} keys

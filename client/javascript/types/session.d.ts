@@ -3,10 +3,21 @@ declare class Writes {
     #private;
     /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
     position: string | null;
+    /** @type {{ node: number } | null} The node where writes of this client may still wait, as an index into its addresses. */
+    outbox: {
+        node: number;
+    } | null;
     /** Returns the number of a new write. */
     begin(): number;
     /** @param {number} number */
     end(number: number): void;
+    /**
+     * Notes the answer to a write that may be deferred.
+     * @param {number} node
+     * @param {boolean} isDeferred
+     * @param {Writes["outbox"] | undefined} before The outbox when the write was sent.
+     */
+    submitted(node: number, isDeferred: boolean, before: Writes["outbox"] | undefined): void;
     /**
      * Returns the headers with which a write runs at most once.
      * @param {number} number

@@ -1,12 +1,14 @@
 //! Asks every node for its state.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant, SystemTime},
 };
 
 use duet_client::{Client, ClientError, Topology};
-use duet_proto::{Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
+use duet_proto::{
+    Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase, deferred::OutboxStatus,
+};
 use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream};
 
@@ -133,6 +135,19 @@ pub async fn problems(client: &Client, balance: &Balance) -> Vec<String> {
     join_all(heard.map(|share| problem(share.node.id))).await.into_iter().flatten().collect()
 }
 
+/// Returns the outboxes of the nodes that answer.
+pub async fn outboxes(client: &Client, nodes: &[NodeId]) -> BTreeMap<NodeId, Vec<OutboxStatus>> {
+    let answers = join_all(nodes.iter().map(|node| client.routing().report(*node))).await;
+    nodes.iter().zip(answers).filter_map(|(node, report)| Some((*node, report.ok()?.outboxes))).collect()
+}
+
+/// Returns the namespaces that accept deferred writes on any of these nodes.
+#[must_use]
+pub fn deferring(outboxes: &BTreeMap<NodeId, Vec<OutboxStatus>>) -> Vec<NamespaceName> {
+    let accepting = outboxes.values().flatten().filter(|outbox| outbox.accepts);
+    BTreeSet::from_iter(accepting.map(|outbox| outbox.namespace.clone())).into_iter().collect()
+}
+
 /// Predicts a switch from the present state of the members.
 pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[NodeId]) -> Result<Plan, ClientError> {
     let (_, reports) = reports(client).await?;
@@ -144,7 +159,11 @@ pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[No
         return Ok(plan);
     }
 
-    if client.admin().settings(name.as_str()).await?.pinned {
+    let settings = client.admin().settings(name.as_str()).await?;
+    if settings.deferred && to == Mode::Eventual {
+        plan.add_outboxes(&reports);
+    }
+    if settings.pinned {
         plan.blocks
             .push(format!("the namespace is pinned to its mode; to allow switches, run: duet ns unpin {name}"));
     }

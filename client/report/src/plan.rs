@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_client::SwitchInfo;
 use duet_proto::{
     EventualStatus, GroupRole, Hlc, Mode, NamespaceStatus, NodeId, Phase, Problem, QuorumHealth,
-    readable::{count, span},
+    readable::{count, counted, span},
 };
 use serde::Serialize;
 
@@ -219,13 +219,39 @@ impl Plan {
                     .into(),
             ),
         }
-        let all = look.info.namespace.members.iter().copied();
-        let away: Vec<NodeId> = all.filter(|node| !look.replicas.contains_key(node)).collect();
-        if !away.is_empty() {
-            self.notes
-                .push(format!("{}: the replica there is brought up to date when the node returns", nodes(&away)));
+        for node in self.silent() {
+            self.notes.push(format!(
+                "node {node} does not answer. If it is cut off, it will not learn of the switch, and keeps refusing \
+                 writes. Its replica is brought up to date when the node returns"
+            ));
         }
         self.notes.push("after the switch, conditional writes (cas, txn) are refused".into());
+    }
+
+    /// Adds the obstacles of a strong namespace that accepts deferred writes. Such writes can only run in strong mode.
+    pub(crate) fn add_outboxes(&mut self, reports: &Reports) {
+        let name = &self.namespace;
+        let way_out = format!(
+            "To switch anyway, run `duet ns set-deferred {name} off`; the waiting writes are then listed as refused"
+        );
+        let silent = self.silent();
+        if !silent.is_empty() {
+            self.blocks.push(format!(
+                "deferred writes may wait on {}, from which no answer came. {way_out}",
+                nodes(&silent)
+            ));
+        }
+        let outboxes = reports.values().flatten().flat_map(|report| &report.outboxes);
+        let waiting: u64 =
+            outboxes.filter(|outbox| outbox.namespace.as_str() == name).map(|outbox| outbox.waiting).sum();
+        if waiting > 0 {
+            self.blocks.push(format!("{} must run first. {way_out}", counted(waiting, "deferred write")));
+        }
+    }
+
+    /// Returns the members that do not answer.
+    fn silent(&self) -> Vec<NodeId> {
+        self.members.iter().filter(|member| !member.reachable).map(|member| member.node).collect()
     }
 
     /// The plan as tables and lines.
@@ -264,7 +290,10 @@ impl Plan {
         self.notes.iter().for_each(|note| text += &format!("· {note}\n"));
         self.blocks.iter().for_each(|block| text += &format!("✗ {block}\n"));
         if self.blocks.is_empty() && self.estimate.is_some() {
-            text += "nothing prevents the switch\n";
+            text += &match &self.silent()[..] {
+                silent @ [_, ..] if strong => format!("the switch can complete, but without {}\n", nodes(silent)),
+                _ => "nothing prevents the switch\n".into(),
+            };
         }
         text + "nothing was changed\n"
     }
@@ -509,11 +538,13 @@ mod tests {
         let ahead = NamespaceStatus { last: 12, ..replica(1, 9, 5) };
         let well = plan(vec![Some(ahead), Some(replica(2, 9, 5)), None], &[]);
         assert!(well.blocks.is_empty() && well.in_flight == 3, "{:?}", well.blocks);
-        assert!(
-            well.notes.iter().any(|note| note.starts_with("node 3: the replica there is brought up to date")),
-            "{:?}",
-            well.notes
-        );
+        assert!(well.notes.iter().any(|note| note.starts_with("node 3 does not answer")), "{:?}", well.notes);
+        assert!(well.render().contains("the switch can complete, but without node 3\n"), "{}", well.render());
+
+        let mut deferring = well;
+        deferring.add_outboxes(&Reports::new());
+        assert!(deferring.blocks[0].starts_with("deferred writes may wait on node 3"), "{:?}", deferring.blocks);
+
         assert_eq!(plan(vec![None, Some(replica(2, 9, 5)), None], &[]).blocks.len(), 1);
         assert_eq!(plan(vec![Some(replica(1, 9, 5)); 3], &[NodeId(3)]).blocks.len(), 1);
     }

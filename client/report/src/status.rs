@@ -9,6 +9,7 @@ mod assemble;
 mod behind;
 mod certificates;
 mod conflicts;
+mod deferred;
 mod eventual;
 mod links;
 mod quotas;
@@ -27,6 +28,7 @@ use serde::Serialize;
 
 pub(crate) use self::{assemble::assemble, behind::is_far};
 pub use self::{
+    deferred::DeferredCounts,
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},
     zones::ZoneRow,
@@ -52,6 +54,8 @@ pub struct Report {
     pub last_snapshot_ms: Option<u64>,
     /// The number of listed conflicts in each namespace that has some.
     pub conflicts: BTreeMap<String, u64>,
+    /// The deferred writes of each namespace that accepts or lists some.
+    pub deferred: BTreeMap<String, DeferredCounts>,
     /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
@@ -85,6 +89,8 @@ pub struct NodeRow {
     pub zone: Option<Zone>,
     /// For how long the other nodes have not heard it.
     pub silent_ms: Option<u64>,
+    /// If it is cut off, the time of its last contact with a majority, in milliseconds since 1970.
+    pub cut_off_since_ms: Option<u64>,
     /// The requests that it has answered since its start. `duet top` shows their rates.
     #[serde(skip)]
     pub answered: Vec<Answered>,
@@ -154,6 +160,7 @@ impl NodeRow {
         match (self.reachable, self.disk_full) {
             (false, _) => "✗ unreachable",
             (true, Some(true)) => "✗ disk full",
+            (true, _) if self.cut_off_since_ms.is_some() => "✗ cut off",
             (true, _) => "up",
         }
     }
@@ -222,6 +229,7 @@ impl Report {
             zones: Vec::new(),
             last_snapshot_ms: None,
             conflicts: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,
@@ -407,6 +415,7 @@ fn node_row(node: &NodeInfo, answer: Option<&Result<NodeStatus, String>>, proble
         connected: Vec::new(),
         zone: None,
         silent_ms: None,
+        cut_off_since_ms: None,
         answered: Vec::new(),
         certificate_ends: None,
     };

@@ -1,8 +1,14 @@
 //! The way of a request for administration.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use duet_proto::{Admin, Error, NamespaceName, NodeId};
+use duet_proto::{Admin, Class, Error, Freshness, NamespaceName, NodeId, Request, RequestOptions};
 
 use crate::{ClientError, Cluster, NodeAnswer, deadline, run::RequestPolicy};
 
@@ -13,13 +19,15 @@ pub struct AdminHandle {
     pub cluster: Arc<Cluster>,
     /// The time for each request.
     pub timeout: Duration,
+    /// If reads may use the view of a node without a quorum: whether one has.
+    pub was_local: Option<Arc<AtomicBool>>,
 }
 
 impl AdminHandle {
     /// Returns a handle with the usual timeout.
     #[must_use]
     pub fn new(cluster: &Arc<Cluster>) -> AdminHandle {
-        AdminHandle { cluster: cluster.clone(), timeout: cluster.options.timeout }
+        AdminHandle { cluster: cluster.clone(), timeout: cluster.options.timeout, was_local: None }
     }
 
     /// Runs a request, if possible on the leader of the catalog. A change is repeated only if it cannot have run.
@@ -45,6 +53,9 @@ impl AdminHandle {
             Some(name) if write && !matches!(request, Admin::CreateNamespace { .. }) => {
                 self.change(policy, name, &request).await?
             }
+            _ if let Some(was_local) = self.was_local.as_ref().filter(|_| !write) => {
+                Box::pin(self.read_or_local(policy, request, was_local)).await?
+            }
             _ => self.cluster.run(policy, request.into()).await?,
         };
         if write {
@@ -59,6 +70,32 @@ impl AdminHandle {
     /// [`ClientError`].
     pub async fn run_repeatable(&self, only_node: Option<NodeId>, request: Admin) -> Result<NodeAnswer, ClientError> {
         self.cluster.run(RequestPolicy { only_node, ..self.policy() }, request.into()).await
+    }
+
+    /// Reads the catalog, or without a quorum the view of one node. After one such read, the next ones do not wait for a quorum.
+    async fn read_or_local(
+        &self,
+        policy: RequestPolicy<'_>,
+        request: Admin,
+        was_local: &AtomicBool,
+    ) -> Result<NodeAnswer, ClientError> {
+        let mut refusal = None;
+        if !was_local.load(Relaxed) {
+            match self.cluster.run(policy, request.clone().into()).await {
+                Err(error) if error.cluster().is_some() && error.class() == Class::Retry => refusal = Some(error),
+                answer => return answer,
+            }
+        }
+
+        let options = RequestOptions { freshness: Freshness::IfPossible, ..RequestOptions::default() };
+        let only_node = policy.namespace.and_then(|catalog| catalog.with(|state| state.without_quorum));
+        match self.cluster.run(RequestPolicy { only_node, ..self.policy() }, Request::Admin(request, options)).await {
+            Ok(answer) => {
+                was_local.store(true, Relaxed);
+                Ok(answer)
+            }
+            Err(error) => Err(refusal.filter(|_| error.class() != Class::Caller).unwrap_or(error)),
+        }
     }
 
     /// Sends a change with the id of its namespace. It can arrive long after its timeout, and must not reach a later

@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, NamespaceId, NodeId, Op, Outcome,
-    RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
+    Action, Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, Mutation, NamespaceId, NodeId, Op,
+    Outcome, RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
+    deferred::{Defer, Intent},
 };
+use duet_transport::BoxFuture;
 use tokio::{
     sync::SemaphorePermit,
     time::{Instant, sleep_until, timeout_at},
 };
 
 use crate::{
-    ClientError, Cluster, NamespaceHandle,
+    ClientError, Cluster, NamespaceHandle, deferring,
     large::{large_write, time_for},
     past,
     plan::{RequestPlan, written_keys},
@@ -59,6 +61,10 @@ pub(crate) async fn run(
     op.validate(cluster.options.value_bytes)?;
     let mut policy = RequestPolicy { precondition, ..policy_for(namespace, &op) };
 
+    if namespace.options.session && op.actions().iter().any(|action| matches!(action, Action::Delete { .. })) {
+        Box::pin(delete_unsettled(namespace, &op)).await?;
+    }
+
     // A watch waits most of the time, and must not keep other requests from running.
     let _permit = match op.watch() {
         Some(_) => None,
@@ -73,6 +79,9 @@ pub(crate) async fn run(
         Box::pin(learn_mode(cluster, &mut policy)).await?;
     }
 
+    if namespace.with_deferred && !op.is_write() {
+        policy.only_node = deferring::outbox_node(namespace).or(policy.only_node);
+    }
     let overwritten = if namespace.options.session { written_keys(&op) } else { Vec::new() };
     let mut stamp_after = Hlc::ZERO;
     for key in &overwritten {
@@ -109,6 +118,24 @@ pub(crate) async fn run(
     Ok(answer)
 }
 
+/// Deletes the keys in the ranges of a batch whose earlier writes may still be under way. The delete of a range could miss those.
+async fn delete_unsettled(namespace: &NamespaceHandle, op: &Op) -> Result<(), ClientError> {
+    for action in op.actions().iter().filter(|_| namespace.mode() == Some(Mode::Eventual) && !op.is_conditional()) {
+        let Action::Delete { range, .. } = action else { continue };
+        if range.only_key().is_none() {
+            for key in namespace.state.with(|state| state.unsettled.keys_in(range)) {
+                delete_key(namespace, key).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The box ends the recursion of the types.
+fn delete_key(namespace: &NamespaceHandle, key: Bytes) -> BoxFuture<'_, Result<Answer, ClientError>> {
+    Box::pin(run(namespace, Op::Write { mutation: Mutation::delete(key) }, Precondition::NONE, None))
+}
+
 /// Runs a write with a number that the caller has chosen.
 pub(crate) async fn run_numbered(
     namespace: &NamespaceHandle,
@@ -119,6 +146,10 @@ pub(crate) async fn run_numbered(
     let cluster = &*namespace.cluster;
     op.validate(cluster.options.value_bytes)?;
     let mut policy = RequestPolicy { write: true, ..namespace.policy(Duration::ZERO) };
+    if options.is_some_and(|options| options.defer != Defer::Never) {
+        Intent::of(&op)?;
+        policy.only_node = deferring::outbox_node(namespace);
+    }
     let _room = match large_write(&op) {
         Some(size) => Some(await_room(cluster, size, &mut policy).await?),
         None => None,
@@ -144,6 +175,10 @@ fn new_request(namespace: &NamespaceHandle, op: Op, options: Option<&RequestOpti
         request.options = options.clone();
     }
     namespace.options.apply_to(&mut request);
+    if namespace.with_deferred && !request.op.is_write() {
+        request.options.with_deferred = true;
+        request.consistency = Consistency::Local;
+    }
     request
 }
 

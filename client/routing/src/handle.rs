@@ -3,14 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Age, Answer, Epoch, Error, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, Op, Query, RequestOptions,
-    Response, Token, WriteId,
+    Age, Answer, Epoch, Error, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Op, Query,
+    RequestOptions, Response, Token, WriteId, content,
+    deferred::{OutboxPage, OutboxRequest},
 };
 use parking_lot::Mutex;
 
 use crate::{
-    CallOptions, ClientError, Cluster, NodeAnswer, Precondition, SessionToken, data, deadline, run::RequestPolicy,
-    state::SharedNamespace,
+    CallOptions, ClientError, Cluster, NodeAnswer, Precondition, SessionToken, data, deadline, deferring,
+    run::RequestPolicy, state::SharedNamespace,
 };
 
 /// One namespace of a cluster. Clones share its session.
@@ -20,6 +21,8 @@ pub struct NamespaceHandle {
     pub cluster: Arc<Cluster>,
     /// The options of each request.
     pub options: CallOptions,
+    /// Whether reads show the copy of one node, with the deferred writes that wait there.
+    pub with_deferred: bool,
     pub(crate) state: Arc<SharedNamespace>,
     /// The age of the oldest answer since [`NamespaceHandle::track_age`].
     oldest: Option<Arc<Mutex<Age>>>,
@@ -43,7 +46,13 @@ impl NamespaceHandle {
     #[must_use]
     pub fn new(cluster: &Arc<Cluster>, name: &NamespaceName) -> NamespaceHandle {
         let state = cluster.namespace(name);
-        NamespaceHandle { cluster: cluster.clone(), options: cluster.options.call, state, oldest: None }
+        NamespaceHandle {
+            cluster: cluster.clone(),
+            options: cluster.options.call,
+            with_deferred: false,
+            state,
+            oldest: None,
+        }
     }
 
     /// Returns the name.
@@ -73,6 +82,23 @@ impl NamespaceHandle {
     /// Runs an operation with further options, all of which reach the member.
     pub fn run_with(&self, op: Op, options: &RequestOptions) -> impl Future<Output = Result<Answer, ClientError>> {
         data::run(self, op, Precondition::NONE, Some(options))
+    }
+
+    /// Runs a write. Without a quorum, a member may answer with [`Outcome::Deferred`](duet_proto::Outcome::Deferred) instead.
+    ///
+    /// # Errors
+    /// [`ClientError`]; `Unsupported` for a write that can never be deferred.
+    pub async fn run_or_defer(&self, op: Op) -> Result<Answer, ClientError> {
+        Box::pin(deferring::run(self, op)).await
+    }
+
+    /// Sends a request to the outbox of a node.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn outbox(&self, node: NodeId, request: OutboxRequest) -> Result<OutboxPage, ClientError> {
+        let policy = RequestPolicy { only_node: Some(node), namespace: None, ..self.policy(Duration::ZERO) };
+        self.cluster.run(policy, Query::Outbox(self.name().clone(), request).into()).await?.content(content!(Outbox))
     }
 
     /// Runs a write with a number that the caller has chosen, and only in the epoch of that number.
@@ -173,10 +199,10 @@ impl NamespaceHandle {
 
     // The session.
 
-    /// Returns everything that the session has seen in eventual mode.
+    /// Returns everything that the session has seen in eventual mode, and its latest epoch.
     #[must_use]
     pub fn tokens(&self) -> Vec<Token> {
-        self.state.with(|state| state.seen.export())
+        self.state.with(|state| state.export())
     }
 
     /// Adds a token to everything that the session has seen.
@@ -189,7 +215,7 @@ impl NamespaceHandle {
     pub fn session_token(&self) -> SessionToken {
         self.state.with(|state| SessionToken {
             namespace: state.id,
-            tokens: state.seen.export(),
+            tokens: state.export(),
             unsettled: state.unsettled.limit(),
         })
     }
@@ -216,6 +242,7 @@ impl NamespaceHandle {
             cluster: self.cluster.clone(),
             state: Arc::new(self.state.separate(tokens)),
             options: self.options,
+            with_deferred: self.with_deferred,
             oldest: None,
         }
     }

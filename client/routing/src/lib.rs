@@ -21,6 +21,7 @@ mod admin;
 mod cluster;
 mod connection;
 mod data;
+mod deferring;
 mod error;
 mod handle;
 mod large;

@@ -38,6 +38,12 @@ pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
         true
     }
 
+    /// Returns `false` if the node has lost its link to another one. A write to it could only end with an unknown outcome.
+    fn hears(&self, node: NodeId) -> bool {
+        let _ = node;
+        true
+    }
+
     /// Returns the way to another node if it leads through this one. With `None`, the client connects to the node itself.
     fn way_to(&self, node: NodeId) -> Option<Arc<dyn LocalNode>> {
         let _ = node;

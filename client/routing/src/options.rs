@@ -130,7 +130,8 @@ impl CallOptions {
         let options = &mut request.options;
         if request.op.is_write() {
             options.copies = options.copies.max(self.copies);
-        } else if request.op.watch().is_none() && self.freshness != Freshness::Default {
+        }
+        if request.op.has_reads() && request.op.watch().is_none() && self.freshness != Freshness::Default {
             options.freshness = self.freshness;
         }
     }

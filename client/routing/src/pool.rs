@@ -150,6 +150,11 @@ impl Pool {
         times
     }
 
+    /// Returns whether this pool belongs to a node that has lost its link to another one.
+    pub(crate) fn is_cut_off_from(&self, node: NodeId) -> bool {
+        self.local.as_ref().is_some_and(|(own, local)| *own != node && !local.hears(node))
+    }
+
     /// Returns all nodes and endpoints.
     pub(crate) fn candidates(
         &self,

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Age, DataRequest, Epoch, Error, Freshness, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response,
-    StampWindow, readable::span,
+    StampWindow, deferred::Defer, readable::span,
 };
 use duet_transport::{NO_ANSWER, NotSent, Room};
 use tokio::{
@@ -412,6 +412,12 @@ impl<'a> RequestRun<'a> {
             self.next_attempt = None;
             return None;
         }
+        if self.policy.write && self.cluster.pool.is_cut_off_from(connection.node) {
+            self.last_error
+                .get_or_insert_with(|| Error::Unavailable { node: connection.node, why: NO_ANSWER.into() });
+            self.next_attempt = Some(now);
+            return None;
+        }
         // The node's own timeout error says more than ours, so it gets the time to arrive.
         let left = self.give_up.saturating_duration_since(now);
         let margin = (left / 10).min(Duration::from_millis(50));
@@ -450,6 +456,11 @@ impl<'a> RequestRun<'a> {
             && let Some(options) = self.request.options_mut()
         {
             options.namespace_id = connection.has_version_3().then_some(id);
+        }
+        if self.is_uncertain()
+            && let Some(options) = self.request.options_mut().filter(|options| options.defer == Defer::Allowed)
+        {
+            options.defer = Defer::Repeated;
         }
         let since = self.earlier_copy();
         let (Some((namespace, keys)), Request::Data(data)) = (self.eventual_write(), &mut self.request) else {
@@ -586,6 +597,7 @@ impl<'a> RequestRun<'a> {
 
     fn is_fallback(&self, response: &Response) -> bool {
         matches!(response, Response::Data(answer) if answer.meta.age != Age::Current)
+            && !self.policy.write
             && self.data_request().is_some_and(|request| request.options.freshness == Freshness::IfPossible)
     }
 
@@ -673,6 +685,10 @@ impl<'a> RequestRun<'a> {
                     self.tried.clear();
                 }
             }
+            // Another round could end with a copy under way, and turn the refusal into an unknown outcome.
+            ErrorAction::Pause if self.no_quorum && matches!(error, Error::Unavailable { .. }) => {
+                self.next_attempt = Some(now);
+            }
             ErrorAction::Pause => {
                 self.tried.clear();
                 self.pause(now);
@@ -709,6 +725,9 @@ impl<'a> RequestRun<'a> {
         let epoch = match error {
             Error::EpochChanged { epoch, .. } => Some(*epoch),
             Error::Changing { .. } | Error::Unavailable { .. } | Error::TokenNotCovered { .. } => None,
+            Error::NoQuorum { .. } if let Some(namespace) = self.policy.namespace => {
+                return namespace.with(|state| state.without_quorum = Some(node));
+            }
             _ => return,
         };
         if let Some(namespace) = self.policy.namespace {

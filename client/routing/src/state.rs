@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, WriteId};
+use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Token, WriteId};
 use parking_lot::Mutex;
 
 use crate::{seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
@@ -117,6 +117,10 @@ pub(crate) struct NamespaceState {
     pub(crate) members: Vec<NodeId>,
     /// The member that answered last. If any member can answer, this one is asked again.
     pub(crate) last_answered: Option<NodeId>,
+    /// The member that has reported last that it has no quorum.
+    pub(crate) without_quorum: Option<NodeId>,
+    /// The member that has deferred the last write.
+    pub(crate) deferring_on: Option<NodeId>,
     /// Until then, the members in the client's zone are not preferred.
     pub(crate) any_zone_until: Option<tokio::time::Instant>,
     /// The session's view of the namespace in eventual mode.
@@ -165,6 +169,15 @@ impl NamespaceState {
         self.leader = members.first().copied();
         self.last_answered = self.last_answered.filter(|last| members.contains(last));
         self.members = members;
+    }
+
+    /// Returns the tokens for another process. A strong answer has none, so an empty one carries its epoch.
+    pub(crate) fn export(&self) -> Vec<Token> {
+        let mut tokens = self.seen.export();
+        if self.epoch > Epoch::FIRST && tokens.last().is_none_or(|last| last.epoch < self.epoch) {
+            tokens.push(Token { epoch: self.epoch, seen: Vec::new() });
+        }
+        tokens
     }
 
     /// Continues another session of the same namespace.

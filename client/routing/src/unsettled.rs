@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Answer, Class, Hlc, Outcome, Response};
+use duet_proto::{Answer, Class, Hlc, KeyRange, Outcome, Response};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
@@ -103,6 +103,15 @@ impl UnsettledWrites {
     /// Returns whether unsettled writes may concern a key.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
         self.inherited.is_some() || self.keys.contains_key(key)
+    }
+
+    /// Returns the keys of a range that have unsettled writes.
+    pub(crate) fn keys_in(&self, range: &KeyRange) -> Vec<Bytes> {
+        self.keys
+            .range(range.start.clone()..)
+            .map(|(key, _)| key.clone())
+            .take_while(|key| range.contains(key))
+            .collect()
     }
 
     /// Returns the limit of all unsettled writes, if there are some.

@@ -3,8 +3,9 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, BatchWork, Condition, EpochId, Error, Expect, Hlc, KeyRange, Lifetime, Mode,
-    NodeId, Outcome, Record, Resource, Stamp, StampWindow, Test, TypedAction, limits, portion::PAGE_BYTES, row,
+    Action, ActionResult, BatchResult, BatchWork, Body, Condition, EpochId, Error, Expect, Hlc, KeyRange, Level,
+    Lifetime, Mode, NodeId, Outcome, Record, Resource, Stamp, StampWindow, Test, TypedAction, limits,
+    portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -106,10 +107,13 @@ pub(super) fn run(
                     ActionResult::Deleted { keys: deleted.keys as u32, more: deleted.rest.is_some() }
                 })
             }
-            Action::Typed(action) => writer.edit(window, |editor| editor.run(&action))?.map(|(written, result)| {
-                stamp = written.unwrap_or(stamp);
-                result
-            }),
+            Action::Typed(action) => {
+                let action = super::prolong::with_margin(writer.step, action);
+                writer.edit(window, |editor| editor.run(&action))?.map(|(written, result)| {
+                    stamp = written.unwrap_or(stamp);
+                    result
+                })
+            }
             Action::If { .. } | Action::Update { .. } | Action::Abort { .. } => Err(unsupported()),
         };
         match result {
@@ -170,7 +174,15 @@ fn delete(
             Err(error) => return Ok(Err(error)),
         }
     }
-    Ok(Ok(ActionResult::Deleted { keys, more: more || typed.rest.is_some() }))
+    let more = more || typed.rest.is_some();
+    let is_owed = writer.step.state.meta.members.keep_tombstones && writer.step.level() >= Level::TAGGED;
+    if is_owed && range.only_key().is_none() && !more {
+        match writer.write_record(duet_typed::range_tombstone(range), window, |_| Body::Tombstone)? {
+            Ok(written) => *stamp = written,
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    Ok(Ok(ActionResult::Deleted { keys, more }))
 }
 
 /// Returns the live records of a range within the step.

@@ -10,6 +10,10 @@ pub trait Clock {
     fn now_ms(&self) -> u64;
     /// Returns whether this is known to be the time of the other nodes.
     fn standing(&self) -> Standing;
+    /// Returns whether the time has passed for certain, although it may be behind.
+    fn has_passed(&self) -> bool;
+    /// Returns how far the time was behind when the node learned that of the others, in milliseconds.
+    fn lag_ms(&self) -> u64;
     /// Returns how far a stamp may be ahead of this node's time, in milliseconds.
     fn reach_ms(&self) -> u64;
     /// Notes the time that a message of a peer carried. Builds that do not compare clocks tell it
@@ -24,6 +28,14 @@ impl Clock for NodeClock {
 
     fn standing(&self) -> Standing {
         NodeClock::standing(self)
+    }
+
+    fn has_passed(&self) -> bool {
+        self.passed_ms().is_some()
+    }
+
+    fn lag_ms(&self) -> u64 {
+        NodeClock::lag_ms(self)
     }
 
     fn reach_ms(&self) -> u64 {

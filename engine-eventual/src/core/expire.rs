@@ -14,9 +14,9 @@
 //! raises its own part: it has made no write up to then.
 
 use duet_proto::{HlcState, planted_bug, row};
-use duet_store::{ReadError, Standing, StoreError, Table, layout};
+use duet_store::{ReadError, StoreError, Table, layout};
 
-use super::Step;
+use super::{Step, prolong};
 use crate::rows::{CopyState, Meta};
 
 /// Returns whether values may have ended by the time of a frontier that are not deleted yet.
@@ -28,7 +28,7 @@ pub(super) fn are_left(table: &Table, meta: &Meta) -> bool {
 pub(super) fn end_values(step: &mut Step<'_>) -> Result<bool, StoreError> {
     let Some(next) = step.registers.table.next_deadline() else { return Ok(false) };
     reach_deadline(step, next);
-    let mut time_ms = step.state.meta.frontier.last().millis();
+    let mut time_ms = step.state.meta.frontier.last().millis().min(prolong::limit_ms(step).unwrap_or(u64::MAX));
     planted_bug!(step.state.config, EndByOwnClock, time_ms = step.cx.clock.now_ms());
     if next > time_ms {
         return Ok(false);
@@ -76,8 +76,8 @@ fn reach_deadline(step: &mut Step<'_>, next: u64) {
     // A node with a wrong clock may not write, and may not end values either.
     let mut stamps = HlcState::above(step.state.stamps.last());
     let hlc = stamps.tick(now_ms);
-    let right = (step.cx.clock.standing() == Standing::Confirmed || step.others().is_empty())
-        && step.state.reaches(hlc, step.cx.clock).is_ok();
+    let right =
+        (step.cx.clock.has_passed() || step.others().is_empty()) && step.state.reaches(hlc, step.cx.clock).is_ok();
     if right {
         step.state.stamps = stamps;
         step.state.meta.frontier.raise(node, hlc);

@@ -1,7 +1,7 @@
 //! The late writes of this member, as it merges them into an eventual epoch (rule 13).
 
 use bytes::Bytes;
-use duet_proto::{Body, Error, Record, StampWindow, Token, planted_bug};
+use duet_proto::{Body, Error, Hlc, Record, StampWindow, Token, planted_bug};
 use duet_store::StoreError;
 use duet_typed::Stored;
 
@@ -36,6 +36,10 @@ pub(super) fn merge(
                 Ok(judged) => judged,
                 Err(fault) => return writer.answer(fault).map(Err),
             };
+        match writer.step.kept_end(&key, &late, Hlc::from_millis(writer.now_ms)) {
+            Ok(end) => writer.step.reversals.extend(end),
+            Err(fault) => return writer.answer(fault).map(Err),
+        }
         if let Some(conflict) = verdict.conflict {
             writer.step.report(conflict, verdict.wins);
         }

@@ -1,9 +1,9 @@
 //! The merge of a peer's record, and the conflicts that it reveals (`specs/conflicts.md`).
 
-use std::{cmp::Ordering, sync::atomic::Ordering::Relaxed};
+use std::cmp::Ordering;
 
 use bytes::Bytes;
-use duet_proto::{Conflict, ConflictCause, Level, Record, Stamp, limits, planted_bug, row};
+use duet_proto::{Body, Conflict, ConflictCause, Hlc, Level, Record, Stamp, limits, planted_bug, row};
 use duet_store::StoreError;
 use duet_typed::{Fault, Rows, Stored};
 
@@ -83,8 +83,14 @@ impl Step<'_> {
         let old = self.rows().get(key)?;
         if self.state.meta.copy_state == CopyState::Whole && old.as_ref().is_none_or(|old| old.stamp != new.stamp) {
             let wins = old.as_ref().is_none_or(|old| old.rank(key) < new.rank(key));
-            if wins && row::is_reserved(key) && !self.reverse_repetitions(key, &new)? {
-                return Ok(false);
+            if row::is_reserved(key) {
+                let mut rows = if wins { self.reversals_of(key, &new)? } else { Vec::new() };
+                // No later setting of this replica can be under way, so its own one has ended with its deadline.
+                let is_own = wins && old.as_ref().is_some_and(|old| old.stamp.node == self.state.config.node);
+                rows.extend(self.kept_end(key, &new, if is_own { new.stamp.hlc } else { Hlc::ZERO })?);
+                if !self.plan_rows(rows) {
+                    return Ok(false);
+                }
             }
             if let Some(old) = old.as_ref().filter(|_| !row::is_reserved(key)) {
                 self.find_loser(key, old, (&new, indexed), sender)?;
@@ -103,18 +109,29 @@ impl Step<'_> {
         Stored::of(self.cx.view, self.registers.table)
     }
 
-    /// Notes the reversals that a receipt calls for. Returns false if this member cannot write them now. So no epoch ends
+    fn reversals_of(&self, key: &Bytes, new: &Record) -> Result<Vec<(Bytes, Body)>, Fault> {
+        planted_bug!(self.state.config, NoReversals, return Ok(Vec::new()));
+        duet_typed::reversals(&self.rows(), key, new)
+    }
+
+    /// Returns the row that keeps the end of a value, if a merge would undo it.
+    pub(super) fn kept_end(&self, key: &Bytes, new: &Record, time: Hlc) -> Result<Option<(Bytes, Body)>, Fault> {
+        if self.level() < Level::TAGGED {
+            return Ok(None);
+        }
+        Ok(duet_typed::kept_end(&self.rows(), key, new, time)?.map(|life| (key.clone(), life)))
+    }
+
+    /// Notes the rows that a merge calls for. Returns false if this member cannot write them now. So no epoch ends
     /// with an addition that counts twice: the attempt fails, and the next one finds the reversal.
-    fn reverse_repetitions(&mut self, key: &Bytes, new: &Record) -> Result<bool, Fault> {
-        planted_bug!(self.state.config, NoReversals, return Ok(true));
-        let reversals = duet_typed::reversals(&self.rows(), key, new)?;
-        // A node that joins or leaves does not write. The members get both receipts, too.
-        if reversals.is_empty() || !self.state.meta.members.nodes.contains(&self.state.config.node) {
-            return Ok(true);
+    fn plan_rows(&mut self, rows: Vec<(Bytes, Body)>) -> bool {
+        // A node that joins or leaves does not write. The members get both records, too.
+        if rows.is_empty() || !self.state.meta.members.nodes.contains(&self.state.config.node) {
+            return true;
         }
         let can_write = !self.is_fenced() && admit(self).is_ok();
-        self.reversals.extend(reversals.into_iter().filter(|_| can_write));
-        Ok(can_write)
+        self.reversals.extend(rows.into_iter().filter(|_| can_write));
+        can_write
     }
 
     /// Reports the loser of two plain records, unless another member has had both, or the winner's writer had the loser.
@@ -196,9 +213,7 @@ impl Step<'_> {
     }
 
     fn keep(&mut self, conflict: Conflict) {
-        if Level(self.state.config.level.load(Relaxed)) >= Level::CONFLICTS
-            && self.state.conflict_rate.admits(conflict.size(), self.cx.now_ms)
-        {
+        if self.level() >= Level::CONFLICTS && self.state.conflict_rate.admits(conflict.size(), self.cx.now_ms) {
             self.effects.conflicts.push(conflict);
         }
     }

@@ -32,6 +32,7 @@ mod late;
 mod leases;
 mod merge;
 mod peers;
+mod prolong;
 mod read;
 mod recount;
 mod registers;

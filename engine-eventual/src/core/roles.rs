@@ -16,6 +16,7 @@ use super::{
     forget::{IndexRows, Tombstones, drop_tombstones},
     heal::Heal,
     peers::{Finding, Reports, reported},
+    prolong,
     serve::{Walks, serve_compare, serve_copy, serve_fetch},
     session::Sessions,
     sweep::Sweeper,
@@ -57,6 +58,9 @@ impl Roles {
 
     /// Handles one input of a step.
     pub(super) fn take(&mut self, step: &mut Step<'_>, input: Input) -> Result<(), StoreError> {
+        if step.state.has_unconfirmed != Some(false) {
+            prolong::advance(&mut self.writer(step))?;
+        }
         match input {
             Input::Write { ticket, op, token, options, deadline_ms } => {
                 self.writer(step).write(ticket, op, token, &options, deadline_ms)?
@@ -198,6 +202,9 @@ impl Roles {
                 ));
             }
             Some(same) if same == attempt => return Ok(()),
+            None if prolong::is_pending(step) => {
+                return refused("it must first prolong the TTLs that it has given without the time of the cluster");
+            }
             _ => step.state.meta.fence = Some(attempt),
         }
         planted_bug!(step.state.config, SessionOutlivesFence, return Ok(()));

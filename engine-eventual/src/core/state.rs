@@ -28,6 +28,8 @@ pub(super) struct State {
     pub(super) stamps: HlcState,
     /// Whether the index may have rows beyond the frontier. If not, a search is unnecessary.
     pub(super) beyond: bool,
+    /// Whether values are listed because of their [unconfirmed TTL](super::prolong). `None` until the list was read.
+    pub(super) has_unconfirmed: Option<bool>,
     pub(super) damage: Damage,
     pub(super) counters: EventualCounters,
     pub(super) conflict_rate: ConflictRate,
@@ -49,6 +51,7 @@ impl State {
             meta,
             peers: BTreeMap::new(),
             beyond: true,
+            has_unconfirmed: None,
             damage: Damage::default(),
             counters: EventualCounters::default(),
             conflict_rate: ConflictRate::default(),

@@ -1,7 +1,9 @@
 //! A step in progress: the context in which each role of a replica does its work.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
-use duet_proto::{Body, Hlc, HlcState, NodeId, Record, origin, planted_bug};
+use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, origin, planted_bug};
 use duet_store::StoreError;
 
 use super::{Cx, Effects, State, registers::Registers};
@@ -17,7 +19,7 @@ pub(super) struct Step<'a> {
     pub(super) restored: bool,
     /// Whether the durable state has values that have ended and are not deleted yet.
     pub(super) ended_late: bool,
-    /// The rows that the current input calls for, because two writers have run an addition.
+    /// The rows that the current input calls for: two writers have run an addition, or a value has ended.
     pub(super) reversals: Vec<(Bytes, Body)>,
 }
 
@@ -47,6 +49,11 @@ impl Step<'_> {
             origin: Some(self.state.config.node).filter(|me| origin::node(*me) != *me),
         };
         self.effects.messages.push((to.into_iter().collect(), envelope));
+    }
+
+    /// Returns the feature level of the cluster.
+    pub(super) fn level(&self) -> Level {
+        Level(self.state.config.level.load(Relaxed))
     }
 
     pub(super) fn others(&self) -> Vec<NodeId> {

@@ -1,7 +1,5 @@
 //! Own writes of typed values. [`Editor`] decides which rows change, and each row is then written like a plain value.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::Bytes;
 use duet_proto::{Error, Hlc, HlcState, KeyRange, Level, Mode, Resource, Stamp, StampWindow, limits};
 use duet_store::StoreError;
@@ -33,7 +31,7 @@ impl Writer<'_, '_> {
             stamp: Stamp { epoch: state.epoch, hlc, node: state.config.node },
             mode: Mode::Eventual,
             owed: state.meta.members.keep_tombstones,
-            level: Level(state.config.level.load(Relaxed)),
+            level: self.step.level(),
             planted: state.config.typed_bug(),
         };
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);

@@ -16,6 +16,7 @@ use super::{
     heal::{Heal, lost},
     late::{self, LateWrites},
     leases::{self, Leased},
+    prolong,
     read::note_seen,
     typed::Clearing,
 };
@@ -201,11 +202,11 @@ impl<'w, 's> Writer<'w, 's> {
         Ok(())
     }
 
-    /// Writes the reversals that merged receipts call for, in the same step.
+    /// Writes the reversals and the ends that merged records call for, in the same step.
     pub(super) fn write_reversals(&mut self) -> Result<(), StoreError> {
         while let Some((key, body)) = self.step.reversals.pop() {
             if let Err(error) = self.write_record(key, StampWindow::ANY, |_| body)? {
-                tracing::warn!(%error, "cannot reverse an addition that has run twice, which is left to the other members");
+                tracing::warn!(%error, "cannot write a row that a merge calls for, which is left to the other members");
             }
         }
         Ok(())
@@ -246,6 +247,7 @@ impl<'w, 's> Writer<'w, 's> {
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Conflicts(_)
+            | Op::Replay(_)
             | Op::Dismiss { .. } => Ok(Err(Error::InvalidRequest { why: "a read was sent as a write".into() })),
         }
     }
@@ -336,6 +338,7 @@ impl<'w, 's> Writer<'w, 's> {
             }
         }
         self.step.state.meta.frontier.raise(node, hlc);
+        prolong::note(self.step, &key, &body);
         self.own.unpushed.push(Written { hlc, key, body });
         Ok(Ok(stamp))
     }

@@ -91,6 +91,14 @@ impl Clock for SimClock {
         self.time.borrow().standing()
     }
 
+    fn has_passed(&self) -> bool {
+        self.time.borrow().has_passed()
+    }
+
+    fn lag_ms(&self) -> u64 {
+        self.time.borrow().lag_ms()
+    }
+
     fn reach_ms(&self) -> u64 {
         REACH_MS
     }

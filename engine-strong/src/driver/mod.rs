@@ -210,7 +210,7 @@ impl Driver {
                     tracing::error!(%error, "the store has failed, so the strong engine stops");
                     break;
                 }
-                self.host.tick(self.disk.check().err(), self.clock.confirmed_ms(), now);
+                self.host.tick(self.disk.check().err(), self.clock.passed_ms(), now);
                 // After a pause of the process, do not repeat the missed ticks. No peer could be
                 // heard in that time.
                 self.next_tick = (self.next_tick + self.config.tick).max(now);

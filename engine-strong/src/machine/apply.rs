@@ -134,7 +134,7 @@ pub(super) struct ApplyRun<'a> {
     pub(super) view: &'a dyn View,
     pub(super) group: &'a MachineContext,
     pub(super) state: &'a mut State,
-    sessions: &'a mut Sessions,
+    pub(super) sessions: &'a mut Sessions,
     bounds: Bounds,
     pub(super) table: &'a mut Table,
     pub(super) timeline: &'a mut Option<Timeline>,
@@ -200,7 +200,7 @@ impl ApplyRun<'_> {
     }
 
     /// Gives the changes of a command their revision.
-    fn commit(&mut self) -> Result<(), MachineError> {
+    pub(super) fn commit(&mut self) -> Result<(), MachineError> {
         if self.updates.is_empty() {
             self.replaced.clear();
             return Ok(());
@@ -299,13 +299,18 @@ impl ApplyRun<'_> {
                 let (seen, now_ms) = judged.unwrap_or_default();
                 let verdict = duet_typed::judge_late(&rows, &key, &record, seen, now_ms)?;
                 self.changes.conflicts.extend(verdict.conflict.filter(|_| judged.is_some()));
-                if !verdict.wins {
-                    continue;
+                let mut own = if verdict.wins { duet_typed::reversals(&rows, &key, &record)? } else { Vec::new() };
+                if self.level >= Level::TAGGED {
+                    let end = duet_typed::kept_end(&rows, &key, &record, Hlc::from_millis(now_ms))?;
+                    own.extend(end.map(|life| (key.clone(), life)));
                 }
-                for (row, body) in duet_typed::reversals(&rows, &key, &record)? {
+                for (row, body) in own {
                     let stamp = self.next_stamp(Hlc::ZERO, node);
                     self.state.last = stamp;
                     self.change(row, Some(Record { stamp, body }), stamp)?;
+                }
+                if !verdict.wins {
+                    continue;
                 }
             }
             let old = self.load(&key)?;
@@ -422,7 +427,12 @@ impl ApplyRun<'_> {
         }
     }
 
-    fn run(&mut self, op: Op, proposed: Hlc, node: NodeId) -> Result<Result<Outcome, Error>, MachineError> {
+    pub(super) fn run(
+        &mut self,
+        op: Op,
+        proposed: Hlc,
+        node: NodeId,
+    ) -> Result<Result<Outcome, Error>, MachineError> {
         if let Some(lease) = self.leases.barred_in(&op) {
             return Ok(Err(Error::LeaseNotFound { lease }));
         }
@@ -459,6 +469,7 @@ impl ApplyRun<'_> {
                 self.state.last = stamp;
                 return Ok(Ok(Outcome::Lease { ttl_ms, revision: self.next_revision() }));
             }
+            Op::Replay(replay) => return self.replay(*replay, proposed, node).map(Ok),
             Op::Compact { revision } => {
                 if let Err(error) = self.forget_before(revision) {
                     return Ok(Err(error));
@@ -570,7 +581,7 @@ impl ApplyRun<'_> {
         self.table.replace(&mut self.state.summary, key, old.as_ref(), new);
     }
 
-    fn remember(&mut self, attempt: &WriteId, owner: Option<SessionId>, answer: Result<Outcome, Error>) {
+    pub(super) fn remember(&mut self, attempt: &WriteId, owner: Option<SessionId>, answer: Result<Outcome, Error>) {
         let position = self.state.applied;
         let (remembered, forgotten) =
             self.sessions.remember(attempt, position, answer, self.bounds, &mut self.state.floor);
@@ -578,7 +589,11 @@ impl ApplyRun<'_> {
         self.changes.answers.entry(position).or_default().push(Remembered { owner, ..remembered });
     }
 
-    fn recall(&self, position: Position, attempt: &WriteId) -> Result<Result<Outcome, Error>, MachineError> {
+    pub(super) fn recall(
+        &self,
+        position: Position,
+        attempt: &WriteId,
+    ) -> Result<Result<Outcome, Error>, MachineError> {
         let answer = match self.changes.answers.get(&position) {
             Some(row) => sessions::answer_in(row, attempt).cloned(),
             None => sessions::recall(self.view, self.group.namespace, position, attempt)?,

@@ -431,6 +431,9 @@ impl<'a> BatchRun<'a> {
         for key in found.into_iter().map(|(key, _)| key).chain(unseen.cloned()) {
             self.over.insert(key, None);
         }
+        if self.owed && self.level >= Level::TAGGED && range.only_key().is_none() && !more {
+            self.over.insert(duet_typed::range_tombstone(range), None);
+        }
         self.results.push(ActionResult::Deleted { keys, more });
         Ok(())
     }

@@ -15,7 +15,7 @@
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
 //! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
-//! | 6 | 5 | also `BarRenewals` and `KeyedWrite` |
+//! | 6 | 5 | also `BarRenewals`, `KeyedWrite` and replays; deletes of ranges hold against late writes |
 //!
 //! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
 //! entry from which on a corrected rule holds.
@@ -267,7 +267,11 @@ impl Command {
 
     /// Returns the lowest version of the entries that are proposed at a feature level.
     pub(crate) fn least_version(level: Level) -> u8 {
-        if level >= Level::FINAL_DELETES { FIRST + 3 } else { FIRST }
+        match level {
+            _ if level >= Level::TAGGED => FIRST + 4,
+            _ if level >= Level::FINAL_DELETES => FIRST + 3,
+            _ => FIRST,
+        }
     }
 
     /// Returns whether an entry contains writes of clients. The engine's own commands have entries

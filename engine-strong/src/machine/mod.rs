@@ -28,6 +28,7 @@ mod history;
 pub mod image;
 mod leases;
 mod read;
+mod replay;
 mod rows;
 mod sessions;
 #[cfg(test)]

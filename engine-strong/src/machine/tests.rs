@@ -18,6 +18,7 @@ use super::{rows::encode, sessions::Remembered, *};
 
 mod batches;
 mod epochs;
+mod replays;
 mod typed;
 
 /// These limits are small enough for random entries to reach them.

@@ -6,6 +6,7 @@
 
 mod busy;
 mod conflicts;
+mod deferred;
 mod durable;
 mod eventual;
 mod gossip;
@@ -45,7 +46,11 @@ pub(crate) use teams::Teams;
 use tokio::time::Instant;
 use transport::Transport;
 
-pub(crate) use self::{conflicts::Conflicts, placement::Placement};
+pub(crate) use self::{
+    conflicts::Conflicts,
+    deferred::{Backlog, Deferred},
+    placement::Placement,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Replica {

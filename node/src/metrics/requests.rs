@@ -73,7 +73,7 @@ impl Kind {
                 Op::Write { .. } => Kind::Write,
                 Op::CompareAndSet { .. } => Kind::Cas,
                 Op::Transaction { .. } => Kind::Txn,
-                Op::Batch { .. } => Kind::Batch,
+                Op::Batch { .. } | Op::Replay(_) => Kind::Batch,
                 Op::Lease { .. } | Op::Leases { .. } => Kind::Lease,
                 Op::Compact { .. } | Op::Conflicts(_) | Op::Dismiss { .. } => Kind::Admin,
                 Op::Watch(_) | Op::WatchAll(_) => Kind::Watch,

@@ -76,7 +76,7 @@ impl Forwarder {
     }
 
     /// Runs a request on a member of its namespace, or `only` on one node.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         only: Option<NodeId>,
         request: &Request,
@@ -138,5 +138,9 @@ impl LocalNode for InProcess {
 
     fn now_ms(&self) -> u64 {
         self.0.upgrade().map_or(0, |node| node.now_ms())
+    }
+
+    fn hears(&self, other: NodeId) -> bool {
+        self.0.upgrade().is_ok_and(|node| node.endpoint().peers().hears(other))
     }
 }

@@ -11,6 +11,7 @@
 mod forwarder;
 mod host;
 mod key_owner;
+mod outbox;
 mod queries;
 
 use std::pin::pin;
@@ -20,7 +21,7 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
-    Query, Request, Response, Role, WatchStart, limits, readable::span,
+    Query, Request, Response, Role, WatchStart, Who, deferred::Defer, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use futures::future::BoxFuture;
@@ -144,10 +145,26 @@ impl<'a> Service<'a> {
         let run = || self.run(request, route, deadline);
         let result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
+            None if data.options.defer != Defer::Never && route == Route::Local => {
+                Box::pin(self.run_or_defer(&client.requester().who, request, deadline)).await
+            }
             None => run().await,
         };
-        permit.end(result.as_ref().err());
+        match &result {
+            Ok(Response::Data(Answer { outcome: Outcome::Deferred(_), .. })) => permit.end_deferred(),
+            result => permit.end(result.as_ref().err()),
+        }
         result
+    }
+
+    /// Runs a write that allows a deferral. Only the node that knows the client defers, because the replay needs the user.
+    async fn run_or_defer(self, user: &Who, request: &Request, deadline: Deadline) -> Result<Response, Error> {
+        let Some(data) = request.data().filter(|_| !matches!(user, Who::Node(_))) else {
+            return self.run_here(request, deadline).await;
+        };
+        let answer =
+            timeout_at(deadline.end(request), self.node.router().call_or_defer(user, data, deadline.at)).await;
+        answer.map_err(|_| late(request, deadline))?.map(Response::Data)
     }
 
     /// Checks and runs a request that is not for data.
@@ -171,13 +188,16 @@ impl<'a> Service<'a> {
                     }
                     _ => {}
                 }
-                let done = router.admin_identified(client.requester(), admin, options.namespace_id, deadline.at);
+                let done = router.admin_with(client.requester(), admin, options, deadline.at);
                 return timeout_at(deadline.at + GRACE, done).await.map_err(|_| late(request, deadline))?;
             }
             Request::Query(Query::Whoami) => {
                 router.gate().catch_up().await;
                 let whoami = duet_gate::whoami(&*router.gate().policy(), client.requester());
                 return Ok(Response::Whoami(Box::new(whoami)));
+            }
+            Request::Query(Query::Outbox(name, request)) => {
+                return self.call_outbox(client, name, *request, route, deadline).await.map(Response::Outbox);
             }
             Request::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
                 client.see(name)?
@@ -236,6 +256,13 @@ impl<'a> Service<'a> {
         let left = || deadline.at.saturating_duration_since(Instant::now());
         match route {
             Route::Local => self.run_here(request, deadline).await,
+            // The client would take the wait for a connection for a write that may have run.
+            Route::Node(node) if request.is_write() && !self.node.endpoint().peers().hears(node) => {
+                Err(Error::Unavailable {
+                    node,
+                    why: format!("node {} has no connection to it", self.node.config().node),
+                })
+            }
             Route::Node(node) => {
                 let relayed = Box::pin(self.node.forwarder()?.relay(node, request, left()));
                 let answer = timeout_at(deadline.end(request), relayed).await;
@@ -337,7 +364,7 @@ fn late(request: &Request, deadline: Deadline) -> Error {
 /// Returns whether a request changes nothing, and its answer has neither keys nor users.
 fn reveals_no_data(request: &Request) -> bool {
     match request {
-        Request::Query(query) => *query != Query::Whoami,
+        Request::Query(query) => !matches!(query, Query::Whoami | Query::Outbox(..)),
         Request::Data(DataRequest { op: Op::Batch { actions }, .. }) => actions.is_empty(),
         // It asks for the current position. A change that comes just then is removed from the answer.
         Request::Data(DataRequest { op: Op::Watch(watch), .. }) => watch.start == WatchStart::Now,

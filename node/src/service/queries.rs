@@ -29,6 +29,7 @@ pub(super) async fn answer(node: &Node, query: &Query) -> Result<Response, Error
         Query::EtcdUrls(name) => Response::Urls(node.etcd_urls(name)),
         Query::Term(name) => Response::Term(node.term_for_peer(name)?),
         Query::RecentRequests(name) => Response::RecentRequests(router.gate().recent_requests(name)),
+        Query::Outbox(name, request) => Response::Outbox(router.outbox(name, *request).await?),
         Query::Whoami => return Err(node.service().internal("the request has no client")),
     })
 }
@@ -56,6 +57,8 @@ async fn report(node: &Node) -> NodeReport {
         conflicts: router.conflict_counts(),
         last_snapshot_ms: router.metrics().last_snapshot_ms,
         held_back: router.held_back(),
+        outboxes: router.outboxes(),
+        cut_off_since_ms: node.cut_off_since_ms(),
         unknown: Default::default(),
     }
 }
@@ -85,6 +88,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         storage,
         conflicts,
         held_back,
+        outboxes,
+        cut_off_since_ms: _,
         problems: _,
         upgrade: _,
         peers: _,
@@ -101,6 +106,7 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
     usage.retain(|usage| client.sees(&usage.namespace));
     storage.retain(|storage| client.sees(&storage.namespace));
     held_back.retain(|(name, _)| client.sees(name));
+    outboxes.retain(|outbox| client.sees(&outbox.namespace));
     conflicts.retain(|(name, _)| client.sees(name));
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     Gate, Permit, Planted, changes,
-    event::{action, describe},
+    event::{action, describe, with_keys},
     gate::Tenant,
     lease_shares,
     needs::{self, AdminNeed},
@@ -98,6 +98,9 @@ impl ClientContext {
         if matches!(self.requester().who, Who::Node(_)) {
             return Ok(Permit::default());
         }
+        if let Op::Replay(_) = op {
+            return Err(Error::InvalidRequest { why: "only a node may replay deferred writes".into() });
+        }
         let is_free = match charge {
             Charge::Request => false,
             // It only asks for the revision.
@@ -126,6 +129,22 @@ impl ClientContext {
             return Err(error);
         }
         Ok(permit)
+    }
+
+    /// Checks the permissions for an operation without leases, and counts nothing.
+    ///
+    /// # Errors
+    /// [`Error::Denied`], [`Error::Unauthorized`], or [`Error::Unavailable`] during a restore.
+    pub fn check(&self, name: &NamespaceName, op: &Op) -> Result<(), Error> {
+        self.access(name).decide(op, |_, _| ())
+    }
+
+    /// Records the end of a deferred write of this client.
+    pub fn record_replay(&self, name: &NamespaceName, op: &Op, outcome: &str) {
+        let Client { gate, requester } = &*self.client;
+        let mut event = with_keys(gate.event(requester, Some(name), "replay"), op);
+        event.outcome = outcome.into();
+        gate.recorder.add(name, &event, self.access(name).terms.recording.when_full);
     }
 
     /// Admits a watch that makes many calls with [`Charge::OpenWatch`]. It is charged and recorded once, and counts for

@@ -91,6 +91,7 @@ pub(crate) fn action(op: &Op) -> &'static str {
         Op::Compact { .. } => "compact",
         Op::Conflicts(_) => "list conflicts",
         Op::Dismiss { .. } => "dismiss conflict",
+        Op::Replay(_) => "replay",
     }
 }
 
@@ -157,6 +158,7 @@ pub fn describe_setting(group: SettingGroup, new: &NamespaceSettings) -> (&'stat
     let (action, detail) = match group {
         SettingGroup::Pin => return (if new.pinned { "pin" } else { "unpin" }, None),
         SettingGroup::Protection => return (if new.protected { "protect" } else { "unprotect" }, None),
+        SettingGroup::Deferral => ("set deferred", if new.deferred { "on" } else { "off" }.into()),
         SettingGroup::History => {
             let kept = match new.retention {
                 Some(Retention::Millis(ms)) => span(ms),

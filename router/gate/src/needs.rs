@@ -42,6 +42,8 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
         Op::Batch { actions } => actions.iter().for_each(|action| of_action(action, need)),
         // Like an empty batch, it tells only a revision.
         Op::RevisionAt { .. } => {}
+        // No client gets so far.
+        Op::Replay(_) => need(Right::Admin, Keys::Range(&ALL)),
         // A new lease has no keys.
         Op::Lease { change: LeaseChange::Create { .. }, .. } => {}
         Op::Lease { id, .. } => need(Write, Keys::Leased(*id)),

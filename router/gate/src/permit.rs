@@ -108,6 +108,12 @@ impl Permit {
         self.record(error.map_or("ok", Error::code));
     }
 
+    /// Ends a write that was deferred.
+    pub fn end_deferred(mut self) {
+        self.record("deferred");
+        self.end(None);
+    }
+
     fn record(&mut self, outcome: &str) {
         if let Some((mut event, access)) = self.event.take().zip(self.access.as_ref()) {
             event.outcome = outcome.into();

@@ -20,6 +20,8 @@ const VERSION: u8 = 2;
 const EXTENSION: u8 = 4;
 /// The section with the fields of feature level 5.
 const LEVEL_5: u8 = 5;
+/// The section with the nodes that get their replica back.
+const DISPLACED: u8 = 6;
 
 /// The reason why an entry cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,11 +51,14 @@ impl CatalogRecord for NamespaceRecord {
         if self.extension == Extension::default() {
             return bytes;
         }
-        let bytes = frame::append(&(EXTENSION, &self.extension), bytes);
-        match self.extension.restored.as_ref().and_then(|restored| restored.replaced_ms) {
-            Some(replaced_ms) => frame::append(&(LEVEL_5, replaced_ms), bytes),
-            None => bytes,
+        let mut bytes = frame::append(&(EXTENSION, &self.extension), bytes);
+        if let Some(replaced_ms) = self.extension.restored.as_ref().and_then(|restored| restored.replaced_ms) {
+            bytes = frame::append(&(LEVEL_5, replaced_ms), bytes);
         }
+        if !self.extension.displaced.is_empty() {
+            bytes = frame::append(&(DISPLACED, &self.extension.displaced), bytes);
+        }
+        bytes
     }
 
     fn take_sections<'a>(&mut self, mut bytes: &'a [u8]) -> postcard::Result<&'a [u8]> {
@@ -64,6 +69,9 @@ impl CatalogRecord for NamespaceRecord {
             let (replaced_ms, rest) = postcard::take_from_bytes(section)?;
             restored.replaced_ms = Some(replaced_ms);
             bytes = rest;
+        }
+        if let [DISPLACED, section @ ..] = bytes {
+            (self.extension.displaced, bytes) = postcard::take_from_bytes(section)?;
         }
         Ok(bytes)
     }

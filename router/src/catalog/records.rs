@@ -6,7 +6,9 @@ use duet_engine_eventual::{Frontier, Members};
 use duet_engine_strong::Answers;
 use duet_proto::{
     BaseInfo, Boot, Build, DiskId, Epoch, History, Level, Mode, NamespaceId, NodeId, NodePhase, Placement, Process,
-    Site, Stamp, SwitchPast, Token, origin,
+    Site, Stamp, SwitchPast, Token,
+    deferred::Era,
+    origin,
     recovery::Recovered,
     snapshot::{Coverage, Replication, SavedTimeline},
 };
@@ -171,6 +173,9 @@ pub struct Extension {
     pub restored: Option<Restored>,
     /// Its latest recoveries, in order.
     pub recoveries: Vec<Recovered>,
+    /// The dead nodes that have lost their replica, each with the member in its place. It needs feature level 5, and has a section of its own.
+    #[serde(skip)]
+    pub displaced: BTreeMap<NodeId, NodeId>,
 }
 
 /// A strong namespace that a restore has replaced. No namespace with its name serves while it could still have a quorum.
@@ -345,6 +350,15 @@ pub struct Electorate {
 }
 
 impl NamespaceRecord {
+    /// Returns the part of its history in which no mark of an outbox goes back.
+    #[must_use]
+    pub fn era(&self) -> Era {
+        Era {
+            epoch: self.epoch,
+            generation: self.extension.recoveries.last().map_or(0, |last| last.generation.number),
+        }
+    }
+
     /// Returns a new, empty namespace.
     #[must_use]
     pub fn new(id: NamespaceId, mode: Mode, members: Vec<NodeId>, copies: u32) -> NamespaceRecord {

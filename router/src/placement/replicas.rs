@@ -1,4 +1,5 @@
-//! The moves of replicas: first away from nodes that must go, then to better zones, and last to lighter nodes.
+//! The moves of replicas: first away from nodes that must go, then back to nodes that have returned, then to better zones,
+//! and last to lighter nodes.
 //!
 //! A move exchanges one member for a live node, so it never lowers the number of live copies.
 
@@ -46,7 +47,9 @@ pub(super) fn plan(facts: &Facts, horizon: Horizon) -> (Vec<Step>, Vec<BlockedMo
     // Large namespaces are first, while they still fit. The others keep their order, so a new node gets enough of them to lead.
     let large = 1 + planner.shares.values().map(|share| share.weight).max().unwrap_or(0) / 20;
     optional.sort_by_key(|at| Reverse(planner.weight(&facts.namespaces[*at]) / large));
-    optional.retain(|at| planner.to_better_zone(*at).map(|step| planner.take(step)).is_none());
+    optional.retain(|at| {
+        planner.to_returned_node(*at).or_else(|| planner.to_better_zone(*at)).map(|step| planner.take(step)).is_none()
+    });
     for at in optional {
         if let Some(step) = planner.to_lighter_node(at) {
             planner.take(step);
@@ -202,6 +205,20 @@ impl<'a> Planner<'a> {
             && record.state == NamespaceState::Stable
             && record.owed.is_empty()
             && well.count() == record.members.len()
+    }
+
+    /// Returns the move that gives a node the replica back that it has lost while it was dead.
+    fn to_returned_node(&self, at: usize) -> Option<Step> {
+        let namespace = &self.namespaces[at];
+        let members = &namespace.record.members;
+        namespace.record.extension.displaced.iter().find_map(|(&to, &from)| {
+            let others = self.others(namespace, from);
+            let drawbacks = |node| Some(Drawbacks::of(self.shares.get(&node)?.node, &others, namespace));
+            let fits = members.contains(&from)
+                && drawbacks(to)? <= drawbacks(from)?
+                && can_spare(namespace, &self.shares[&to]);
+            fits.then_some(Step { namespace: at, from, to, reason: Reason::Returned })
+        })
     }
 
     fn to_better_zone(&self, at: usize) -> Option<Step> {

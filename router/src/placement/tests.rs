@@ -300,3 +300,14 @@ fn voters_spread_over_zones_and_then_stay() {
         }
     }
 }
+
+#[test]
+fn a_node_that_returns_gets_its_replica_back() {
+    let mut model = Model::new("----", 1);
+    model.add(Mode::Eventual, &[1, 2, 4], 1000, 0).extension.displaced.insert(NodeId(3), NodeId(4));
+    model.node(3).health = Health::Dead;
+    assert_eq!(model.settle(), 0);
+
+    model.node(3).health = Health::Live;
+    assert_eq!((model.settle(), model.members(0)), (1, vec![1, 2, 3]));
+}

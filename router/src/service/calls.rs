@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::Frontier;
-use duet_proto::{Boot, ConflictId, Epoch, EpochId, NamespaceId, NodeId};
+use duet_proto::{Boot, ConflictId, Epoch, EpochId, NamespaceId, NamespaceName, NodeId};
 use duet_store::conflicts::Listed;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,10 @@ pub(super) enum Question {
     TakeConflicts(NamespaceId, Vec<Listed>),
     /// Asks for the replicas that have survived. Only builds that support feature level 5 answer.
     Remains,
+    /// Asks for the number of deferred writes that wait. Only builds that support feature level 5 answer this and the next one.
+    Waiting(NamespaceName),
+    /// Asks for the epoch and the version of a namespace in the node's view.
+    Version(NamespaceId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +60,8 @@ pub(super) enum Reply {
     Frontier(Frontier),
     Wanted(Vec<ConflictId>),
     Remains(Box<Remains>),
+    Waiting(u64),
+    Version(Epoch, u64),
 }
 
 /// The calls of this node that wait for answers.
@@ -137,6 +143,10 @@ async fn answer(router: &RouterState, question: Question) -> Option<Reply> {
     match question {
         Question::Survey => survey::inventory(router).await.map(Reply::Inventory),
         Question::Remains => Some(Reply::Remains(recovery::remains(router).await.ok()?.into())),
+        Question::Waiting(name) => Some(Reply::Waiting(router.outboxes.waiting(&name))),
+        Question::Version(id) => {
+            router.view().by_id(id).map(|(_, record)| Reply::Version(record.epoch, record.version))
+        }
         Question::Transfer(groups) => {
             for (namespace, epoch, to) in groups {
                 // The next survey shows whether it has worked.

@@ -105,8 +105,10 @@ impl Progress {
 
 /// Answers a client's request for the list.
 pub(super) async fn answer(router: &RouterState, record: &NamespaceRecord, op: &Op) -> Result<Answer, Error> {
+    let mut is_list_full = false;
     let outcome = async {
         let list = update(router, record.id, Vec::new()).await?;
+        is_list_full = list.is_full(room(&router.view(), record.id));
         if let Op::Conflicts(scan) = op {
             return page(router, record.id, &list, scan).map(Some);
         }
@@ -122,7 +124,10 @@ pub(super) async fn answer(router: &RouterState, record: &NamespaceRecord, op: &
     let unknown = || Error::Compacted { why: "the list has no such conflict".into(), first: None };
     let outcome = outcome.await.map_err(|error| error.at(router.config.me))?.ok_or_else(unknown)?;
     let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
-    Ok(Answer { outcome, meta: Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() } })
+    Ok(Answer {
+        outcome,
+        meta: Meta { epoch: record.epoch, mode: record.mode, leader, is_list_full, ..Meta::default() },
+    })
 }
 
 fn page(router: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
@@ -164,6 +169,12 @@ async fn update_for_peer(router: &RouterState, id: NamespaceId, entries: Vec<Lis
     update(router, id, entries).await.ok()
 }
 
+/// Returns the size that the list of a namespace may have, in bytes.
+fn room(view: &crate::catalog::View, id: NamespaceId) -> usize {
+    let quotas = view.namespace_policy(id).quota.bytes.into_iter().chain(view.settings_of(id).max_disk);
+    quotas.map(|quota| quota / QUOTA_DIVISOR).fold(limits::CONFLICT_BYTES as u64, u64::min) as usize
+}
+
 /// Merges entries and the conflicts that the engines have found into the list, durably. Returns the list.
 async fn update(router: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
     let shared = router.requests.conflicts.of(id);
@@ -183,9 +194,7 @@ async fn update(router: &RouterState, id: NamespaceId, mut entries: Vec<Listed>)
         *latest_ms = conflict.found_ms.max(*latest_ms).min(router.clock.now_ms());
         entries.push(Listed::Open(conflict.into()));
     }
-    let quotas = view.namespace_policy(id).quota.bytes.into_iter().chain(view.settings_of(id).max_disk);
-    let room = quotas.map(|quota| quota / QUOTA_DIVISOR).fold(limits::CONFLICT_BYTES as u64, u64::min);
-    let changed = list.merge(entries, room as usize, router.clock.now_ms());
+    let changed = list.merge(entries, room(&view, id), router.clock.now_ms());
     changed.iter().for_each(|(conflict, entry)| rows::set(&mut batch, id, *conflict, entry.as_ref()));
     shared.open.store(list.count_open(), Relaxed);
     shared.progress.lock().changes += u64::from(!changed.is_empty());

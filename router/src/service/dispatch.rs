@@ -8,15 +8,16 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, Op, Token,
-    planted_bug,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, Op, QuorumView,
+    Token, deferred::Replay, planted_bug,
 };
+use duet_store::Standing;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     RouterState, conflicts,
     epoch_check::{EpochCheck, check_epoch},
-    freshness, held_locks, past,
+    freshness, held_locks, monitor, past,
     reconcile::has_current_replica,
     reservations, sessions, storage, watch,
 };
@@ -104,7 +105,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if let Some(locks) = view.held_locks.get(name) {
         Box::pin(held_locks::check(router, locks, request, deadline)).await?;
     }
-    let token = match check_epoch(router, &record, request)? {
+    let mut token = match check_epoch(router, &record, request)? {
         EpochCheck::Serve(token) => token,
         EpochCheck::Ran(answer) => return *answer,
     };
@@ -128,7 +129,13 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         return Box::pin(conflicts::answer(router, &record, &request.op)).await;
     }
 
-    check_copies(&record, request)?;
+    if let Op::Replay(replay) = &request.op {
+        check_era(&record, name, replay)?;
+    }
+
+    check_copies(router, &record, request)?;
+    check_time(router, &view, &record, request)?;
+    let mut age_of_reads = None;
     let has_freshness = freshness::applies(record.mode, request);
     if record.mode == Mode::Eventual {
         // Most gets need no turn of the engine's driver.
@@ -136,8 +143,12 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         if !has_freshness && let Some(answer) = router.eventual.try_get(id, &request.op, token.as_ref()) {
             return Ok(answer);
         }
-        // A removal removes what this member has seen. That must include the additions that its session knows.
-        if token.is_some() && sessions::removes_elements(request) {
+        if sessions::reads_beside_writes(request) {
+            let meta = Box::pin(freshness::before_write(router, &record, request, token.clone(), deadline)).await?;
+            age_of_reads = Some(meta.age);
+            token = meta.token.or(token);
+        } else if token.is_some() && sessions::removes_unseen(request) {
+            // A removal removes what this member has seen. That must include the writes that its session knows.
             Box::pin(await_seen(router, &record, name, token.clone(), request.consistency, deadline)).await?;
         }
     }
@@ -147,7 +158,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if request.op.is_write() {
         let settings = view.settings_of(record.id);
         if let Some(limit) = settings.max_disk {
-            Box::pin(storage::check_disk_quota(router, &record, limit, request)).await?;
+            Box::pin(storage::check_disk_quota(router, &record, limit, request, deadline)).await?;
         }
         let quota = settings.quota();
         if quota.bytes.is_some() || quota.keys.is_some() {
@@ -158,7 +169,10 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     // The engine gets a copy, because a switch may require another attempt.
     let mut copy = Box::new(DataRequest {
         namespace: name.clone(),
-        op: request.op.clone(),
+        op: match &request.op {
+            Op::Replay(replay) if replay.writes.is_empty() => Op::Get { key: replay.mark_key() },
+            op => op.clone(),
+        },
         tokens: Vec::from_iter(token),
         options: request.options.clone(),
         ..*request
@@ -177,18 +191,66 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if !request.op.is_write() && has_next_epoch(router, &view, &record) {
         return Err(changing(name, "this node has already ended the epoch"));
     }
+    if let Some(age) = age_of_reads {
+        sessions::add_reads(&mut answer, age);
+    }
     if view.cluster_level().level >= Level::FINAL_DELETES {
         answer.meta.used_types = sessions::uses_types(&request.op, &answer);
     }
     Ok(answer)
 }
 
-fn check_copies(record: &NamespaceRecord, request: &DataRequest) -> Result<(), Error> {
+/// Lets a replay run only in its own era. A later one may have refused its writes. Its mark can be read from then on.
+fn check_era(record: &NamespaceRecord, name: &NamespaceName, replay: &Replay) -> Result<(), Error> {
+    let era = record.era();
+    if era < replay.era {
+        return Err(changing(name, "this node is reading the catalog"));
+    }
+    if !replay.writes.is_empty() && (era != replay.era || record.id != replay.origin || record.mode != Mode::Strong) {
+        return Err(Error::InvalidRequest {
+            why: "the replay belongs to an earlier history of the namespace".into(),
+        });
+    }
+    Ok(())
+}
+
+/// Refuses a strong write with a TTL on a node that has started alone. Its time is behind, so the value would end early.
+fn check_time(
+    router: &RouterState,
+    view: &View,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+) -> Result<(), Error> {
+    if record.mode == Mode::Eventual || !request.op.has_lifetime() || router.clock.standing() != Standing::Silent {
+        return Ok(());
+    }
+    let voters = Vec::from_iter(view.started());
+    let away = monitor::away(router, view);
+    let reachable = voters.iter().copied().filter(|node| !away.contains(node)).collect();
+    Err(Error::NoQuorum {
+        namespace: request.namespace.clone(),
+        seen: QuorumView { voters, reachable, ..QuorumView::default() },
+    })
+}
+
+/// Refuses a write that cannot get its copies. Otherwise it would wait, and then have an unknown outcome.
+fn check_copies(router: &RouterState, record: &NamespaceRecord, request: &DataRequest) -> Result<(), Error> {
     let copies = request.options.copies;
     let members = record.members.len();
     if copies as usize > members {
         let why = format!("the write asks for {copies} copies, but {} has only {members} members", request.namespace);
         return Err(Error::InvalidRequest { why });
+    }
+
+    let needed = copies.max(record.copies) as usize;
+    if needed > 1 && record.mode == Mode::Eventual && record.state == NamespaceState::Stable && request.op.is_write()
+    {
+        let reachable =
+            Vec::from_iter(record.members.iter().copied().filter(|node| !monitor::is_gone(router, *node)));
+        if reachable.len() < needed {
+            let seen = QuorumView { voters: record.members.clone(), reachable, ..QuorumView::default() };
+            return Err(Error::NoQuorum { namespace: request.namespace.clone(), seen });
+        }
     }
     Ok(())
 }

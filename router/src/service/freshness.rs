@@ -15,8 +15,8 @@ use std::{
 
 use duet_engine_eventual::Frontier;
 use duet_proto::{
-    Age, Answer, Class, Consistency, DataRequest, Epoch, Error, Freshness, Mode, NamespaceId, NamespaceName, Op,
-    Token, planted_bug,
+    Age, Answer, Class, Consistency, DataRequest, Epoch, Error, Freshness, Meta, Mode, NamespaceId, NamespaceName,
+    Op, Token, planted_bug,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -147,6 +147,25 @@ pub(super) async fn read(
         }
         _ => replica.read_current(request, deadline).await,
     }
+}
+
+/// Waits until an eventual replica may answer the reads in a batch that also writes. Returns their age, and the token for the batch.
+pub(super) async fn before_write(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+    token: Option<Token>,
+    deadline: Instant,
+) -> Result<Meta, Error> {
+    let mut nothing = Box::new(DataRequest::new(request.namespace.clone(), Op::Batch { actions: Vec::new() }));
+    nothing.options.freshness = request.options.freshness;
+    nothing.tokens.extend(token);
+    let answer = match request.options.freshness {
+        Freshness::Default if nothing.tokens.is_empty() => return Ok(Meta { age: Age::Unknown, ..Meta::default() }),
+        Freshness::Default => dispatch::call_engine(router, record, nothing, deadline).await?,
+        _ => read(router, record, nothing, deadline).await?,
+    };
+    Ok(answer.meta)
 }
 
 fn lacks_quorum(error: &Error) -> bool {

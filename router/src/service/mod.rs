@@ -11,6 +11,7 @@
 //! | `dispatch`, `epoch_check` | the way of a request to a replica, also during a switch |
 //! | `freshness`, `read_quorum` | reads that choose their freshness |
 //! | `conflicts` | the lists of conflicts |
+//! | `outbox` | deferred writes |
 //! | `calls` | questions to the routers of other nodes |
 //! | `reconcile`, `wakeups` | makes the local replicas match the catalog |
 //! | `direct_reports` | the reports between distant members during a switch |
@@ -52,6 +53,7 @@ mod local_catalog;
 mod local_view;
 mod metrics;
 mod monitor;
+mod outbox;
 mod past;
 mod placement_driver;
 mod read_quorum;
@@ -94,11 +96,15 @@ pub use self::{
 /// Runs the router's tasks. Ends only with an error that an operator must see.
 async fn run(
     router: Arc<RouterState>,
+    unreadable: Option<Error>,
     mut link: PeerLink,
     requests: mpsc::UnboundedReceiver<TimestampRequest>,
     mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send,
 ) -> Error {
     peers(&router.config.peers(&router.view()));
+    if let Some(error) = unreadable {
+        return error;
+    }
     let founders = match admission::wait(&router, &mut link).await {
         Ok(founders) => founders.unwrap_or_default(),
         Err(error) => return error,
@@ -123,6 +129,7 @@ async fn run(
         error = snapshots::clean_up(&router) => error,
         error = conflicts::run(&router) => error,
         error = freshness::run(&router) => error,
+        error = outbox::run(&router) => error,
         error = count_periods(&router) => error,
     }
 }

@@ -6,9 +6,10 @@ use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use duet_engine_eventual::MachineGossip;
 use duet_proto::{
-    Boot, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, Problem, founding::ClusterIdentity,
-    recovery::Generation,
+    Answer, Boot, DataRequest, Epoch, Error, NamespaceId, NamespaceName, NodeFacts, NodeId, Problem,
+    founding::ClusterIdentity, recovery::Generation,
 };
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +21,8 @@ use crate::{
 
 /// A node gets replicas and leaders when it has answered for this long. One that keeps restarting gets none.
 const STEADY_AFTER: Duration = Duration::from_secs(10);
+/// A node that has been silent for this long is not about to answer a request.
+const GONE_AFTER: Duration = Duration::from_secs(1);
 /// The time between two samples of the load, and the time over which they are averaged.
 const LOAD_SAMPLE: Duration = Duration::from_secs(10);
 const LOAD_AVERAGE: Duration = Duration::from_secs(180);
@@ -38,6 +41,8 @@ pub trait Sensors: Send + Sync {
     fn fence(&self, generation: &Generation);
     /// Disconnects and refuses the nodes of other clusters.
     fn belong_to(&self, cluster: &ClusterIdentity);
+    /// Runs a request of this node on a member of its namespace.
+    fn forward(&self, request: DataRequest, timeout: Duration) -> BoxFuture<'static, Result<Answer, Error>>;
 }
 
 #[derive(Default)]
@@ -106,6 +111,14 @@ pub(super) fn away(router: &RouterState, view: &View) -> Vec<NodeId> {
         .map(|(node, _)| node)
         .filter(|node| *node != router.config.me && !connected.contains(node))
         .collect()
+}
+
+/// Returns whether a node has been silent for a while, and still is.
+pub(super) fn is_gone(router: &RouterState, node: NodeId) -> bool {
+    let monitor = &router.monitor;
+    let was_silent =
+        monitor.sightings.lock().get(&node).is_some_and(|last| last.silent && last.since.elapsed() >= GONE_AFTER);
+    was_silent && monitor.sensors.get().is_some_and(|sensors| !sensors.connected().contains(&node))
 }
 
 /// Notes which nodes are silent now, and returns all nodes for the planner.

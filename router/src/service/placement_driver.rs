@@ -85,7 +85,7 @@ impl Driver<'_> {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
             let _turn = router.catalog.turn().await;
-            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step.from, step.to) else {
+            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step) else {
                 continue;
             };
             if audit::execute_as(router, &plan, self.event(&facts, step, "move replica")).await? {

@@ -1,21 +1,27 @@
 //! The frontier that covers every acknowledged write of an eventual namespace.
 //!
 //! A write is on `copies` members, so any `members − copies + 1` of them include one that has it. That holds only if this
-//! node knows the present members, copies and epoch. So it reads the catalog at the same time.
+//! node knows the present members, copies and epoch. So it reads the catalog at the same time. Without a leader
+//! of the catalog, all members can vouch for that instead: each change needs one of them.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::pin};
 
 use duet_engine_eventual::Frontier;
-use duet_proto::{Error, NamespaceName, NodeId, QuorumView, planted_bug};
-use futures::{StreamExt, stream::FuturesUnordered};
+use duet_proto::{Epoch, Error, NamespaceId, NamespaceName, NodeId, QuorumView, planted_bug};
+use futures::{
+    StreamExt,
+    future::{Either, join_all, select},
+    stream::FuturesUnordered,
+};
 use tokio::time::Instant;
 
 use super::{
     RouterState,
     calls::{self, Question, Reply},
     dispatch::changing,
+    monitor,
 };
-use crate::catalog::NamespaceRecord;
+use crate::catalog::{NamespaceRecord, NamespaceState};
 
 /// Returns a frontier with all writes that were acknowledged before the call.
 pub(super) async fn frontier(
@@ -25,7 +31,7 @@ pub(super) async fn frontier(
     deadline: Instant,
 ) -> Result<Frontier, Error> {
     let (joined, catalog) =
-        tokio::join!(biased; ask_members(router, name, record, deadline), router.catalog.refresh(deadline));
+        tokio::join!(biased; ask_members(router, name, record, deadline), confirm(router, record, deadline));
     if router
         .view()
         .by_id(record.id)
@@ -34,6 +40,30 @@ pub(super) async fn frontier(
         return Err(changing(name, "its mode or its members have just changed"));
     }
     joined.and_then(|joined| catalog.map(|()| joined))
+}
+
+/// Shows that the view has all changes of a namespace after which a write may have been acknowledged.
+async fn confirm(router: &RouterState, record: &NamespaceRecord, deadline: Instant) -> Result<(), Error> {
+    let refresh = router.catalog.refresh(deadline);
+    if router.strong.leader(NamespaceId::SYSTEM, Epoch::FIRST).is_some_and(|(leader, _)| leader.is_some()) {
+        return refresh.await;
+    }
+    let agrees = async |node| {
+        calls::ask(router, node, Question::Version(record.id), deadline).await
+            == Some(Reply::Version(record.epoch, record.version))
+    };
+    let all_agree = async {
+        record.state == NamespaceState::Stable
+            && join_all(record.involved().into_iter().map(agrees)).await.into_iter().all(|agrees| agrees)
+    };
+    match select(pin!(all_agree), pin!(refresh)).await {
+        Either::Left((true, _)) | Either::Right((Ok(()), _)) => Ok(()),
+        Either::Left((false, refresh)) => refresh.await,
+        Either::Right((Err(error), _)) if record.involved().iter().any(|node| monitor::is_gone(router, *node)) => {
+            Err(error)
+        }
+        Either::Right((Err(error), all_agree)) => all_agree.await.then_some(()).ok_or(error),
+    }
 }
 
 async fn ask_members(

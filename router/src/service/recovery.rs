@@ -60,7 +60,7 @@ pub(super) async fn answer(
             planted_bug!(router, RestoredLeasesRenewed, bars_renewals = false);
             let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
                 let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
-                let mut revision = revision::above(last, router.clock.now_ms());
+                let mut revision = revision::above(last, router.clock.latest_ms());
                 planted_bug!(router, RecoveriesKeepRevisions, revision = 0);
                 take_step(router, *group, RecoveryStep::Force { learners: learners.clone(), revision, bars_renewals })
             }));
@@ -68,7 +68,7 @@ pub(super) async fn answer(
         }
         RecoveryRequest::Repair(copies) => {
             let step = |view: &View| {
-                let (plan, step) = plan::recovery::repair(view, &generation, copies, router.clock.now_ms())?;
+                let (plan, step) = plan::recovery::repair(view, &generation, copies, router.clock.latest_ms())?;
                 let detail = Some(format!("generation {}, {step}", generation.number));
                 Ok((plan, AuditEvent { detail, ..router.gate().event(requester, None, "recover") }))
             };

@@ -7,7 +7,7 @@
 //! A write of several keys may pay for one with the space of another. Near the quota, such a write runs alone. Otherwise many
 //! of them would count the same freed space.
 
-use std::{collections::BTreeMap, ops::Add};
+use std::{collections::BTreeMap, ops::Add, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -123,7 +123,8 @@ pub(super) async fn reserve<'a>(
     request: &DataRequest,
     deadline: Instant,
 ) -> Result<(Reserved<'a>, WriteTurn), Error> {
-    let writes = router.requests.meters.of(record.id).writes.clone();
+    let meter = router.requests.meters.of(record.id);
+    let writes = meter.writes.clone();
     let mut turn = (Some(writes.clone().read_owned().await), None);
     let stored = || {
         let amount = amount(router, record.id);
@@ -135,6 +136,9 @@ pub(super) async fn reserve<'a>(
         replaced.push(read);
         None
     });
+    if replaced.iter().any(|read| matches!(read, Replaced::Receipt(..))) {
+        meter.has_new_receipts.store(true, Relaxed);
+    }
     if let Ok(reserved) = router.requests.reservations.reserve(record.id, quota, most, stored) {
         planted_bug!(
             router,
@@ -163,11 +167,34 @@ pub(super) async fn reserve<'a>(
     }
     let mut sizes = sizes.into_iter();
     let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-    let hidden = storage::hidden(router, record).await?;
-    let reserved = router.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+    let reserve = |hidden| router.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+    let mut reserved = reserve(storage::hidden(router, record, false).await?);
+    if matches!(reserved, Err(QuotaLimit::Keys(_))) && meter.has_new_receipts.swap(false, Relaxed) {
+        reserved = reserve(storage::hidden(router, record, true).await?);
+    }
     reserved
         .map(|reserved| (reserved, turn))
         .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
+}
+
+/// Returns whether a write only repeats additions that have counted. Its refusal would tell the caller that they have not.
+pub(super) async fn is_retry(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let mut repeats = false;
+    for action in request.op.typed_actions().filter(|_| request.op.is_idempotent()) {
+        if let TypedAction::AddOnce { element, id, .. } = action {
+            let receipt = Replaced::Receipt(element.clone(), id.clone());
+            repeats = size(router, record, &request.namespace, receipt, deadline).await?.is_some();
+            if !repeats {
+                break;
+            }
+        }
+    }
+    Ok(repeats)
 }
 
 /// Returns the size of a replaced value, if it exists.
@@ -250,6 +277,10 @@ fn growth(op: &Op, old: Old<'_>) -> Growth {
             of_mutations(std::slice::from_ref(mutation), old)
         }
         Op::Transaction { then, otherwise, .. } => of_mutations(then, old).max(of_mutations(otherwise, old)),
+        // A write that frees space may be refused, so it pays for no other.
+        Op::Replay(replay) => replay.writes.iter().fold(Growth::default(), |sum, write| {
+            sum + of_actions(&write.intent.changes, old).max(Growth::default())
+        }),
         op => of_actions(op.actions(), old),
     }
 }
@@ -304,7 +335,7 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
         TypedAction::AddOnce { element, amount, id, .. } => {
             let receipt = 2 * ROW_BYTES + (2 * (element.key.len() + element.name.len()) + id.len()) as i64;
             let first =
-                of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth::of(receipt, None, Some(0));
+                of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth { bytes: receipt, keys: 0 };
             // A retry writes nothing. Its refusal would tell the caller that the addition has not counted.
             old(Replaced::Receipt(element.clone(), id.clone())).map_or(first, |_| Growth::default())
         }

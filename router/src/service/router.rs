@@ -6,15 +6,18 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Level, NamespaceId, NamespaceInfo, NamespaceName,
-    NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, Requester, Response, Storage, Topology, UpgradeInfo,
-    Usage, audit::AuditEvent, limits, planted_bug,
+    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Freshness, Level, Mode, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, RequestOptions, Requester, Response,
+    Storage, Topology, UpgradeInfo, Usage, Who,
+    audit::AuditEvent,
+    deferred::{OutboxPage, OutboxRequest, OutboxStatus},
+    limits, planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity, monitor,
+    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity, monitor, outbox,
     placement_driver, recovery, reservations, snapshots, storage, switch_status, tie_breaker, timestamps::Timestamps,
 };
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
@@ -52,7 +55,8 @@ impl Router {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
         }
-        let task = super::run(state.clone(), link, requests, peers);
+        let unreadable = state.outboxes.load(&**state.strong.store()).err().map(|error| error.at(state.config.me));
+        let task = super::run(state.clone(), unreadable, link, requests, peers);
         (Router { state }, task)
     }
 
@@ -101,7 +105,32 @@ impl Router {
         if self.state.config.site.tie_breaker {
             tie_breaker::redirect(&self.state, request)?;
         }
+        if request.options.with_deferred {
+            return Box::pin(outbox::read(&self.state, request, deadline)).await;
+        }
         dispatch::run(&self.state, request, deadline).await
+    }
+
+    /// Like [`Router::call`] for a write that allows a deferral. `user` is its client, whose permissions the replay checks again.
+    ///
+    /// # Errors
+    /// Those of [`Router::call`], and [`Error::Unsupported`] for a write that can never be deferred.
+    pub async fn call_or_defer(&self, user: &Who, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        outbox::write(&self.state, user, request, self.call(request, deadline), deadline).await
+    }
+
+    /// Lists or dismisses deferred writes. The caller checks the permissions.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the write to dismiss still waits.
+    pub async fn outbox(&self, name: &NamespaceName, request: OutboxRequest) -> Result<OutboxPage, Error> {
+        outbox::answer(&self.state, name, request).await
+    }
+
+    /// Returns the outboxes that have writes, or would get some without a quorum.
+    #[must_use]
+    pub fn outboxes(&self) -> Vec<OutboxStatus> {
+        outbox::statuses(&self.state)
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
@@ -116,29 +145,36 @@ impl Router {
     /// the namespace, [`Error::OutcomeUnknown`] if the change may still take effect after the
     /// deadline, and refusals.
     pub async fn admin(&self, requester: &Requester, admin: Admin, deadline: Instant) -> Result<Response, Error> {
-        self.admin_identified(requester, admin, None, deadline).await
+        self.admin_with(requester, admin, &RequestOptions::default(), deadline).await
     }
 
-    /// Like [`Router::admin`]. With an `id`, it changes no other namespace that has the name by now.
+    /// Like [`Router::admin`], with the options of the request.
     ///
     /// # Errors
     /// Those of [`Router::admin`].
-    pub async fn admin_identified(
+    pub async fn admin_with(
         &self,
         requester: &Requester,
         admin: Admin,
-        id: Option<NamespaceId>,
+        options: &RequestOptions,
         deadline: Instant,
     ) -> Result<Response, Error> {
         let state = &self.state;
+        let id = options.namespace_id;
+        let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();
+        let refresh = async || if is_local { Ok(()) } else { state.catalog.refresh(deadline).await };
         match &admin {
             Admin::ListNamespaces => {
-                state.catalog.refresh(deadline).await?;
+                refresh().await?;
                 Ok(Response::Namespaces(self.namespaces()))
             }
             Admin::ShowSwitch { name } => {
-                state.catalog.refresh(deadline).await?;
+                refresh().await?;
                 switch_status::show_switch(state, name)
+            }
+            Admin::SwitchMode { name, to: Mode::Eventual, .. } => {
+                Box::pin(outbox::check_empty(state, name, deadline)).await?;
+                self.administer_catalog(requester, &admin, id, deadline).await
             }
             Admin::ListLate { name, limit } => switch_status::list_late(state, name, *limit),
             Admin::ShowRights { name } => self.show_rights(requester, name.as_ref()).await,
@@ -161,6 +197,10 @@ impl Router {
             }
             Admin::Recovery(request) => Box::pin(recovery::answer(state, requester, request, deadline)).await,
             Admin::Recount { name } => self.recount(name).await,
+            _ if is_local => {
+                let goal = plan::plan(&self.view(), &admin, state.clock.now_ms(), &[])?.goal;
+                administration::await_goal(state, goal, deadline).await
+            }
             _ => self.administer_catalog(requester, &admin, id, deadline).await,
         }
     }

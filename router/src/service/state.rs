@@ -11,7 +11,7 @@ use duet_store::{Committer, NodeClock};
 use super::{
     Config, PeerLink, calls::Calls, captures::Captures, conflicts::ConflictLists, direct_reports::DirectReports,
     freshness::Trackers, generations::Generations, identity::StoredFounding, local_catalog::LocalCatalog,
-    metrics::Counters, monitor::Monitor, reconcile::EngineError, registration::Registration,
+    metrics::Counters, monitor::Monitor, outbox::Outboxes, reconcile::EngineError, registration::Registration,
     reservations::QuotaReservations, staging::BlockTurn, storage::Meters, survey::SurveyedSizes,
     timestamps::Timestamps, wakeups::Wakeups,
 };
@@ -35,6 +35,7 @@ pub(crate) struct RouterState {
     pub(super) metrics: Counters,
 
     pub(super) requests: RequestState,
+    pub(super) outboxes: Outboxes,
     pub(super) replicas: ReplicaState,
 }
 
@@ -77,6 +78,7 @@ impl RouterState {
             monitor,
             calls: Calls::new(&link.out),
             metrics: Counters::default(),
+            outboxes: Outboxes::default(),
             requests: RequestState {
                 reservations: QuotaReservations::default(),
                 meters: Meters::default(),

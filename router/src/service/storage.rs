@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -52,6 +52,8 @@ pub(super) struct Meter {
     admitted: AtomicU64,
     reclaimed: Mutex<Option<Instant>>,
     hidden: Cached<Hidden>,
+    /// Whether additions with an id have passed since `hidden` was measured for a refusal.
+    pub(super) has_new_receipts: AtomicBool,
 }
 
 /// The result of a measurement, and the end of its validity.
@@ -72,6 +74,7 @@ impl Meters {
                 admitted,
                 reclaimed,
                 hidden,
+                has_new_receipts: AtomicBool::new(false),
             })
         };
         self.0.lock().entry(id).or_insert_with(new).clone()
@@ -136,6 +139,7 @@ pub(super) async fn check_disk_quota(
     record: &NamespaceRecord,
     limit: u64,
     request: &DataRequest,
+    deadline: Instant,
 ) -> Result<(), Error> {
     let op = &request.op;
     let live = reservations::amount(router, record.id);
@@ -149,7 +153,7 @@ pub(super) async fn check_disk_quota(
         }
         _ => u64::MAX,
     };
-    if used >= most {
+    if used >= most && !reservations::is_retry(router, record, request, deadline).await? {
         return Err(Error::QuotaExceeded { namespace: request.namespace.clone(), quota: QuotaLimit::Disk(limit) });
     }
     router.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
@@ -192,12 +196,19 @@ pub(super) fn last_known(router: &Arc<RouterState>) -> Vec<Storage> {
 }
 
 /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
-pub(super) async fn hidden(router: &RouterState, record: &NamespaceRecord) -> Result<Hidden, Error> {
-    if record.mode == Mode::Strong {
-        return Ok(Hidden::default());
-    }
+pub(super) async fn hidden(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    is_outdated: bool,
+) -> Result<Hidden, Error> {
     let id = record.id;
-    router.requests.meters.of(id).hidden.get(|_| true, off_thread(router, move |strong| strong.hidden(id))).await
+    router
+        .requests
+        .meters
+        .of(id)
+        .hidden
+        .get(|_| !is_outdated, off_thread(router, move |strong| strong.hidden(id)))
+        .await
 }
 
 /// Returns the space of one namespace, or of all with a quota of space.
@@ -215,7 +226,7 @@ pub(super) async fn list(
         }
         let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
         if dispatch::serves(router, record) {
-            storage.hidden = hidden(router, record).await?;
+            storage.hidden = hidden(router, record, false).await?;
             if only.is_some() || quota.is_some() {
                 storage.disk = Some(disk_space(router, record.id, quota.unwrap_or(u64::MAX)).await?);
             }

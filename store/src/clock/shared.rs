@@ -21,6 +21,7 @@
 //! | the wall clocks of most nodes say something else | follows them, 5 % faster or slower than the steady clock |
 //! | a machine was suspended: most peers have another shared time | is taken over |
 //! | the other nodes have earlier builds, which do not compare clocks | is the wall clock on which most nodes agree, as far as their messages carry one |
+//! | a node starts, and most nodes are silent | continues from the last time on its disk, so it is never ahead |
 //! | most wall clocks disagree, or most nodes are silent | continues |
 //!
 //! So the time of a running cluster neither jumps nor goes back, whatever its wall clocks do. All
@@ -62,7 +63,7 @@ pub enum Standing {
     Confirmed,
     /// The node has just started, and waits for the answers of the others.
     Comparing,
-    /// Most other nodes have been silent since this node started. Its own clock is all there is.
+    /// Most other nodes have been silent since this node started. It continues from the last time on its disk.
     Silent,
     /// The clocks of the nodes disagree, and no majority decides.
     Disputed(ClockFault),
@@ -113,6 +114,9 @@ pub struct SharedTime {
     /// The difference to other nodes, if no majority decides who is right.
     dispute: Option<ClockFault>,
     reached_ms: u64,
+    /// An offset that the shared time has reached for certain, by the disk.
+    floor: Option<i64>,
+    lag_ms: u64,
     /// The offsets on which the wall clocks of most nodes agree.
     agreed: Option<Interval>,
     peers: BTreeMap<NodeId, Peer>,
@@ -170,6 +174,8 @@ impl SharedTime {
             waited: false,
             dispute: None,
             reached_ms: 0,
+            floor: None,
+            lag_ms: 0,
             agreed: None,
             peers: BTreeMap::new(),
             told: BTreeMap::new(),
@@ -191,12 +197,40 @@ impl SharedTime {
         for node in nodes {
             self.peers.entry(*node).or_insert(Peer::Silent);
         }
-        self.known &= !starts || nodes.is_empty();
+        if starts && !nodes.is_empty() {
+            self.known = false;
+            self.ahead = self.floor.unwrap_or(self.ahead);
+        }
     }
 
     /// Notes the latest time on this node's disk.
     pub fn note_reached(&mut self, time_ms: u64) {
         self.reached_ms = self.reached_ms.max(time_ms);
+        self.note_passed(time_ms);
+    }
+
+    /// Notes a time that has passed. Until the node knows the shared time, it continues from the latest such one.
+    pub fn note_passed(&mut self, time_ms: u64) {
+        if time_ms == 0 {
+            return;
+        }
+        let passed = offset(time_ms, self.corrected_ms);
+        if !self.known {
+            self.ahead = if self.floor.is_some() { self.ahead.max(passed) } else { passed };
+        }
+        self.floor = self.floor.max(Some(passed));
+    }
+
+    /// Returns whether the time has passed for certain, although it may be behind.
+    #[must_use]
+    pub fn has_passed(&self) -> bool {
+        self.standing() == Standing::Confirmed || self.standing() == Standing::Silent && self.floor.is_some()
+    }
+
+    /// Returns how far the time was behind when the node learned the shared time, in milliseconds.
+    #[must_use]
+    pub fn lag_ms(&self) -> u64 {
+        self.lag_ms
     }
 
     /// Returns whether this is known to be the time of the cluster.
@@ -274,8 +308,15 @@ impl SharedTime {
     }
 
     /// Notes the clock that a message of a peer carried. It counts only if the peer's build does not
-    /// compare clocks.
+    /// compare clocks, or if both nodes continue from their disks.
     pub fn note_message(&mut self, node: NodeId, steady_ms: u64, time_ms: u64) {
+        // Otherwise the one with the longer downtime would refuse the stamps of the other.
+        if self.standing() == Standing::Silent
+            && self.floor.is_some()
+            && matches!(self.peers.get(&node), Some(Peer::Heard(Sample { time: None, .. })))
+        {
+            self.ahead = self.ahead.max(offset(time_ms, steady_ms));
+        }
         if !self.peers.contains_key(&node) || matches!(self.peers.get(&node), Some(Peer::Heard(_))) {
             return;
         }
@@ -322,6 +363,7 @@ impl SharedTime {
         // If the peers have several times, the one that is nearer to the wall clocks is right.
         let near = self.agreed.map_or(self.ahead, Interval::middle);
         if !self.known {
+            let before = self.ahead;
             if !times.is_empty() {
                 self.take_over(most_common(&times, near).1.middle(), wall);
             } else if self.agreed.is_some() {
@@ -331,8 +373,11 @@ impl SharedTime {
                 let walls = walls_of(&heard);
                 let with_own = walls.iter().filter(|other| other.overlaps(around(wall, 0))).count();
                 let differs_ms = heard.iter().map(|sample| sample.wall.abs_diff(wall)).max().unwrap_or(0);
-                self.dispute = (with_own * 2 <= walls.len()).then(|| self.fault(differs_ms));
+                // A minority that continues from its disks does not use its wall clocks.
+                let uses_walls = walls.len() >= majority || self.floor.is_none();
+                self.dispute = (uses_walls && with_own * 2 <= walls.len()).then(|| self.fault(differs_ms));
             }
+            self.lag_ms += self.ahead.saturating_sub(before).max(0).cast_unsigned();
             return;
         }
         let own = around(self.ahead, 0);
@@ -535,6 +580,30 @@ mod tests {
             cluster.pass(1);
             assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Confirmed, 0));
             assert_eq!(cluster.ahead(0), 0);
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_alone_continues_from_its_disk_whatever_its_wall_clock_says() {
+        for wrong_ms in [HOUR_MS, 0, -HOUR_MS] {
+            let mut cluster = Cluster::start(&[0, 0, 0]);
+            cluster.pass(5);
+            (0..2).for_each(|id| cluster.nodes[id].up = false);
+            cluster.nodes[2].wrong_ms = wrong_ms;
+            cluster.restart(2);
+            // The node was down for ten minutes, which neither its disk nor its steady clock has counted.
+            cluster.now_ms += 600_000;
+            cluster.nodes[2].begun_ms -= 600_000;
+            assert!(!cluster.nodes[2].time.has_passed());
+
+            cluster.pass(10);
+            assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Silent, -600_000));
+            assert!(cluster.nodes[2].time.has_passed());
+
+            cluster.nodes[0].up = true;
+            cluster.pass(2);
+            assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Confirmed, 0));
+            assert_eq!(cluster.nodes[2].time.lag_ms(), 600_000);
         }
     }
 

@@ -230,7 +230,10 @@ impl<'a> Editor<'a> {
         let row = row::life_key(key);
         let life = life_of(record);
         let has_unseen = !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES;
-        match record {
+        // A row with nothing but a birth is no lifetime.
+        let is_birth = has_unseen && record.is_some() && Life { born: None, ..life.clone() } == Life::default();
+        match record.filter(|_| !is_birth) {
+            None if is_birth && !has_removed => {}
             Some(record) if !has_unseen => self.remove_row(row, record),
             Some(record) if has_removed || life.deadline_ms.is_some() && life.removed.is_none() => {
                 self.note_removal(key, record);
@@ -319,8 +322,23 @@ impl<'a> Editor<'a> {
             return Ok(());
         }
         let deadline_ms = after_ms.map(|after_ms| self.cx.stamp.hlc.millis().saturating_add(after_ms));
-        self.set_life(key, record.as_ref(), &Life { deadline_ms, removed: None, ..life });
+        let born = self.birth(key, &life, deadline_ms.is_some())?;
+        self.set_life(key, record.as_ref(), &Life { deadline_ms, removed: None, born, ..life });
         Ok(())
+    }
+
+    /// Returns the [birth](Life::born) of the setting after `life`. A tombstone is born with its stamp, and needs none.
+    fn birth(&self, key: &Bytes, life: &Life, has_deadline: bool) -> Result<Option<Hlc>, Fault> {
+        if self.cx.is_exact() || self.cx.level < Level::TAGGED {
+            return Ok(None);
+        }
+        if life.deadline_ms.is_some() || life.born.is_some() {
+            return Ok(Some(life.born.unwrap_or_default()));
+        }
+        let row = row::life_key(key);
+        let unlimited = if self.cx.mode == Mode::Eventual { self.rows.get(&row)? } else { None };
+        let since = unlimited.filter(|record| record.body == Body::Tombstone).map(|record| record.stamp.hlc);
+        Ok(since.or((has_deadline || life.cut > Hlc::ZERO).then_some(self.cx.stamp.hlc)))
     }
 
     /// Replaces the lifetime of a value. A value without an end needs no row.
@@ -351,7 +369,7 @@ impl<'a> Editor<'a> {
         if !(is_deleted || life.removed.is_some()) || !self.is_empty(key, life.cut)? {
             return Ok(life);
         }
-        let life = Life { deadline_ms: None, removed: None, ..life };
+        let life = Life { deadline_ms: None, removed: None, born: None, ..life };
         self.set_life(key, record.as_ref(), &life);
         Ok(life)
     }

@@ -1,5 +1,5 @@
 //! The rows that wait for their sweep. Users can neither see nor delete them, so the quotas of keys and bytes leave them
-//! out.
+//! out. Receipts and the marks of outboxes take space, but are no keys either.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +25,11 @@ pub fn hidden(view: &dyn View, namespace: NamespaceId) -> Result<Hidden, Fault> 
     let rows = Stored::new(view, namespace);
     let mut hidden = Hidden::default();
     keys.into_iter().try_for_each(|key| count_value(&rows, key, &mut hidden))?;
+    for prefix in [row::RECEIPTS, row::OUTBOX_MARKS] {
+        for found in rows.range(&KeyRange::prefix(prefix))? {
+            hidden.keys += u64::from(found?.1.live().is_some());
+        }
+    }
     Ok(hidden)
 }
 

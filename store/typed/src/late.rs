@@ -8,6 +8,7 @@ use duet_proto::{
 
 use crate::{
     conflicts::{contribution, overwritten, second_type},
+    ranges::covering,
     rows::{Fault, Rows},
 };
 
@@ -47,6 +48,15 @@ pub fn judge_late(
     if let Some(old) = old.as_ref().filter(|old| old.rank(key) > late.rank(key)) {
         return Ok(LateVerdict { wins: false, conflict: overwritten(key, late, old, ConflictCause::Late, now_ms) });
     }
+    if row::is_plain(key)
+        && late.live().is_some()
+        && let Some(range) = covering(rows, key, late.stamp.epoch)?
+    {
+        return Ok(LateVerdict {
+            wins: false,
+            conflict: overwritten(key, late, &range, ConflictCause::Late, now_ms),
+        });
+    }
     let conflict = match old
         .filter(|old| !has_seen(old.stamp))
         .and_then(|old| overwritten(key, &old, late, ConflictCause::Late, now_ms))
@@ -59,12 +69,17 @@ pub fn judge_late(
 
 /// Returns the record with which a later epoch has deleted the key of a late row, or has removed or set its element.
 ///
-/// Such a write could not see the row, so its removals do not name it. Instead, it has left a record on the plain key, or
-/// in its own value of the element. All replicas keep these records as long as late writes are owed.
+/// Such a write could not see the row, so its removals do not name it. Instead, it has left a record on the plain key, on its
+/// range, or in its own value of the element. All replicas keep these records as long as late writes are owed.
 fn superseded_by(rows: &dyn Rows, key: &Bytes, late: &Record) -> Result<Option<(Bytes, Record)>, Fault> {
     let epoch = late.stamp.epoch;
-    let deletion =
-        |key: Bytes| Ok(rows.get(&key)?.filter(|plain| plain.stamp.epoch > epoch).map(|plain| (key, plain)));
+    let deletion = |key: Bytes| {
+        let winner = match rows.get(&key)?.filter(|plain| plain.stamp.epoch > epoch) {
+            None => covering(rows, &key, epoch)?,
+            plain => plain,
+        };
+        Ok(winner.map(|winner| (key, winner)))
+    };
     match Row::parse(key).filter(|_| late.live().is_some()) {
         Some(Row::Life(key)) => deletion(key),
         Some(Row::Part(element, part)) if part.slot != Slot::Removed => {

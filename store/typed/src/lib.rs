@@ -25,6 +25,8 @@
 //! | `read.rs` | reads |
 //! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
 //! | `late.rs` | decides about late writes |
+//! | `ranges.rs` | the tombstones of ranges, for late writes |
+//! | `ends.rs` | keeps the end of a value against a later lifetime |
 //! | `conflicts.rs` | describes the conflicts of a merge |
 //! | `once.rs` | additions with an id |
 //! | `sweep.rs` | removes the rows that no reader needs |
@@ -39,6 +41,7 @@
 
 mod conflicts;
 mod edit;
+mod ends;
 mod events;
 mod hidden;
 mod late;
@@ -47,16 +50,19 @@ pub mod ledger;
 mod once;
 mod parts;
 mod planted;
+mod ranges;
 mod read;
 mod rows;
 mod sweep;
 
 pub use conflicts::{lost_to_restore, overwritten, second_type};
 pub use edit::{Changes, Context, Deleted, Editor};
+pub use ends::kept_end;
 pub use events::{events, notice};
 pub use hidden::hidden;
 pub use late::{LateVerdict, judge_late};
 pub use once::reversals;
 pub use planted::Planted;
+pub use ranges::range_tombstone;
 pub use read::{check_plain, get, page, read};
 pub use rows::{Fault, Observed, RowIter, Rows, Stored};

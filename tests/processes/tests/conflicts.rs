@@ -57,7 +57,7 @@ fn a_full_quota_does_not_refuse_the_retry_of_an_addition() -> Result<()> {
         let cluster = start(mode)?;
         let order = ("add shop sold 5 --id order-7 --copies 3", "5\n");
         expect(&cluster, &[order])?;
-        succeed(&cluster, "ns quota shop --keys 2")?;
+        succeed(&cluster, "ns quota shop --keys 1")?;
         until("the quota is full", || Ok(run(&cluster, "put shop other 1")?.0 != 0))?;
         expect(&cluster, &[order; 3])?;
     }

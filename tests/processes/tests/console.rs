@@ -55,6 +55,12 @@ fn a_team_sees_and_changes_only_its_own_part() -> Result<()> {
     browse_node("team.js")
 }
 
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn deferred_writes_are_shown_run_again_and_dismissed() -> Result<()> {
+    browse(Cluster::start(Layout::local(3))?, "deferred.js", "keyboard")
+}
+
 /// Runs a script against the console that node 1 serves.
 fn browse_node(script: &str) -> Result<()> {
     let port = Port::claim()?;
@@ -81,6 +87,7 @@ fn browse(mut cluster: Cluster, script: &str, argument: &str) -> Result<()> {
         match line?.split_once(' ') {
             Some(("kill", node)) => cluster.kill(node.parse()?)?,
             Some(("revive", node)) => cluster.revive(node.parse()?)?,
+            Some(("start", node)) => cluster.spawn(node.parse()?)?,
             Some(("contest", key)) => tokio::runtime::Runtime::new()?.block_on(async {
                 anyhow::Ok(contest(&cluster.client().await?.namespace("carts")?, key.to_owned().into()).await?)
             })?,

@@ -115,16 +115,21 @@ impl Link {
         self.connection.stable_id() == connection.stable_id()
     }
 
-    /// Returns when to replace the connection because it is old, or because the peer is silent.
-    fn renewal_time(&mut self, limits: &Limits, round_trip: Duration) -> Instant {
+    /// Returns when a datagram of the peer was last noticed.
+    pub(super) fn last_heard(&mut self) -> Instant {
         let received = self.connection.stats().udp_rx.datagrams;
         if received > self.heard.0 {
             self.heard = (received, Instant::now());
         }
+        self.heard.1
+    }
+
+    /// Returns when to replace the connection because it is old, or because the peer is silent.
+    fn renewal_time(&mut self, limits: &Limits, round_trip: Duration) -> Instant {
         let (age, silence) =
             if self.called { (RENEW_AGE, RENEW_SILENCE) } else { (RENEW_AGE_OTHER_SIDE, RENEW_SILENCE_OTHER_SIDE) };
         let silence = limits.keep_alive.mul_f64(silence) + 3 * round_trip;
-        (self.checked + limits.max_age.mul_f64(age)).min(self.heard.1 + silence)
+        (self.checked + limits.max_age.mul_f64(age)).min(self.last_heard() + silence)
     }
 
     /// Closes a replaced connection after the messages under way have arrived.

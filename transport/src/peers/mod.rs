@@ -471,6 +471,15 @@ impl Peers {
         state.peers.iter().filter(|(_, peer)| !peer.links.is_empty()).map(|(node, _)| *node).collect()
     }
 
+    /// Returns whether a node is connected, and has not missed two keep-alives.
+    #[must_use]
+    pub fn hears(&self, node: NodeId) -> bool {
+        let silence = 2 * self.0.config.limits.keep_alive + 3 * self.0.distances.to(node);
+        let mut state = self.0.state();
+        let link = state.peers.get_mut(&node).and_then(|peer| peer.links.last_mut());
+        link.is_some_and(|link| link.last_heard().elapsed() < silence)
+    }
+
     /// Returns the state of the connection to each other node, ordered by id. Nodes whose latest start
     /// was refused for good are included, unless a later start has been accepted.
     #[must_use]

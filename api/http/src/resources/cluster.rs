@@ -34,6 +34,9 @@ struct Node {
     version: Option<String>,
     uptime_ms: Option<u64>,
     disk_free: Option<u64>,
+    /// If the node is cut off, since when, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cut_off_since_ms: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -88,24 +91,25 @@ impl From<NamespaceInfo> for Namespace {
 
 pub(crate) async fn status(call: &Call) -> Answer {
     let Report { cluster, healthy, problems, notes, nodes, .. } = collect::settled(&call.user.client).await?;
-    let node = |NodeRow { id, address, reachable, version, uptime_ms, disk_free, .. }| Node {
+    let node = |NodeRow { id, address, reachable, version, uptime_ms, disk_free, cut_off_since_ms, .. }| Node {
         id: id.0,
         address,
         reachable,
         version,
         uptime_ms,
         disk_free,
+        cut_off_since_ms,
     };
     document(Status { cluster, healthy, problems, notes, nodes: nodes.into_iter().map(node).collect() })
 }
 
 pub(crate) async fn namespaces(call: &Call) -> Answer {
-    let all = call.admin()?.namespaces().await?.into_iter().filter(|info| !info.name.is_system());
+    let all = call.admin()?.or_local().namespaces().await?.into_iter().filter(|info| !info.name.is_system());
     document(Namespaces { namespaces: all.map(Namespace::from).collect() })
 }
 
 pub(crate) async fn namespace(call: &Call) -> Answer {
-    document(Namespace::from(call.admin()?.namespace(call.name()).await?))
+    document(Namespace::from(call.admin()?.or_local().namespace(call.name()).await?))
 }
 
 pub(crate) async fn create(call: &Call) -> Answer {

@@ -35,6 +35,9 @@ pub(crate) struct LastConflicts(Mutex<Vec<ConflictId>>);
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Conflicts {
     conflicts: Vec<Conflict>,
+    /// Whether the list is full, so that older conflicts may have been dropped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    full: Option<bool>,
 }
 
 /// Two writes of one key, of which neither had seen the other.
@@ -89,13 +92,18 @@ pub(crate) async fn list(call: &Call) -> Answer {
     if !known.is_empty() && call.has_cached(&tag)? && is_unchanged(call, known).await? {
         return Ok(([(ETAG, tag)], StatusCode::NOT_MODIFIED).into_response());
     }
-    let listed = call.namespace()?.conflicts(call.range()?).all().await?;
+    let mut conflicts = call.namespace()?.conflicts(call.range()?);
+    let mut listed = Vec::new();
+    while let Some(conflict) = conflicts.next().await {
+        listed.push(conflict?);
+    }
+    let full = conflicts.is_full().then_some(true);
     let ids = Vec::from_iter(listed.iter().map(|conflict| conflict.id));
     let tag = etag(&ids);
     *call.last_conflicts.0.lock().await = ids;
     let answer = match call.has_cached(&tag)? {
         true => StatusCode::NOT_MODIFIED.into_response(),
-        false => document(Conflicts { conflicts: listed.into_iter().map(describe).collect() })?,
+        false => document(Conflicts { conflicts: listed.into_iter().map(describe).collect(), full })?,
     };
     Ok(([(ETAG, tag)], answer).into_response())
 }

@@ -80,7 +80,7 @@ pub(crate) async fn revision(call: &Call) -> Answer {
 }
 
 pub(crate) async fn retention(call: &Call) -> Answer {
-    document(match call.admin()?.history(call.name()).await? {
+    document(match call.admin()?.or_local().history(call.name()).await? {
         Some(Retention::Millis(ms)) => Kept { ms: Some(ms), revisions: None },
         Some(Retention::Revisions(count)) => Kept { ms: None, revisions: Some(count) },
         None => Kept::default(),

@@ -8,7 +8,10 @@ use axum::http::{
 };
 use bytes::Bytes;
 use duet_client::{ActionResult, Change, Error, Expect, Expiry, KeyRange, Mode, Stamp};
-use duet_proto::{Action, Compare, Lifetime, Mutation, Op, Outcome};
+use duet_proto::{
+    Action, Compare, Lifetime, Mutation, Op, Outcome,
+    deferred::{Defer, cannot_defer},
+};
 use duet_routing::Routed;
 
 use crate::{
@@ -25,7 +28,8 @@ pub(crate) async fn get(call: &Call) -> Answer {
     if call.header(&IF_MATCH)?.is_some_and(|tags| !lists_tag(&tags, &tag)) {
         return Err(Error::CompareFailed { found: Some(entry.stamp) }.into());
     }
-    if call.has_cached(&tag)? {
+    // A waiting write changes the value, but gives it no new version.
+    if call.has_cached(&tag)? && !call.flag("deferred")? {
         return versioned(entry.stamp, attributes, StatusCode::NOT_MODIFIED);
     }
     versioned(entry.stamp, attributes, entry.value)
@@ -79,6 +83,9 @@ async fn change(call: &Call, mutation: Mutation, expect: Option<Expect>) -> Resu
 
 /// Returns the actions that write a value which ends like the present one.
 async fn keeping_lifetime(call: &Call, key: Bytes, value: Bytes) -> Result<Vec<Action>, Problem> {
+    if call.defer()? != Defer::Never {
+        return Err(cannot_defer("writes that keep a TTL").into());
+    }
     let namespace = call.namespace()?;
     let read =
         call.batch(vec![Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true }]).await?;

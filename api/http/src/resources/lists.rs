@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The entries of a page, unless the request has a `limit`.
-const ENTRIES: u32 = 1000;
+pub(super) const ENTRIES: u32 = 1000;
 
 /// A part of a list. It can be short or empty although more follows.
 #[derive(Default, Serialize, ToSchema)]

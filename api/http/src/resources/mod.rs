@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod cluster;
 pub(crate) mod conflicts;
+pub(crate) mod deferred;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod leases;

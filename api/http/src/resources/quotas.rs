@@ -33,7 +33,7 @@ pub(crate) struct Quotas {
 pub(crate) async fn show(call: &Call) -> Answer {
     let client = &call.user.client;
     let name = call.name();
-    let settings = call.admin()?.settings(name).await?;
+    let settings = call.admin()?.or_local().settings(name).await?;
     let Quota { bytes, keys, requests, watches } = settings.quota;
     let (usage, storage) = tokio::try_join!(client.usage(Some(name)), client.storage(Some(name)))?;
     let (_, used) = used(&usage, &storage).into_values().next().unwrap_or_default();

@@ -10,7 +10,7 @@ use duet_report::{collect, status::NamespaceRow};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, cart, conflict, create, detail, load::PREFIX, step, strong};
+use super::{PATIENCE, cart, conflict, create, detail, load::PREFIX, step, stock, strong};
 use crate::playground::{Links, Playground};
 
 pub(super) const NAMESPACE: &str = "carts";
@@ -47,7 +47,9 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
         count(began.elapsed().as_millis() as u64),
     ));
 
-    step(7, "The network breaks, and both sides write");
+    stock::begin(client, ALONE).await?;
+
+    step(7, "The network breaks without warning, and both sides write");
     let here = beside(links, nodes, globals, NodeId(1)).await?;
     let there = beside(links, nodes, globals, ALONE).await?;
     links.cut([ALONE]);
@@ -72,6 +74,7 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
     say("nodes 1 and 2", &one);
     say("node 3 alone ", &other);
     cart::change(&carts_here, &carts_there).await?;
+    stock::sell(&here, &there).await?;
     let row = row(client).await?;
     if row.converged == Some(true) {
         return Err(Failure::failed("both sides have the same data, so the partition did not work"));
@@ -86,6 +89,8 @@ pub(super) async fn show(client: &Client, nodes: &Playground, globals: &Globals)
         "converged after {} ms: digest {digest} on every replica",
         count(healed.elapsed().as_millis() as u64)
     ));
+
+    stock::verify(client).await?;
 
     step(9, "No acknowledged write is missing, no deleted key is back");
     let mut expected = base;

@@ -4,6 +4,7 @@
 //! ```text
 //! strong     an import, a leader that is killed
 //! eventual   a partition, with writes on both sides
+//!            stock     a strong namespace in the same partition, with deferred writes
 //! switch     both namespaces change their mode under load, there and back, with nodes killed
 //!            load      clients, and a ledger of their answers; also used by `strong`
 //!            watch     follows one switch from the command to its end
@@ -15,6 +16,7 @@ mod cart;
 mod conflict;
 mod eventual;
 mod load;
+mod stock;
 mod strong;
 mod switch;
 mod timeline;
@@ -56,8 +58,12 @@ pub async fn run(options: &Demo, globals: &Globals) -> Result<Exit, Failure> {
     }
     let temporary = std::env::temp_dir().join(format!("duet-demo-{}", std::process::id()));
     let dir = options.dir.clone().unwrap_or_else(|| temporary.clone());
-    let playground =
-        args::Playground { nodes: Some(3), dir, base_port: Some(0).filter(|_| options.dir.is_none()), etcd: false };
+    let playground = args::Playground {
+        nodes: Some(3),
+        dir,
+        base_port: Some(0).filter(|_| options.dir.is_none()),
+        ..Default::default()
+    };
     let mut nodes = Playground::prepare(&playground, true)?;
     let data = options.data.clone().map_or_else(|| write_characters(nodes.dir()), Ok)?;
     let result = tokio::select! {
@@ -110,6 +116,7 @@ fn admin(globals: &Globals, nodes: &Playground) -> Globals {
     let file = |name: &str| Some(nodes.dir().join(name));
     Globals {
         zone: None,
+        only_nodes: Vec::new(),
         endpoints: nodes.summary().endpoints,
         cacert: file("ca.pem"),
         cert: file("admin.pem"),

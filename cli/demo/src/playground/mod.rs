@@ -4,6 +4,7 @@
 //! DIR/playground.toml   the cluster's name and ports; a new start in DIR continues the same cluster
 //!     ca.pem ca.key  admin.pem admin.key  client.pem client.key
 //!     client.env        DUET_ENDPOINTS, DUET_CACERT, DUET_CERT, DUET_KEY (the admin's), DUET_URLS
+//!     cut cut.done      the nodes that `duet playground cut` has cut off
 //!     nodeN/            duetd.toml  node.pem node.key  data/  duetd.log  pid (while it runs)
 //! ```
 //!
@@ -15,6 +16,7 @@
 //! In a playground with *relays*, the links between the nodes pass through this process and can be
 //! cut ([`Links`]).
 
+mod outage;
 mod run;
 
 use std::{
@@ -74,6 +76,9 @@ pub(crate) struct Layout {
     /// The relays of the nodes, if they have some. The file calls them doors.
     #[serde(default, rename = "doors", skip_serializing_if = "Vec::is_empty")]
     pub(crate) relays: Vec<u16>,
+    /// Whether the relays are those of a user's playground. The demo must not write into such a cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    by_hand: bool,
     /// The ports for etcd clients, once they have been served.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) etcd: Vec<u16>,
@@ -95,12 +100,12 @@ pub(crate) struct Playground {
 }
 
 impl Playground {
-    /// Creates missing files in the directory, but starts no node. A new cluster gets relays if
-    /// `relays` is set.
+    /// Creates missing files in the directory, but starts no node. A new cluster gets relays, unless
+    /// `options` ask for direct connections.
     ///
     /// # Errors
     /// If the directory is in use, contradicts `options`, or cannot be written.
-    pub(crate) fn prepare(options: &args::Playground, relays: bool) -> Result<Playground, Failure> {
+    pub(crate) fn prepare(options: &args::Playground, is_demo: bool) -> Result<Playground, Failure> {
         let duetd = find_duetd()?;
         fs::create_dir_all(&options.dir).map_err(about(&options.dir))?;
         let dir = fs::canonicalize(&options.dir).map_err(about(&options.dir))?;
@@ -113,7 +118,7 @@ impl Playground {
                 )),
                 other => Failure::failed(format!("{}: {other}", path.display())),
             })?;
-        let mut layout = layout(&dir, options, relays)?;
+        let mut layout = layout(&dir, options, is_demo)?;
         if options.etcd && layout.etcd.is_empty() {
             layout.etcd = etcd_ports(&layout.ports, options.base_port)?;
             layout.save(&dir)?;
@@ -121,9 +126,10 @@ impl Playground {
         certificates(&dir, &layout)?;
         let running = layout.ports.iter().map(|_| None).collect();
         let etcd = if options.etcd { layout.etcd.clone() } else { Vec::new() };
-        let api = if relays { Vec::new() } else { api_ports(&layout, options.base_port)? };
+        let api = if is_demo { Vec::new() } else { api_ports(&layout, options.base_port)? };
         let playground = Playground { running, dir, layout, duetd, links: None, etcd, api, _lock: lock };
         playground.configure()?;
+        playground.forget_outage();
         Ok(playground)
     }
 
@@ -303,6 +309,9 @@ impl Playground {
             .spawn()
             .map_err(|e| Failure::failed(format!("cannot start {}: {e}", self.duetd.display())))?;
         let pid = child.id().unwrap_or_default();
+        if let Some(links) = &self.links {
+            links.add_process(node, pid);
+        }
         if let Some(slot) = self.running.get_mut(index(node)) {
             *slot = Some(child);
         }
@@ -515,17 +524,22 @@ fn find_duetd() -> Result<PathBuf, Failure> {
 }
 
 impl Layout {
+    /// Reads the layout of a directory, if it has one.
+    fn read(dir: &Path) -> Result<Option<Layout>, Failure> {
+        let path = dir.join("playground.toml");
+        let Ok(text) = fs::read_to_string(&path) else { return Ok(None) };
+        toml::from_str(&text).map(Some).map_err(|e| Failure::failed(format!("{}: {e}", path.display())))
+    }
+
     fn save(&self, dir: &Path) -> Result<(), Failure> {
         let text = toml::to_string(self).map_err(|e| Failure::failed(e.to_string()))?;
         replace(&dir.join("playground.toml"), text.as_bytes())
     }
 }
 
-fn layout(dir: &Path, options: &args::Playground, relays: bool) -> Result<Layout, Failure> {
+fn layout(dir: &Path, options: &args::Playground, is_demo: bool) -> Result<Layout, Failure> {
     let path = dir.join("playground.toml");
-    if let Ok(text) = fs::read_to_string(&path) {
-        let layout: Layout =
-            toml::from_str(&text).map_err(|e| Failure::failed(format!("{}: {e}", path.display())))?;
+    if let Some(layout) = Layout::read(dir)? {
         let nodes = layout.ports.len();
         if !(1..=9).contains(&nodes) || ![0, nodes].contains(&layout.relays.len()) {
             return Err(Failure::failed(format!(
@@ -533,11 +547,16 @@ fn layout(dir: &Path, options: &args::Playground, relays: bool) -> Result<Layout
                 path.display()
             )));
         }
-        if relays && layout.relays.is_empty() {
+        if is_demo && (layout.by_hand || layout.relays.is_empty()) {
             let dir = dir.display();
             return Err(Failure::usage(format!(
-                "the cluster in {dir} was not made by `duet demo`, so its connections cannot be cut; use \
-                 another --dir"
+                "the cluster in {dir} was not made by `duet demo`; use another --dir"
+            )));
+        }
+        if options.direct && !layout.relays.is_empty() {
+            let dir = dir.display();
+            return Err(Failure::usage(format!(
+                "{dir} already contains a cluster with relays; omit --direct, or use another --dir"
             )));
         }
         if options.nodes.is_some_and(|n| n as usize != nodes) {
@@ -556,10 +575,21 @@ fn layout(dir: &Path, options: &args::Playground, relays: bool) -> Result<Layout
         return Ok(layout);
     }
     let nodes = options.nodes.unwrap_or(3) as u16;
-    let mut ports = choose_ports(if relays { 2 * nodes } else { nodes }, options.base_port)?;
+    let by_hand = !is_demo && !options.direct && nodes > 1;
+    let mut ports = match options.base_port {
+        // The ports after those of the nodes may be meant for etcd clients, or for another playground.
+        Some(1..) if by_hand => {
+            let mut ports = choose_ports(nodes, options.base_port)?;
+            let mut spare = choose_ports(2 * nodes, Some(0))?;
+            spare.retain(|port| !ports.contains(port));
+            ports.extend(&spare[..nodes.into()]);
+            ports
+        }
+        base => choose_ports(if is_demo || by_hand { 2 * nodes } else { nodes }, base)?,
+    };
     let relays = ports.split_off(nodes.into());
     let cluster = ClusterName::new("playground").map_err(|e| Failure::failed(e.to_string()))?;
-    let layout = Layout { cluster, ports, relays, etcd: Vec::new() };
+    let layout = Layout { cluster, ports, relays, by_hand, etcd: Vec::new() };
     layout.save(dir)?;
     Ok(layout)
 }
@@ -731,20 +761,23 @@ mod tests {
     #[test]
     fn a_directory_remembers_its_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let options = |nodes, base_port| args::Playground { nodes, dir: dir.path().into(), base_port, etcd: false };
+        let options =
+            |nodes, base_port| args::Playground { nodes, dir: dir.path().into(), base_port, ..Default::default() };
         let open = |nodes, base_port| layout(dir.path(), &options(nodes, base_port), false);
         let first = open(Some(2), Some(9100)).unwrap();
         assert_eq!(open(None, None).unwrap(), first);
         assert_eq!(open(Some(2), Some(9100)).unwrap(), first);
         assert!(open(Some(3), None).unwrap_err().message.contains("2 nodes"));
         assert!(open(None, Some(9200)).unwrap_err().message.contains("9100"));
-        assert!(layout(dir.path(), &options(None, None), true).unwrap_err().message.contains("cannot be cut"));
+        assert!(layout(dir.path(), &options(None, None), true).unwrap_err().message.contains("not made by"));
+        assert_eq!((&first.ports[..], first.relays.len()), (&[9101, 9102][..], 2));
     }
 
     #[test]
     fn relays_are_remembered_and_are_what_others_are_told() {
         let dir = tempfile::tempdir().unwrap();
-        let options = args::Playground { nodes: Some(2), dir: dir.path().into(), base_port: Some(9100), etcd: false };
+        let options =
+            args::Playground { nodes: Some(2), dir: dir.path().into(), base_port: Some(9100), ..Default::default() };
         let first = layout(dir.path(), &options, true).unwrap();
         assert_eq!((&first.ports[..], &first.relays[..]), (&[9101, 9102][..], &[9103, 9104][..]));
         assert_eq!(layout(dir.path(), &options, false).unwrap(), first, "the nodes' files name the relays");

@@ -10,9 +10,9 @@ use duet_cli_common::{
     signals::Stop,
 };
 use nix::unistd::{getpgrp, tcgetpgrp};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::interval};
 
-use super::Playground;
+use super::{Playground, outage};
 use crate::args;
 
 /// The context of the playground that was started last.
@@ -20,6 +20,9 @@ const CONTEXT: &str = "playground";
 
 /// Runs the command.
 pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, Failure> {
+    if let Some(command) = &options.outage {
+        return outage::run(command, printer).await.map(|()| Exit::Done);
+    }
     let mut stop = Stop::new()?;
     let mut cluster = Playground::prepare(options, false)?;
     let count = cluster.nodes().len();
@@ -67,17 +70,24 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
                  it:\n\n  {connect}\n  duet get default a\n\n{curl}Ctrl-C stops the cluster.\n"
             );
         }
+        let dir = quoted(&options.dir);
+        let outage = match cluster.links() {
+            Some(_) => format!("To try an outage:\n\n  duet playground cut {count} --dir {dir}\n\n"),
+            None => String::new(),
+        };
         format!(
             "\n{nodes}\nThe cluster is ready. In another terminal:\n\n  {connect}\n  duet ns \
-             create orders\n  duet put orders 1 'two apples'\n  duet get orders 1\n  duet status\n\n{curl}Ctrl-C \
+             create orders\n  duet put orders 1 'two apples'\n  duet get orders 1\n  duet status\n\n{curl}{outage}Ctrl-C \
              stops the cluster. The next `duet playground` in this directory starts it again with its data.\n"
         )
     })?;
     let mut stopped = Vec::new();
     let mut enter = None;
+    let mut poll = interval(outage::POLL);
     loop {
         tokio::select! {
             () = stop.asked() => break,
+            _ = poll.tick() => cluster.follow_outage(),
             (node, how) = cluster.exited() => {
                 stopped.push(node);
                 // A background process that reads from its terminal is suspended.

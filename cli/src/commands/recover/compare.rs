@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use bytes::Bytes;
 use duet_cli_common::{
     failure::Failure,
     output::{Printer, counted, say},
 };
 use duet_client::Client;
+use duet_proto::row::is_bookkeeping;
 use duet_snapshot::Frame;
 use duet_transfer::snapshot::{Input, Source, Sources, records};
 
@@ -71,17 +73,20 @@ async fn compare(
         found += writes.len() as u64;
         writes.iter().try_for_each(|write| printer.answer(write, || write.render()))
     };
+    let mut add = |key: &Bytes, on_disk: Option<&_>, present: Option<&_>| {
+        if is_bookkeeping(key) { Vec::new() } else { lost.add(key, on_disk, present) }
+    };
     while let Frame::Block(block) = input.read()? {
         for (key, on_disk) in records(&block)? {
             while let Some((earlier, present)) = source.upcoming().await?.pop_front_if(|(other, _)| *other < key) {
-                print(lost.add(&earlier, None, Some(&present)))?;
+                print(add(&earlier, None, Some(&present)))?;
             }
             let present = source.upcoming().await?.pop_front_if(|(other, _)| *other == key);
-            print(lost.add(&key, Some(&on_disk), present.as_ref().map(|(_, record)| record)))?;
+            print(add(&key, Some(&on_disk), present.as_ref().map(|(_, record)| record)))?;
         }
     }
     while let Some((key, present)) = source.upcoming().await?.pop_front() {
-        print(lost.add(&key, None, Some(&present)))?;
+        print(add(&key, None, Some(&present)))?;
     }
     print(lost.end_element())?;
     Ok(found)

@@ -20,6 +20,8 @@ pub(super) struct Losses {
     generation: u32,
     recovered: bool,
     namespaces: Vec<Affected>,
+    /// The namespaces that accept deferred writes. The survivors cannot know which writes wait on a lost node.
+    pub(super) deferred: Vec<NamespaceName>,
 }
 
 #[derive(Serialize)]
@@ -73,10 +75,22 @@ impl Losses {
             generation: generation.number,
             recovered: false,
             namespaces,
+            deferred: Vec::new(),
         }
     }
 
     pub(super) fn render(&self) -> String {
+        if self.deferred.is_empty() {
+            return self.table();
+        }
+        let names = some_of(&self.deferred);
+        format!(
+            "{}\nwarning: deferred writes to {names} may wait on the lost nodes; they will never run",
+            self.table()
+        )
+    }
+
+    fn table(&self) -> String {
         if self.namespaces.is_empty() {
             return "no namespace has these nodes any more".into();
         }

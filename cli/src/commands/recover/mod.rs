@@ -22,7 +22,7 @@ use duet_proto::{
     recovery::{Copies, Generation, RecoveryRequest},
 };
 use duet_recovery::Survey;
-use duet_report::{past::nodes, text::some_of};
+use duet_report::{collect, past::nodes, text::some_of};
 use duet_routing::Routed;
 use duet_transfer::snapshot::unexpected;
 use futures::future::join_all;
@@ -47,6 +47,8 @@ pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Re
     let generation = survey.next_generation();
     let mut losses = Losses::new(&survey, &generation, lost);
     inspect_fallbacks(client, &survey, &mut losses).await;
+    let survivors = Vec::from_iter(survey.0.keys().copied());
+    losses.deferred = collect::deferring(&collect::outboxes(client, &survivors).await);
     if args.plan {
         return printer.answer(&losses, || losses.render());
     }
@@ -59,7 +61,7 @@ pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Re
         client,
         generation,
         losses: &mut losses,
-        survivors: survey.0.keys().copied().collect(),
+        survivors: survivors.into_iter().collect(),
         waiting: Vec::new(),
         since: Instant::now(),
     };

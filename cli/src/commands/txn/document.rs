@@ -43,25 +43,28 @@ impl Transaction {
 
     /// Returns the operation. Without typed values, it is one that every release knows.
     pub(super) fn op(&self) -> Op {
-        self.plain().unwrap_or_else(|| {
-            let then = self.then.len() as u32;
-            let otherwise = self.otherwise.len() as u32;
-            let branch = Action::If { conditions: self.conditions.clone(), at_start: false, then, otherwise };
-            let steps = self.then.iter().chain(&self.otherwise).cloned().map(|step| match step {
-                Step::Plain(Mutation { key, change: Change::Put(value) }) => {
-                    Action::Put { key, value, lifetime: Lifetime::Unlimited }
-                }
-                Step::Plain(Mutation { key, change: Change::Delete }) => {
-                    Action::Delete { range: KeyRange::key(key), limit: 0 }
-                }
-                Step::Typed(action) => Action::Typed(action),
-            });
-            let reads = self.reads.iter().cloned().map(|name| match name {
-                Name::Key(key) => Action::get(key),
-                Name::Element(element) => Action::Typed(TypedAction::Get(element)),
-            });
-            Op::Batch { actions: [branch].into_iter().chain(steps).chain(reads).collect() }
-        })
+        self.plain().unwrap_or_else(|| self.batch())
+    }
+
+    /// Returns the operation as a batch, which can be deferred.
+    pub(super) fn batch(&self) -> Op {
+        let then = self.then.len() as u32;
+        let otherwise = self.otherwise.len() as u32;
+        let branch = Action::If { conditions: self.conditions.clone(), at_start: false, then, otherwise };
+        let steps = self.then.iter().chain(&self.otherwise).cloned().map(|step| match step {
+            Step::Plain(Mutation { key, change: Change::Put(value) }) => {
+                Action::Put { key, value, lifetime: Lifetime::Unlimited }
+            }
+            Step::Plain(Mutation { key, change: Change::Delete }) => {
+                Action::Delete { range: KeyRange::key(key), limit: 0 }
+            }
+            Step::Typed(action) => Action::Typed(action),
+        });
+        let reads = self.reads.iter().cloned().map(|name| match name {
+            Name::Key(key) => Action::get(key),
+            Name::Element(element) => Action::Typed(TypedAction::Get(element)),
+        });
+        Op::Batch { actions: [branch].into_iter().chain(steps).chain(reads).collect() }
     }
 
     fn plain(&self) -> Option<Op> {

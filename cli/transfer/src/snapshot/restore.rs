@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
-    continuity::{protect, reaches},
+    continuity::{accept_deferred, protect, reaches},
 };
 
 /// Runs the command.
@@ -133,10 +133,13 @@ impl Restorer<'_> {
             })?;
             listing.add(&new.name, &new.saved, new.contents);
         }
-        for new in
-            loaded.iter().filter(|new| new.name == new.saved.name && input.supplement().protected.contains(&new.name))
-        {
-            protect(self.client, &new.name).await?;
+        for new in loaded.iter().filter(|new| new.name == new.saved.name) {
+            if input.supplement().deferred.contains(&new.name) {
+                accept_deferred(self.client, &new.name).await?;
+            }
+            if input.supplement().protected.contains(&new.name) {
+                protect(self.client, &new.name).await?;
+            }
         }
         if self.args.namespaces.is_empty() {
             listing.warn_of_missing(self.header);

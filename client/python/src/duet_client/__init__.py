@@ -6,6 +6,7 @@
 
 from . import aio, step, when
 from ._blocking import Client, Lease, Lock, Namespace, Watch
+from ._deferred import Deferred, DeferredWrite, DeferredWrites
 from ._errors import CompareFailed, DuetError, ForkError, OutcomeUnknown
 from ._tuning import Freshness
 from ._values import BatchResult, Conflict, ConflictWrite, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
@@ -17,6 +18,9 @@ __all__ = [
     "Conflict",
     "ConflictWrite",
     "Data",
+    "Deferred",
+    "DeferredWrite",
+    "DeferredWrites",
     "DuetError",
     "Entry",
     "Event",

@@ -43,6 +43,11 @@ def delete_namespace(nodes: Nodes, name: str) -> Operation[None]:
     return request(nodes, "DELETE", path_of(name), query={"confirm": name})
 
 
+def set_deferred(nodes: Nodes, name: str, enabled: bool) -> Operation[None]:
+    """Allows or forbids deferred writes in a strong namespace."""
+    return request(nodes, "PUT", f"{path_of(name)}/deferring", {"enabled": enabled})
+
+
 def plan_switch(nodes: Nodes, name: str, to: Mode, *, without: Sequence[int] = ()) -> Operation[dict[str, Any]]:
     """Predicts a switch, and changes nothing."""
     plan = Request("POST", f"{path_of(name)}/switch/plan", body=to_json({"to": to, "without": list(without)}))

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, ParamSpec, Self, Unpack
 
 import httpx
 
-from . import _admin, _data
+from . import _admin, _data, _deferred
 from ._errors import DuetError
 from ._exchange import IN_FLIGHT, Nodes, Operation, T, is_stream
 from ._forks import Owner, PerProcess, note_socket
@@ -112,6 +112,7 @@ class Client:
     plan_switch = _on_cluster(_admin.plan_switch)
     switch = _on_cluster(_admin.switch)
     abort_switch = _on_cluster(_admin.abort_switch)
+    set_deferred = _on_cluster(_admin.set_deferred)
     request = _on_cluster(_admin.request)
 
     def close(self) -> None:
@@ -162,6 +163,11 @@ class Namespace:
     conflicts = _on_data(_data.conflicts)
     put_back = _on_data(_data.put_back)
     dismiss = _on_data(_data.dismiss)
+    run_or_defer = _on_data(_deferred.run_or_defer)
+    deferred_writes = _on_data(_deferred.deferred_writes)
+    deferred_write = _on_data(_deferred.deferred_write)
+    run_again = _on_data(_deferred.run_again)
+    dismiss_deferred = _on_data(_deferred.dismiss_deferred)
     follow_conflicts = _in_pages(_data.follow_conflicts)
     scan = _in_pages(_data.scan)
     elements = _in_pages(_data.elements)

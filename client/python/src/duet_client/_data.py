@@ -18,8 +18,8 @@ from ._values import (
     Data,
     Entry,
     Holder,
-    StepResult,
     Window,
+    from_batch,
     from_body,
     from_conflict,
     from_row,
@@ -42,6 +42,11 @@ KNOWN_CONFLICTS = 2000
 class Read(TypedDict, total=False):
     revision: int
     local: bool
+
+
+class ReadOne(Read, total=False):
+    deferred: bool
+    """Whether to read the copy of one node, together with the writes that wait there."""
 
 
 class Range(TypedDict, total=False):
@@ -110,7 +115,7 @@ def parameters(options: Query) -> Query:
     return {{"start": "from", "end": "to", "page": "limit"}.get(name, name): value for name, value in options.items()}
 
 
-def get(target: Target, key: Data, **read: Unpack[Read]) -> Operation[Entry | None]:
+def get(target: Target, key: Data, **read: Unpack[ReadOne]) -> Operation[Entry | None]:
     return target.entry("keys/", key, read)
 
 
@@ -181,7 +186,7 @@ def add_in_window(target: Target, key: Data, window: float, amount: int = 1) -> 
     return Window(int(response.content), int(response.headers["duet-expires-ms"]) / 1000)
 
 
-def counter(target: Target, key: Data, **read: Unpack[Read]) -> Operation[int | None]:
+def counter(target: Target, key: Data, **read: Unpack[ReadOne]) -> Operation[int | None]:
     found = yield from target.entry("counters/", key, read)
     return int(found.value) if found else None
 
@@ -200,7 +205,7 @@ def remove_member(target: Target, key: Data, member: Data) -> Operation[bool]:
     return bool((yield from target.write("DELETE", "sets/", {"key": key, "member": member})).json()["removed"])
 
 
-def has_member(target: Target, key: Data, member: Data, **read: Unpack[Read]) -> Operation[bool]:
+def has_member(target: Target, key: Data, member: Data, **read: Unpack[ReadOne]) -> Operation[bool]:
     return (yield from target.entry("sets/", key, {"member": to_bytes(member), **read})) is not None
 
 
@@ -216,7 +221,7 @@ def set_field(target: Target, key: Data, field: Data, value: Data, *, ttl: float
     yield from target.write("PUT", "maps/", {"key": key, "field": field, "ttl": span(ttl)}, value)
 
 
-def field(target: Target, key: Data, field: Data, **read: Unpack[Read]) -> Operation[Entry | None]:
+def field(target: Target, key: Data, field: Data, **read: Unpack[ReadOne]) -> Operation[Entry | None]:
     return target.entry("maps/", key, {"field": to_bytes(field), **read})
 
 
@@ -243,12 +248,7 @@ def transaction(
 ) -> Operation[BatchResult]:
     """Runs one of two lists of steps, atomically. It needs a strong namespace."""
     body = to_json({"if": list(conditions), "then": list(then), "else": list(otherwise)})
-    done = (yield from target.write("POST", "batch", {}, body)).json()
-    results = [
-        StepResult(from_row(row) if "value" in row else None, row.get("deleted", 0), row.get("more", False))
-        for row in done["results"]
-    ]
-    return BatchResult(done["held"], done["version"], results)
+    return from_batch((yield from target.write("POST", "batch", {}, body)).json())
 
 
 def conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Operation[list[Conflict]]:

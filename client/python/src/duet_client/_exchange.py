@@ -7,7 +7,7 @@ The blocking client and that for asyncio run the same generators.
 import random
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -85,13 +85,23 @@ class Nodes:
     def _retry(self, request: Request, number: int, position: str | None) -> Operation[httpx.Response]:
         session, timeout = request.session, request.timeout or self._timeout
         deadline, may_have_run, rounds = time.monotonic() + timeout, False, 0
+        may_defer = bool(request.query.get("defer"))
+        uses_outbox = may_defer or request.query.get("deferred")
+        node = self._current
         while True:
-            node, shown, headers = self._current, session.tokens() if session else set(), dict(request.headers)
+            outbox = session.writes.outbox if session and uses_outbox else None
+            if may_defer and may_have_run:
+                # Only the same node knows whether it has deferred the earlier copy.
+                copy = replace(request, query={**request.query, "defer": "repeated"})
+            else:
+                copy = request
+                node = outbox.node if outbox else self._current
+            shown, headers = session.tokens() if session else set(), dict(request.headers)
             if shown:
                 headers["duet-session"] = ",".join(shown)
             if session and position:
                 headers |= session.writes.headers(number, position)
-            response, error = yield from self._attempt(self._addresses[node], request, headers, min(timeout / 3, 60))
+            response, error = yield from self._attempt(self._addresses[node], copy, headers, min(timeout / 3, 60))
             request.on_answer(response)
             # After `epoch_changed`, no copy has run. After `session_expired`, only this copy is known not to have.
             code = error and error.code
@@ -102,6 +112,8 @@ class Nodes:
                     position = session.writes.position = response.headers.get("duet-position")
                     may_have_run = False
             if not error:
+                if session and may_defer:
+                    session.writes.submitted(node, response.status_code == httpx.codes.ACCEPTED, outbox)
                 return response
             if error.is_passing and not is_outdated:
                 self.rotate(node)
@@ -109,6 +121,9 @@ class Nodes:
             delay, rounds = self._delay(response, rounds), rounds + 1
             is_safe = not may_have_run or request.repeat == "idempotent" or (position and code != "session_expired")
             if not error.is_passing or not is_safe or time.monotonic() + delay >= deadline:
+                if session and outbox and may_defer and error.code == "unreachable":
+                    # A node that is down must not hold the client while the others have a quorum.
+                    session.writes.outbox = None
                 raise _final_error(error, may_have_run)
             yield delay
 

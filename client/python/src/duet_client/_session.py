@@ -5,6 +5,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 from ._forks import PerProcess
 
@@ -19,13 +20,30 @@ class _Numbers:
         self.lock = threading.Lock()
 
 
+@dataclass(eq=False)
+class Outbox:
+    """The node that has deferred a write, as an index into the client's addresses. Each deferral makes a new object."""
+
+    node: int
+
+
 class Writes:
     """The numbers of a client's writes."""
 
     def __init__(self) -> None:
         self.position: str | None = "0.0.0"
         """The position for the next write, or `None` if the namespace is eventual."""
+        self.outbox: Outbox | None = None
+        """The place where writes of this client may still wait."""
         self._numbers = PerProcess(_Numbers)
+
+    def submitted(self, node: int, is_deferred: bool, before: Outbox | None) -> None:
+        """Notes the answer to a write that may be deferred. `before` was the outbox when the write was sent."""
+        if is_deferred:
+            self.outbox = Outbox(node)
+        elif before and before is self.outbox and before.node == node:
+            # A node runs such a write at once only if no earlier write waits.
+            self.outbox = None
 
     @contextmanager
     def number(self) -> Iterator[int]:

@@ -151,6 +151,14 @@ def from_body(key: Data, response: httpx.Response) -> Entry:
     )
 
 
+def from_batch(done: dict[str, Any]) -> BatchResult:
+    results = [
+        StepResult(from_row(row) if "value" in row else None, row.get("deleted", 0), row.get("more", False))
+        for row in done["results"]
+    ]
+    return BatchResult(done["held"], done["version"], results)
+
+
 def from_conflict(found: dict[str, Any]) -> Conflict:
     loser, winner = (
         ConflictWrite(

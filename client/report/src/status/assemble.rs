@@ -45,6 +45,9 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
         cluster.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
     }
 
+    cluster.add_outboxes(reports);
+    cluster.add_cut_off(reports, now.as_millis() as u64);
+
     // The first release does not tell these.
     let mut ends = parts(reports, |report| report.certificates.clone());
     ends.retain(|_, ends| !ends.is_empty());

@@ -1,6 +1,6 @@
 //! The conflicts in the report. They are the price of eventual mode, and no fault of the cluster.
 
-use duet_proto::{NamespaceName, readable::counted};
+use duet_proto::{NamespaceName, limits, readable::counted};
 
 use super::Report;
 use crate::text::some_of;
@@ -13,7 +13,11 @@ impl Report {
             *known = count.max(*known);
         }
         if let names @ [first, ..] = &Vec::from_iter(self.conflicts.keys())[..] {
-            let all = counted(self.conflicts.values().sum(), "conflict");
+            let mut all = counted(self.conflicts.values().sum(), "conflict");
+            // A full list drops its oldest conflicts.
+            if self.conflicts.values().any(|count| *count >= limits::CONFLICTS as u64) {
+                all += " or more";
+            }
             self.notes.push(format!(
                 "{all} in {}; to see the writes that have lost, run: duet conflicts {first}",
                 some_of(names)

@@ -82,7 +82,7 @@ fn has_enough_replicas(row: &NamespaceRow) -> bool {
 
 fn nodes(report: &Report) -> String {
     let mut nodes = Vec::from_iter(&report.nodes);
-    nodes.sort_by_key(|node| node.reachable && node.disk_full != Some(true));
+    nodes.sort_by_key(|node| node.reachable && node.disk_full != Some(true) && node.cut_off_since_ms.is_none());
     let rows = nodes.iter().take(ROWS).map(|node| {
         vec![
             node.id.to_string(),

@@ -179,8 +179,10 @@ impl OldRequest {
 
 /// Returns the first version with an operation and its options, and the name of their feature.
 fn data_needs(data: &DataRequest) -> (u32, &'static str) {
-    if let Op::RevisionAt { .. } = data.op {
-        return (5, "reads as of a time");
+    match data.op {
+        Op::RevisionAt { .. } => return (5, "reads as of a time"),
+        Op::Replay(_) => return (5, "deferred writes"),
+        _ => {}
     }
     if let Some(feature) = data.feature_of_level_4() {
         return (4, feature);

@@ -1,11 +1,11 @@
 //! Plans that place namespaces: their members, and the moves of the placement driver.
 
-use duet_proto::{Error, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits};
+use duet_proto::{Error, Level, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits};
 
 use super::{Goal, Plan, changing, check, copy, find, invalid, members, refuse_system, set_members, settings};
 use crate::{
     catalog::{Electorate, Entry, Key, NamespaceRecord, View},
-    placement::same_zone,
+    placement::{Reason, Step, same_zone},
 };
 
 /// Replicas of a new namespace by default, if there are enough nodes.
@@ -61,6 +61,7 @@ pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId])
     let entry = find(view, name)?;
     let mut record = copy(entry);
     record.extension.wanted = None;
+    record.extension.displaced.clear();
     let mut plan = set_members(view, name, &Entry { record: record.clone().into(), ..*entry }, members)?;
     if plan.then.is_empty() && record != *entry.record {
         plan = plan.replace(Key::Namespace(name.clone()), Some(entry), &record);
@@ -81,7 +82,8 @@ pub(super) fn hold(view: &View, hold: bool) -> Result<Plan, Error> {
 }
 
 /// Plans a move of the placement driver. Returns `None` if the catalog no longer has the state that the driver has `seen`.
-pub(crate) fn move_replica(view: &View, seen: &View, name: &NamespaceName, from: NodeId, to: NodeId) -> Option<Plan> {
+pub(crate) fn move_replica(view: &View, seen: &View, name: &NamespaceName, step: &Step) -> Option<Plan> {
+    let Step { from, to, .. } = *step;
     let entry = view.namespace(name)?;
     let id = entry.record.id;
     if entry.record != seen.namespace(name)?.record || view.settings_of(id) != seen.settings_of(id) {
@@ -94,11 +96,26 @@ pub(crate) fn move_replica(view: &View, seen: &View, name: &NamespaceName, from:
     let target = entry.record.target();
     let plan = if target.contains(&from) {
         let members = Vec::from_iter(target.iter().map(|member| if *member == from { to } else { *member }));
-        set_members(view, name, entry, &members)
+        set_members(view, name, &Entry { record: displace(view, entry, step).into(), ..*entry }, &members)
     } else {
         add_member(view, name, entry, to)
     };
     Some(plan.ok()?.if_same_settings(view, id))
+}
+
+/// Remembers whose place a new member takes. A site may only have lost its link, and needs its replica in the next outage.
+fn displace(view: &View, entry: &Entry<NamespaceRecord>, &Step { from, to, reason, .. }: &Step) -> NamespaceRecord {
+    let mut record = copy(entry);
+    let displaced = &mut record.extension.displaced;
+    displaced.retain(|node, _| *node != to && view.is_active(*node));
+    match displaced.values_mut().find(|substitute| **substitute == from) {
+        Some(substitute) => *substitute = to,
+        None if reason == Reason::Dead && view.cluster_level().level >= Level::TAGGED => {
+            displaced.insert(from, to);
+        }
+        None => {}
+    }
+    record
 }
 
 /// Plans one step back to the redundancy that a namespace has lost.

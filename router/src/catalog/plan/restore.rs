@@ -184,6 +184,7 @@ fn restored_settings(view: &View, new: &Publication) -> NamespaceSettings {
         when_full: saved.when_full.max(present.when_full).max(original.when_full),
         pinned: present.pinned || saved.pinned,
         protected: present.protected,
+        deferred: present.deferred,
         leader_zone: present.leader_zone.or(saved.leader_zone),
         automatic: saved.automatic,
         compact_to: saved.compact_to,

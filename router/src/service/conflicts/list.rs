@@ -44,6 +44,12 @@ impl List {
         self.0.values().filter(|head| head.version.is_open).count() as u64
     }
 
+    /// Returns whether another entry like the largest one would push out an older one.
+    pub(super) fn is_full(&self, room: usize) -> bool {
+        let sizes = || self.0.values().map(|head| head.bytes);
+        self.0.len() >= limits::CONFLICTS || sizes().sum::<usize>() + sizes().max().unwrap_or(0) > room
+    }
+
     /// Merges entries, and forgets the oldest ones beyond the limits and `room` bytes. Returns the rows that have changed.
     pub(super) fn merge(
         &mut self,

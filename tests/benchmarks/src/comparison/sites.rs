@@ -39,6 +39,11 @@ impl Sites {
         Ok(Sites(link))
     }
 
+    /// Returns the network, which can cut a site off.
+    pub(crate) fn link(&self) -> &Link {
+        &self.0
+    }
+
     /// Returns one host in each site.
     pub(crate) fn layout(&self) -> Layout {
         self.0.layout()

@@ -1,6 +1,7 @@
 //! The HTTP API of real nodes, with curl and with the packages for Python and JavaScript.
 
 mod conventions;
+mod deferred;
 mod library;
 mod programs;
 mod released;

@@ -23,8 +23,6 @@ const NOTICED: Duration = Duration::from_secs(8);
 pub enum AvailabilityCase {
     /// Nothing.
     Plain,
-    /// The minority refuses a strong write over HTTP and etcd's API for certain.
-    CertainRefusals,
     /// A node of the minority restarts, and becomes ready.
     Restarts,
 }
@@ -72,9 +70,7 @@ pub fn run_availability(seed: u64, case: AvailabilityCase, planted: Option<Bug>)
                 serves(&strong, &outside).await?;
 
                 let written = strong.send(&inside, Call::Put("number".into(), 1)).await;
-                let may_be_unknown = case != AvailabilityCase::CertainRefusals;
-                let is_refused =
-                    written.as_ref().is_err_and(|failure| failure.class == Class::Retry || may_be_unknown);
+                let is_refused = written.as_ref().is_err_and(|failure| failure.class == Class::Retry);
                 check(is_refused, &format!("a strong write on {inside:?} ends with {written:?}"))?;
             }
             if case == AvailabilityCase::Restarts {

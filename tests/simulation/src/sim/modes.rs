@@ -176,6 +176,11 @@ pub fn run_choices(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             }
         }
         shop.world.cut(&[3], false, true);
+        if !is_strong {
+            // The member cannot know yet that the third copy will not come.
+            let written = shop.members[0].copies(3).put("price", "6").await;
+            expect("a write with more copies", written.map(drop), Err("not_enough_copies"))?;
+        }
         sleep(3 * bound).await;
         for level in [Freshness::Within(bound), Freshness::Quorum] {
             expect("a read without a quorum", away.freshness(level).get("price").await, Err("no_quorum"))?;
@@ -195,7 +200,7 @@ pub fn run_choices(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             })
             .await?;
         } else {
-            for (copies, right) in [(2, Ok(())), (3, Err("not_enough_copies")), (4, Err("invalid_request"))] {
+            for (copies, right) in [(2, Ok(())), (3, Err("no_quorum")), (4, Err("invalid_request"))] {
                 expect(
                     "a write with more copies",
                     shop.members[0].copies(copies).put("price", "7").await.map(drop),

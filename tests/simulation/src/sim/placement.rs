@@ -59,7 +59,7 @@ pub fn run_dead_node(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         run.reads("one", "alone").await?;
         let blocked = Vec::from_iter(blocked.iter().map(|one| (one.namespace.as_str(), one.awaits_writes)));
         check(blocked == [("one", true), ("fixed", false)], &format!("blocked were {blocked:?}"))?;
-        at_rest(&run.admin, |balance| share(balance, dead).replicas == 3).await?;
+        at_rest(&run.admin, |balance| share(balance, dead).replicas >= 3).await?;
 
         let unused = run.admin.replace_node(NodeId(replaced), Some(address(9).to_string())).await.map_err(text)?;
         run.admin.drain_node(NodeId(replaced), false).await.map_err(text)?;

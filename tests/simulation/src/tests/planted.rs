@@ -101,6 +101,11 @@ planted! {
     heartbeats_behind_entries: slow_links, Strong::HeartbeatsBehindEntries, ["deposed leaders"];
     more_writes_than_a_link_delivers: slow_links, Router::Gate(Gate::NoWriteWindow), ["was not refused"];
 
+    a_replay_that_ignores_the_mark: deferred, Router::ReplaysIgnoreMark, ["more than once", "but is listed", "a reader of waiting"];
+    a_replay_without_conditions: deferred, Router::ReplaysWithoutConditions, ["its node had not seen"];
+    a_refusal_that_is_forgotten: deferred, Router::RefusalsForgotten, ["neither run nor"];
+    a_ticket_before_the_sync: deferred, Router::TicketsBeforeSync, ["neither run nor", "a reader of waiting"];
+
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];

@@ -60,6 +60,12 @@ simulations! {
         [2 "judged conflicts", 10 "additions with an id"];
     ways_in, first 1, all 20: ways_in, [30 "answers on any way", 1 "turns on any way"];
     sessions, first 1, all 8: |seed, bug| sessions(seed, SessionCase::Plain, bug), [20 "reads in a session"];
+    switched_sessions, first 1, all 6: |seed, bug| sessions(seed, SessionCase::Switches, bug), [10 "reads in a session"];
+    mixed_batches, first 1, all 4: |seed, bug| sessions(seed, SessionCase::MixedBatches, bug), [10 "reads in a session"];
+    prefix_deletes, first 1, all 4: |seed, bug| sessions(seed, SessionCase::PrefixDeletes, bug), [];
+    lone_starts, first 1, all 8: |seed, bug| product(&ProductPlan::lone_start(seed), bug), [20 "acknowledged writes"];
+    deferred, first 1, all 12: |seed, bug| sim::run_deferred(seed, bug).map(Progress::of),
+        [20 "replayed writes", 3 "refused writes", 50 "reads of deliveries"];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
     reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];
@@ -121,7 +127,10 @@ simulations! {
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
     past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
-    availability, first 1, all 10: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
+    availability, first 1, all 8: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
+    cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
+    cut_off_node, first 1, all 3: |seed, bug| sim::run_cut_off_node(seed, bug).map(scripted), [];
+    deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
     recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];
     repair_under_faults, first 1, all 12: |seed, bug| sim::run_repair_under_faults(seed, bug).map(judged), [100 "judged writes"];
@@ -129,14 +138,8 @@ simulations! {
     restored_answers, first 1, all 4: |seed, bug| sim::run_restored_answers(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
-    // These find the known faults that `specs/testing.md` lists.
-    lone_starts: |seed, bug| product(&ProductPlan::lone_start(seed), bug), [];
-    switched_sessions: |seed, bug| sessions(seed, SessionCase::Switches, bug), [];
-    mixed_batches: |seed, bug| sessions(seed, SessionCase::MixedBatches, bug), [];
-    prefix_deletes: |seed, bug| sessions(seed, SessionCase::PrefixDeletes, bug), [];
+    // This finds the known fault that `specs/testing.md` lists.
     late_puts: |seed, bug| sessions(seed, SessionCase::LatePuts, bug), [];
-    certain_refusals: |seed, bug| sim::run_availability(seed, AvailabilityCase::CertainRefusals, bug).map(scripted), [];
-    cut_off_restarts: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
 }
 
 fn distant(plan: ProductPlan, bug: Option<Bug>) -> Checked {

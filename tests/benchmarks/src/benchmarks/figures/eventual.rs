@@ -159,7 +159,7 @@ async fn among(records: u64) -> Result<(f64, f64, f64)> {
 }
 
 /// Returns the resident memory of a node, and resets its peak (proc(5): `clear_refs`).
-fn peak_from_here(cluster: &mut Cluster, id: u32) -> Result<f64> {
+pub(super) fn peak_from_here(cluster: &mut Cluster, id: u32) -> Result<f64> {
     let pid = cluster.pid(id)?;
     fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
     resident(pid)

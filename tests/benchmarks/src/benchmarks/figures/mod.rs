@@ -2,10 +2,11 @@
 //! load and watches, on real clusters on this machine.
 //!
 //! `make figures ONLY="NAME…"` measures some of them. `failover`, `catch-up`,
-//! `restart`, `idle`, `timestamps`, `watches`, `waiting`, `history` and `memory` use strong
+//! `restart`, `idle`, `timestamps`, `watches`, `waiting`, `history`, `memory` and `deferred` use strong
 //! namespaces, and `visible`, `heal` and `differing` eventual ones. The clients share the machine
 //! with the nodes. No result makes the program fail.
 
+mod deferred;
 mod eventual;
 mod watches;
 
@@ -36,7 +37,7 @@ const WATCH: Duration = Duration::from_secs(30);
 /// The size of a value in bytes.
 const VALUE: usize = 100;
 /// The measurements: name, description, target.
-const FIGURES: [(&str, &str, &str); 12] = [
+const FIGURES: [(&str, &str, &str); 13] = [
     ("failover", "leader killed, until the next acknowledged write, 20 times", "p99 at most 2 s"),
     ("catch-up", "a follower that missed 100,000 writes, until it holds all", "5 s"),
     ("restart", "a node with 1 million records, until ready", "5 s"),
@@ -52,6 +53,11 @@ const FIGURES: [(&str, &str, &str); 12] = [
         "differing",
         "1 million records, 1,000 differing: bytes exchanged; memory it takes",
         "under 1 MiB; does not grow",
+    ),
+    (
+        "deferred",
+        "a deferred put beside an eventual one; 100,000 of them settle over 80 ms",
+        "at most 2 ×; 60 s; constant memory; others keep half",
     ),
 ];
 
@@ -90,6 +96,7 @@ async fn measure(name: &str) -> Result<String> {
         "visible" => eventual::visible().await,
         "heal" => eventual::heal().await,
         "differing" => eventual::differing().await,
+        "deferred" => deferred::settle().await,
         _ => memory().await,
     }
 }

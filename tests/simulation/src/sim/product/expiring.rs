@@ -29,12 +29,15 @@ const PROMPT: Duration = Duration::from_millis(300);
 pub(super) struct Precision {
     /// The part by which it may be faster or slower.
     error: f64,
+    /// The time for which a node that has started alone may keep an older value beyond its end.
+    lag: Duration,
 }
 
 impl Precision {
     pub(super) fn of(plan: &ProductPlan) -> Precision {
         let drift_ppm = plan.drift_ppm.iter().map(|ppm| ppm.abs()).max().unwrap_or(0);
-        Precision { error: CORRECTION + drift_ppm as f64 / 1e6 }
+        let lag = if plan.may_start_alone() { plan.base.work } else { Duration::ZERO };
+        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, lag }
     }
 
     /// Returns the longest real time that two nodes may take for this one.
@@ -82,7 +85,7 @@ async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision
         sleep(Duration::from_millis(700)).await;
     }
 
-    sleep_until(written + precision.longest(lifetime)).await;
+    sleep_until(written + precision.longest(lifetime) + precision.lag).await;
     let mut serves_since = Instant::now();
     while written.elapsed() < lifetime + RECOVERY {
         let asked = Instant::now();

@@ -281,7 +281,7 @@ impl Run<'_> {
         if plan.has(Feature::Etcd) {
             let name = self.open(first + 2, space).await?.name().clone();
             let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 2));
-            let is_ordered = plan.wrong_clocks() == 0 && !plan.has_late_writes();
+            let is_ordered = plan.wrong_clocks() == 0 && !plan.has_late_writes() && !plan.may_start_alone();
             let work = client.clone().write(self.task(at), is_ordered);
             self.spawn(Feature::Etcd, work);
             if plan.is_calm() && !plan.has_late_writes() || plan.stays(at, Mode::Strong) {

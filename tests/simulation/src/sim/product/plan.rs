@@ -105,10 +105,7 @@ impl ProductPlan {
             let (node, heal) = (rng.random_range(1..=nodes), millis(rng, 500..6000));
             let fault = match rng.random_range(0..4) {
                 0 => Fault::WrongClocks { nodes: (1..=nodes).collect(), ahead_ms, heal },
-                // A node that starts alone trusts its clock. `ProductPlan::lone_start` shows the harm.
-                1 if !self.has(Feature::Faults) && !self.has(Feature::CleanStops) => {
-                    Fault::WrongStart { node, ahead_ms, down: heal / 3 }
-                }
+                1 => Fault::WrongStart { node, ahead_ms, down: heal / 3 },
                 _ => Fault::WrongClocks { nodes: vec![node], ahead_ms, heal },
             };
             self.base.faults.push((at, fault));
@@ -196,6 +193,29 @@ impl ProductPlan {
             _ => &[],
         });
         BTreeSet::from_iter(nodes).len()
+    }
+
+    /// Returns whether a node may start while it reaches no majority. Its time then lags until it reaches one.
+    pub(super) fn may_start_alone(&self) -> bool {
+        let faults = self.base.faults.iter();
+        let mut starts = faults.clone().filter_map(|(at, fault)| match fault {
+            Fault::Crash { down, .. }
+            | Fault::Stop { down, .. }
+            | Fault::WrongStart { down, .. }
+            | Fault::Blackout { down }
+            | Fault::FailingDisk { heal: down, .. } => Some(*at + *down),
+            _ => None,
+        });
+        let absences = faults.filter_map(|(at, fault)| match fault {
+            Fault::Partition { heal, .. }
+            | Fault::Storm { heal }
+            | Fault::CutLeader { heal }
+            | Fault::Pause { heal, .. }
+            | Fault::Crash { down: heal, .. }
+            | Fault::Stop { down: heal, .. } => Some(*at..*at + *heal),
+            _ => None,
+        });
+        starts.any(|start| absences.clone().any(|absence| absence.contains(&start)))
     }
 
     /// Returns whether the run uses a feature.

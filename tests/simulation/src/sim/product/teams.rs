@@ -167,8 +167,8 @@ async fn intrude(clients: [Namespace; 2], mut rng: ChaCha8Rng, stop: Arc<AtomicB
     Ok(denied)
 }
 
-/// Returns the number of counted keys, if each member has counted the entries that it has. The receipts of additions count,
-/// too, but no scan shows them.
+/// Returns the number of keys, if each member has counted the entries that it has. The receipts of additions are counted,
+/// too, but neither a scan nor the quota sees them.
 async fn counts_are_right(
     operator: &Client,
     name: &str,
@@ -191,7 +191,7 @@ async fn counts_are_right(
                 entries.len()
             ));
         }
-        most = most.max(counted.unwrap_or_default().0);
+        most = most.max(entries.len() as u64);
     }
     Ok(most)
 }

@@ -1,0 +1,174 @@
+//! `duet deferred`, and the options `--defer` and `--deferred` of other commands.
+
+mod document;
+
+use std::collections::BTreeMap;
+
+use duet_cli_common::{
+    args::Reading,
+    failure::{Exit, Failure},
+    output::{Printer, counted, say},
+    prompt::confirm,
+};
+use duet_client::{Batch, Client, ClientError, DeferredWrite, Error, Namespace, NodeId, Stamp, Submitted, Ticket};
+use duet_proto::NamespaceName;
+use duet_report::past::nodes;
+use serde_json::{Value, json};
+
+use crate::args::{Deferred, Deferring, WithDeferred};
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, args: &Deferred, printer: Printer) -> Result<Exit, Failure> {
+    let namespace = client.namespace(args.namespace.as_str())?;
+    if let Some(ticket) = args.run_again {
+        run_again(&namespace, ticket, printer).await?;
+    } else if let Some(ticket) = args.dismiss {
+        find(&namespace, ticket).await?;
+        namespace.dismiss_deferred(ticket).await?;
+        print_dismissed(1, printer)?;
+    } else if args.dismiss_all {
+        dismiss_all(&namespace, args, printer).await?;
+    } else {
+        return list(&namespace, args.refused, printer).await;
+    }
+    Ok(Exit::Done)
+}
+
+impl Deferring {
+    /// Runs a batch. With `--defer`, a node without a quorum may store the batch instead.
+    pub(super) async fn submit(self, batch: Batch) -> Result<Submitted, ClientError> {
+        if self.defer { batch.run_or_defer().await } else { batch.run().await.map(Submitted::Committed) }
+    }
+}
+
+impl WithDeferred {
+    /// Returns a handle for the reads of a command.
+    pub(super) async fn open(
+        self,
+        reading: &Reading,
+        client: &Client,
+        name: &NamespaceName,
+    ) -> Result<Namespace, Failure> {
+        let namespace = reading.open(client, name).await?;
+        Ok(if self.deferred { namespace.with_deferred() } else { namespace })
+    }
+}
+
+/// Returns the version of a value. A value that a waiting write has changed has none yet.
+pub(super) fn version(stamp: Stamp) -> Option<Stamp> {
+    (stamp != Stamp::default()).then_some(stamp)
+}
+
+/// Prints the answer to a write that was deferred. The answer shares no field with that of a committed write.
+pub(super) fn print_ticket(ticket: Ticket, printer: Printer) -> Result<(), Failure> {
+    printer.answer(&json!({ "deferred": ticket.to_string() }), || format!("deferred: ticket {ticket}"))
+}
+
+/// Prints each write as soon as it arrives. In JSON, the parts form one document, which also holds a later error.
+async fn list(namespace: &Namespace, only_refused: bool, printer: Printer) -> Result<Exit, Failure> {
+    let mut writes = namespace.deferred();
+    if only_refused {
+        writes = writes.only_refused();
+    }
+    let mut next = writes.next().await.transpose()?.map(Ok);
+    if printer.json() {
+        printer.bytes(b"{\"writes\":[")?;
+    }
+
+    let mut waiting = 0;
+    let mut refused = 0;
+    while let Some(Ok(write)) = &next {
+        let comma = if waiting + refused == 0 { "" } else { "," };
+        let text = if printer.json() { format!("{comma}{}", document::json(write)) } else { document::line(write) };
+        if !printer.more(text.as_bytes())? {
+            return Ok(Exit::Done);
+        }
+        match write.refusal {
+            Some(_) => refused += 1,
+            None => waiting += 1,
+        }
+        next = writes.next().await;
+    }
+
+    let failure = match next {
+        Some(Err(error)) => Some(Failure::from(error).context("the list is not complete")),
+        _ => silence(writes.silent()),
+    };
+    if printer.json() {
+        let silent = json!(Vec::from_iter(writes.silent().keys()));
+        let error = failure.as_ref().map(|failure| format!(",\"error\":{}", error_of(failure)));
+        printer.bytes(format!("],\"silent\":{silent}{}}}\n", error.unwrap_or_default()).as_bytes())?;
+    } else {
+        say(summary(waiting, refused, only_refused));
+    }
+    let Some(failure) = failure else { return Ok(Exit::Done) };
+    say(format!("duet: {failure}"));
+    Ok(failure.exit)
+}
+
+/// Returns the field `error` of a failure's document.
+pub(super) fn error_of(failure: &Failure) -> Value {
+    failure.document().parse::<Value>().unwrap_or_default()["error"].take()
+}
+
+fn summary(waiting: u64, refused: u64, only_refused: bool) -> String {
+    let mut text = counted(refused, "refused write");
+    if !only_refused {
+        text = format!("{}, {text}", counted(waiting, "waiting write"));
+    }
+    if refused > 0 {
+        text += "; repeat this command with --run-again TICKET or --dismiss TICKET";
+    }
+    text
+}
+
+/// Returns the failure for the nodes that have not answered, if there are any.
+fn silence(silent: &BTreeMap<NodeId, ClientError>) -> Option<Failure> {
+    let names = Vec::from_iter(silent.keys().copied());
+    let message = || format!("{} did not answer, and may have further deferred writes", nodes(&names));
+    (!names.is_empty()).then(|| Failure::incomplete(message()))
+}
+
+async fn find(namespace: &Namespace, ticket: Ticket) -> Result<DeferredWrite, Failure> {
+    namespace.deferred_write(ticket).await?.ok_or_else(|| {
+        let name = namespace.name();
+        Failure::not_found(format!("namespace {name} lists no write {ticket}; it may have run, or been dismissed"))
+    })
+}
+
+async fn run_again(namespace: &Namespace, ticket: Ticket, printer: Printer) -> Result<(), Failure> {
+    match namespace.run_again(&find(namespace, ticket).await?).await {
+        Ok(done) => {
+            let document = json!({ "ticket": ticket.to_string(), "version": done.stamp.to_string() });
+            printer.answer(&document, || format!("the write {ticket} has run"))
+        }
+        Err(error @ ClientError::Cluster(Error::CompareFailed { .. })) => {
+            let message = format!("the condition of {ticket} does not hold, so the write stays listed as refused");
+            Err(Failure { message, ..error.into() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn dismiss_all(namespace: &Namespace, args: &Deferred, printer: Printer) -> Result<(), Failure> {
+    let name = &args.namespace;
+    if !args.yes {
+        confirm(name, &format!("This deletes all refused writes of {name}. They can then no longer be run."))?;
+    }
+    let mut writes = namespace.deferred().only_refused();
+    let mut dismissed = 0;
+    let progress = |dismissed| format!("dismissed {}", counted(dismissed, "refused write"));
+    while let Some(write) = writes.next().await {
+        let dismiss = async { namespace.dismiss_deferred(write?.ticket).await };
+        dismiss.await.map_err(|error| Failure::from(error).context(progress(dismissed)))?;
+        dismissed += 1;
+    }
+    match silence(writes.silent()) {
+        Some(failure) => Err(failure.context(progress(dismissed))),
+        None => print_dismissed(dismissed, printer),
+    }
+}
+
+fn print_dismissed(number: u64, printer: Printer) -> Result<(), Failure> {
+    printer.answer(&json!({ "dismissed": number }), || format!("dismissed {}", counted(number, "refused write")))
+}

@@ -1,0 +1,59 @@
+//! The times that a node needs if it starts while it is cut off: the last time that had passed, and that of its last contact with a majority.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use duet_proto::frame;
+use duet_store::{Batch, Family, NodeClock, StoreError, View, layout};
+use tokio::time::{Instant, sleep};
+
+use crate::Node;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// After a power failure, the node is behind by its downtime and by this at most.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+
+/// The last contact with a majority, in milliseconds since 1970.
+#[derive(Debug)]
+pub(crate) struct LastContact(AtomicU64);
+
+impl LastContact {
+    /// Reads both times from the disk, and tells the clock the first one.
+    pub(crate) fn load(store: &dyn View, clock: &NodeClock) -> Result<LastContact, StoreError> {
+        let row = store.get(Family::Node, layout::TIME)?;
+        // The stamps on the disk can stand in for a damaged row.
+        let saved = row.and_then(|row| frame::decode::<(u64, u64)>(&layout::unguard(layout::TIME, &row).ok()?).ok());
+        let (passed_ms, contact_ms) = saved.unwrap_or((0, clock.wall_ms()));
+        clock.note_passed(passed_ms);
+        Ok(LastContact(contact_ms.into()))
+    }
+
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// Follows both times, and saves them. Never ends.
+pub(crate) async fn keep_times(node: Node) -> String {
+    let mut saved = Instant::now();
+    let mut had_majority = false;
+    loop {
+        sleep(PAUSE).await;
+        let Some(passed_ms) = node.clock().passed_ms() else { continue };
+        let has_majority = node.has_majority();
+        if has_majority {
+            node.last_contact().0.store(passed_ms, Relaxed);
+        }
+
+        if std::mem::replace(&mut had_majority, has_majority) != has_majority || saved.elapsed() >= SAVE_EVERY {
+            let times = frame::encode(&(passed_ms, node.last_contact().time_ms()));
+            let mut batch = Batch::new();
+            batch.put(Family::Node, layout::TIME, layout::guard(layout::TIME, &times));
+            // A failure of the store stops the node.
+            let _ = node.committer().submit(batch).await;
+            saved = Instant::now();
+        }
+    }
+}

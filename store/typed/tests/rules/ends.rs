@@ -1,0 +1,51 @@
+//! Ends that a later lifetime must not undo, and deletes of ranges that a late write must not undo.
+
+use duet_proto::{Element, Hlc, KeyRange, Mode, Record, TypedAction, row};
+
+use crate::{Replica, expire, heal, put};
+
+/// Merges the rows of another replica at a time, with the row that keeps the end of the cart.
+fn receive(replica: &mut Replica, other: &Replica, time_ms: u64) {
+    let key = row::life_key(b"cart");
+    let kept = duet_typed::kept_end(replica, &key, &other.rows[&key], Hlc::ZERO).unwrap();
+    replica.merge(other);
+    replica.cx.stamp.hlc = Hlc::from_millis(time_ms);
+    replica.rows.extend(kept.map(|body| (key, Record { stamp: replica.cx.stamp, body })));
+}
+
+#[test]
+fn a_lifetime_brings_back_only_what_it_has_prolonged() {
+    let [old, new] = ["old", "new"].map(|name| Element::member("cart", name));
+    for (has_seen_old, time_ms, expected) in [(false, 30, None), (true, 5, Some("")), (false, 5, Some(""))] {
+        for finder in [0, 1] {
+            let mut sides = [Replica::new(1), Replica::new(2)];
+            let [a, b] = &mut sides;
+            a.at(1, put(&old, ""));
+            a.at(2, expire("cart", Some(8)));
+            has_seen_old.then(|| b.merge(a));
+            a.reach(20);
+            b.at(time_ms, put(&new, ""));
+            b.at(time_ms, expire("cart", Some(1000)));
+
+            sides.swap(0, finder);
+            let [a, b] = &mut sides;
+            receive(a, b, 40);
+            assert_eq!(heal(a, b, &old).as_deref(), expected, "a lifetime from {time_ms}");
+            assert_eq!(duet_typed::get(a, &new).unwrap().unwrap().deadline_ms, Some(time_ms + 1000));
+        }
+    }
+}
+
+#[test]
+fn a_late_element_stays_out_of_a_deleted_range() {
+    let [inside, outside] = ["carts/1", "orders/1"].map(Element::counter);
+    let mut away = Replica::new(3);
+    away.at(1, TypedAction::Add(inside.clone(), 1));
+    away.at(2, TypedAction::Add(outside.clone(), 1));
+
+    let mut base = Replica::new(1);
+    base.switch(Mode::Strong, true);
+    base.rows.insert(duet_typed::range_tombstone(&KeyRange::prefix("carts/")), Record::tombstone(base.cx.stamp));
+    base.merge_late(&away);
+    assert_eq!((base.value(&inside), base.value(&outside).as_deref()), (None, Some("1")));
+}

@@ -1,0 +1,208 @@
+//! The majority changes its namespaces in every way, while deferred writes wait for them at the warehouse.
+
+use std::time::Duration;
+
+use duet_client::{
+    Batch, Check, Client, ClientError, Element, Grant, Grantee, Namespace, NewNamespace, Right, SettingsChange,
+    Submitted,
+};
+use duet_proto::{
+    Mode, NodeId, Phase, Role,
+    deferred::{Refusal, Ticket},
+    portion::Shrunk,
+};
+use tokio::time::sleep;
+
+use super::{
+    Bug, Finding,
+    deferred::{WAREHOUSE, drained},
+    placement::{Run, check},
+    replacements::Saved,
+    simulate, text, until,
+};
+
+/// The numbers of the clients.
+const SELLER: u32 = 2;
+const OPERATOR: u32 = 3;
+/// The namespaces with one waiting write each, and the fate of that write.
+const FATES: [(&str, Option<Refusal>); 6] = [
+    ("replaced", Some(Refusal::Replaced)),
+    ("deleted", Some(Refusal::Replaced)),
+    ("switched", Some(Refusal::Switched)),
+    ("revoked", Some(Refusal::Denied)),
+    ("limited", Some(Refusal::Quota)),
+    ("moved", None),
+];
+
+/// Runs one seed.
+///
+/// # Errors
+/// If a write is deferred without the setting, is lost, runs against a newer rule, or cannot be run again and dismissed.
+pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let _small = Shrunk::by(seed);
+    simulate(seed, async {
+        let mut run = Run::start(seed, 4, "", planted).await?;
+        let saved = prepare(&mut run).await?;
+        let seller = run.world.client(SELLER, Role::Client).await?;
+        let operator = run.world.client(OPERATOR, Role::Admin).await?;
+        let shop = operator.namespace("stock").map_err(text)?;
+        let warehouse = seller.namespace("stock").map_err(text)?;
+
+        // With a quorum, the call is an ordinary write.
+        let submitted = warehouse.batch().set_counter("tea", 1).run_or_defer().await;
+        check(matches!(submitted, Ok(Submitted::Committed(_))), &format!("with a quorum: {submitted:?}"))?;
+        sleep(Duration::from_secs(2)).await;
+        set_link(&mut run, false);
+        sleep(Duration::from_secs(8)).await;
+
+        // Both the namespace and the request must opt in.
+        let plain = seller.namespace("plain").map_err(text)?;
+        expect_code("a write without the setting", plain.batch().add("sold", 1).run_or_defer().await, "no_quorum")?;
+        expect_code("a write without the option", warehouse.batch().add("sold", 1).run().await, "no_quorum")?;
+
+        let mut tickets = Vec::new();
+        for (name, _) in FATES {
+            tickets.push(defer(seller.namespace(name).map_err(text)?.batch().add("sold", 1)).await?);
+        }
+        let rivals = write_on_both_sides(&shop, &warehouse).await?;
+        change_namespaces(&operator, &saved).await?;
+        set_link(&mut run, true);
+
+        for ((name, refusal), ticket) in FATES.into_iter().zip(tickets) {
+            let namespace = operator.namespace(name).map_err(text)?;
+            expect_refused(&namespace, &Vec::from_iter(refusal.map(|refusal| (ticket, refusal)))).await?;
+            if name != "deleted" {
+                let sold = until(async || namespace.counter("sold").get().await.map_err(text)).await?;
+                check(sold == refusal.is_none().then_some(1), &format!("{name} has sold {sold:?}"))?;
+            }
+        }
+        expect_refused(&shop, &rivals).await?;
+        expect_value(&shop, "shelf", "second").await?;
+        expect_value(&shop, "price", "shop").await?;
+
+        // Refusals outlast a power failure, also without their namespace.
+        run.world.crash(WAREHOUSE);
+        run.world.boot(WAREHOUSE).await?;
+        let deleted = operator.namespace("deleted").map_err(text)?;
+        let orphans = drained(&deleted).await?;
+        let orphan = orphans.first().ok_or("a restart has lost the refusal of a deleted namespace")?;
+        deleted.dismiss_deferred(orphan.ticket).await.map_err(text)?;
+        expect_refused(&deleted, &[]).await?;
+
+        resolve(&shop).await?;
+        run.world.stop();
+        Ok(())
+    })
+}
+
+/// Creates the namespaces. Returns a snapshot of the first one.
+async fn prepare(run: &mut Run) -> Result<Saved, String> {
+    let new = NewNamespace { members: [1, 2, WAREHOUSE].map(NodeId).into(), ..NewNamespace::strong() };
+    run.admin.hold_balance(true).await.map_err(text)?;
+    run.create("replaced", new.clone()).await?;
+    let saved = Saved::take(&run.client).await?;
+
+    run.create("plain", new.clone()).await?;
+    for name in FATES.map(|(name, _)| name).into_iter().chain(["stock"]) {
+        if name != "replaced" {
+            run.create(name, new.clone()).await?;
+        }
+        run.admin.change_settings(name, SettingsChange::default().deferred(true)).await.map_err(text)?;
+    }
+    let (user, grant) = permission()?;
+    run.admin.grant(user, grant).await.map_err(text)?;
+    run.admin.set_closed(Some("revoked"), true).await.map_err(text)?;
+    Ok(saved)
+}
+
+fn permission() -> Result<(Grantee, Grant), String> {
+    let grant = Grant::new("revoked", [Right::Read, Right::Write]).map_err(text)?;
+    Ok((Grantee::User(format!("client-{SELLER}")), grant))
+}
+
+fn set_link(run: &mut Run, is_up: bool) {
+    run.world.cut(&[WAREHOUSE], false, !is_up);
+    run.world.cut_client(SELLER, &[1, 2, 4], !is_up);
+    run.world.cut_client(OPERATOR, &[WAREHOUSE], !is_up);
+}
+
+/// Lets both sites set the price and sell the last tea. Returns the refusals that must follow.
+async fn write_on_both_sides(shop: &Namespace, warehouse: &Namespace) -> Result<[(Ticket, Refusal); 2], String> {
+    let sale = || {
+        let in_stock = [(Element::counter("tea"), Check::AtLeast(1))];
+        warehouse.batch().when_elements(in_stock, |then| then.add("tea", -1), |none| none)
+    };
+    let price = defer(warehouse.batch().put("price", "warehouse")).await?;
+    let sold = defer(sale()).await?;
+    expect_code("a second sale of the last tea", sale().run_or_defer().await, "compare_failed")?;
+    expect_code("the dismissal of a waiting write", warehouse.dismiss_deferred(sold).await, "invalid_request")?;
+
+    // A node's second put does not conflict with its first.
+    defer(warehouse.batch().put("shelf", "first")).await?;
+    defer(warehouse.batch().put("shelf", "second")).await?;
+    expect_value(&warehouse.with_deferred(), "shelf", "second").await?;
+
+    until(async || shop.batch().put("price", "shop").set_counter("tea", 0).run().await.map_err(text)).await?;
+    Ok([(price, Refusal::Changed), (sold, Refusal::Condition)])
+}
+
+async fn change_namespaces(operator: &Client, saved: &Saved) -> Result<(), String> {
+    let admin = operator.admin();
+    until(async || saved.replace(operator).await).await?;
+    admin.delete_namespace("deleted").await.map_err(text)?;
+    let (user, grant) = permission()?;
+    admin.revoke(user, grant).await.map_err(text)?;
+    admin.change_settings("limited", SettingsChange::default().max_keys(Some(1))).await.map_err(text)?;
+    admin.set_members("moved", [1, 2, 4].map(NodeId).into()).await.map_err(text)?;
+
+    // The majority cannot know what waits, so the operator must give it up.
+    let switch = async || admin.switch_mode("switched", Mode::Eventual, Vec::new()).await.map_err(text);
+    check(switch().await.is_err(), "a switch ignores the outbox of a silent node")?;
+    admin.change_settings("switched", SettingsChange::default().deferred(false)).await.map_err(text)?;
+    until(switch).await?;
+
+    until(async || {
+        let switched = admin.namespace("switched").await.map_err(text)?;
+        check(switched.mode == Mode::Eventual, "the switch does not end")?;
+        let moved = admin.namespace("moved").await.map_err(text)?;
+        check(moved.phase == Phase::Stable && !moved.members.contains(&NodeId(WAREHOUSE)), "the move does not end")
+    })
+    .await
+}
+
+/// Runs the refused price again, and dismisses the refused sale.
+async fn resolve(stock: &Namespace) -> Result<(), String> {
+    let refused = drained(stock).await?;
+    let [price, sale] = &refused[..] else { return Err(format!("after a restart, the list is {refused:?}")) };
+
+    stock.run_again(price).await.map_err(text)?;
+    expect_value(stock, "price", "warehouse").await?;
+    expect_code("a write that runs again twice", stock.run_again(price).await, "invalid_request")?;
+
+    expect_code("a sale that runs again without tea", stock.run_again(sale).await, "compare_failed")?;
+    expect_refused(stock, &[(sale.ticket, Refusal::Condition)]).await?;
+    stock.dismiss_deferred(sale.ticket).await.map_err(text)?;
+    expect_refused(stock, &[]).await
+}
+
+async fn defer(batch: Batch) -> Result<Ticket, String> {
+    match batch.run_or_defer().await {
+        Ok(Submitted::Deferred(ticket)) if ticket.node == NodeId(WAREHOUSE) => Ok(ticket),
+        other => Err(format!("the warehouse does not defer a write: {other:?}")),
+    }
+}
+
+async fn expect_refused(namespace: &Namespace, expected: &[(Ticket, Refusal)]) -> Result<(), String> {
+    let listed = drained(namespace).await?;
+    let listed = Vec::from_iter(listed.iter().filter_map(|write| Some((write.ticket, write.refusal?))));
+    check(listed == expected, &format!("{} lists {listed:?} instead of {expected:?}", namespace.name()))
+}
+
+async fn expect_value(namespace: &Namespace, key: &'static str, expected: &'static str) -> Result<(), String> {
+    let found = until(async || namespace.get(key).await.map_err(text)).await?.map(|found| found.value);
+    check(found == Some(expected.into()), &format!("{key} is {found:?} instead of {expected}"))
+}
+
+fn expect_code<T: std::fmt::Debug>(what: &str, result: Result<T, ClientError>, code: &str) -> Result<(), String> {
+    check(result.as_ref().is_err_and(|error| error.code() == code), &format!("{what} ends with {result:?}"))
+}
