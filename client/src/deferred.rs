@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use duet_proto::{
-    ActionResult, BatchResult, Error, NodeId, Outcome,
+    Action, ActionResult, BatchResult, Error, NodeId, Op, Outcome, TypedAction,
     deferred::{DeferredWrite, OutboxRequest, Ticket},
 };
 use futures::future::join_all;
@@ -154,6 +154,18 @@ impl DeferredWrites {
     }
 }
 
+/// Returns the batch of a write, with an id for each addition.
+fn repeatable(write: &DeferredWrite) -> Op {
+    let mut intent = write.intent.clone();
+    for (at, change) in intent.changes.iter_mut().enumerate() {
+        if let Action::Typed(TypedAction::Add(element, amount)) = change {
+            let id = format!("deferred/{}/{}/{at}", write.ticket, write.deferred_ms);
+            *change = Action::Typed(TypedAction::addition(element.clone(), *amount, Some(id.into())));
+        }
+    }
+    intent.to_op()
+}
+
 impl Namespace {
     /// Returns a handle that reads one node's copy together with the writes that wait there. It reads single keys and elements.
     /// A value that a waiting write has changed has no version yet.
@@ -186,16 +198,19 @@ impl Namespace {
     }
 
     /// Runs a refused write as an ordinary one of this client, and dismisses it. It replaces the present values, and its TTLs begin now.
+    /// Its additions count once, also if several clients run it within an hour.
     ///
     /// # Errors
     /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, and `InvalidRequest` if the write still waits.
     pub async fn run_again(&self, write: &DeferredWrite) -> Result<BatchResult, ClientError> {
         let ticket = write.ticket;
-        // This also shows that its node answers. A write that stayed listed could be run once more.
-        if self.deferred_write(ticket).await?.is_none_or(|present| present.refusal.is_none()) {
-            return Err(Error::InvalidRequest { why: format!("the write {ticket} is not listed as refused") }.into());
-        }
-        let result = match self.call(write.intent.to_op()).await? {
+        // This also shows that its node answers.
+        let present = self.deferred_write(ticket).await?;
+        let Some(refused) = present.as_ref().filter(|present| present.refusal.is_some()) else {
+            let state = if present.is_some() { "still waits" } else { "has run, or was dismissed" };
+            return Err(Error::InvalidRequest { why: format!("the write {ticket} {state}") }.into());
+        };
+        let result = match self.call(repeatable(refused)).await? {
             Outcome::Batch(result) => result,
             other => return Err(self.unexpected(&other)),
         };

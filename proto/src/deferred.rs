@@ -316,6 +316,9 @@ pub struct ReplayedWrite {
     /// The conditions that say that the values which it replaces are still those that its node has shown.
     #[serde(deserialize_with = "list::<_, _, MANY>")]
     pub unchanged: Vec<Condition>,
+    /// The same for values with a TTL. Each of these also holds if its key has no value.
+    #[serde(deserialize_with = "list::<_, _, MANY>")]
+    pub unchanged_or_ended: Vec<Condition>,
     /// The write.
     pub intent: Intent,
     /// A refusal that the node has found itself. The log records it, because an earlier copy of the replay may still arrive.

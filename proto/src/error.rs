@@ -119,9 +119,9 @@ pub enum Error {
         why: String,
     },
     /// A comparison failed.
-    #[error("compare failed: the key {}", .found.map_or("does not exist".into(), |s| format!("has version {s}")))]
+    #[error("compare failed: the key {}", state_of(*.found))]
     CompareFailed {
-        /// The current version of the key, if it exists.
+        /// The current version of the key, if it exists. The value of a waiting deferred write has the default one.
         found: Option<Stamp>,
     },
     /// There is no such namespace in the catalog, as the node sees it.
@@ -372,6 +372,14 @@ pub enum Error {
         /// The number in the action.
         reason: u32,
     },
+}
+
+fn state_of(found: Option<Stamp>) -> String {
+    match found {
+        None => "does not exist".into(),
+        Some(stamp) if stamp == Stamp::default() => "has a value from a deferred write".into(),
+        Some(stamp) => format!("has version {stamp}"),
+    }
 }
 
 impl Error {

@@ -23,7 +23,7 @@ pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result
     };
     let stamp = if args.deferring.defer {
         let op = Op::CompareAndSet { expect, mutation: Mutation { key: key.clone(), change } };
-        match namespace.routing().run_or_defer(op).await?.outcome {
+        match namespace.routing().run_or_defer(op).await.inspect_err(super::deferred::explain)?.outcome {
             Outcome::Written(stamp) => stamp,
             Outcome::Deferred(ticket) => return print_ticket(ticket, printer),
             _ => return Err(Failure::failed("the cluster has given an unexpected answer to the write")),

@@ -10,7 +10,7 @@ use duet_cli_common::{
     output::{Printer, count, counted, on_terminal, say},
     prompt::confirm,
 };
-use duet_client::{Client, Namespace, Stamp, Submitted, limits};
+use duet_client::{Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
 use duet_report::text::{escape, shorten};
 use duet_transfer::import::bar;
 use futures::{
@@ -50,7 +50,7 @@ async fn single(client: &Client, args: &Del, printer: Printer) -> Result<(), Fai
     let mut rows: Vec<Option<Row>> = keys.iter().map(|_| None).collect();
     let mut answered = |number: usize, key: Bytes, stamp| rows[number] = Some(Row::new(key, None, Some(stamp)));
     match &keys[..] {
-        [key] if args.deferring.defer => match namespace.batch().delete(key.clone()).run_or_defer().await? {
+        [key] if args.deferring.defer => match args.deferring.submit(namespace.batch().delete(key.clone())).await? {
             Submitted::Committed(done) => answered(0, key.clone(), done.stamp),
             Submitted::Deferred(ticket) => return print_ticket(ticket, printer),
         },
@@ -70,7 +70,8 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
         confirm(&args.namespace, &format!("This deletes all keys in {}.", args.namespace))?;
     }
     let started = Instant::now();
-    let listing = Listing::new(&open(client, &args.namespace, args.dry_run)?, range, limits::SCAN_ENTRIES, true);
+    let listing =
+        Listing::new(&open(client, &args.namespace, args.dry_run)?, range.clone(), limits::SCAN_ENTRIES, true);
     let next = async |mut listing: Listing| Ok::<_, Failure>(listing.next().await?.map(|row| (row.key.0, listing)));
     let mut keys = std::pin::pin!(stream::try_unfold(listing, next));
     let mut number = 0;
@@ -90,6 +91,7 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
         });
         result.await.inspect_err(|_| bar.finish_and_clear())?;
         bar.finish_and_clear();
+        number += delete_unseen(&namespace, range).await?;
     }
     let seconds = started.elapsed().as_secs_f64();
     let text = if args.dry_run {
@@ -100,6 +102,15 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
         format!("{} deleted in {seconds:.1} s, {rate} a second", counted(number, "key"))
     };
     printer.answer(&Deleted { keys: number, dry_run: args.dry_run, seconds }, || text)
+}
+
+/// Deletes the range itself, so that no late write brings a key back. Returns the number of keys that the list has missed.
+async fn delete_unseen(namespace: &Namespace, range: KeyRange) -> Result<u64, Failure> {
+    match namespace.delete_range(range).await {
+        // The user may write only parts of the range, or the cluster cannot delete one.
+        Err(ClientError::Cluster(Error::Denied(_) | Error::NeedsUpgrade { .. })) => Ok(0),
+        deleted => Ok(deleted?),
+    }
 }
 
 /// Deletes keys side by side. `answered` gets the position, the key and the version of each one.

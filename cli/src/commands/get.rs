@@ -9,7 +9,7 @@ use duet_cli_common::{
     output::{Printer, moment, say, span},
     reading::{aged, missing, tell_age},
 };
-use duet_client::{ActionResult, Client, Element, KeyRange, Kind, Namespace, Value};
+use duet_client::{ActionResult, Client, ClientError, Element, Error, KeyRange, Kind, Namespace, Value};
 use duet_report::text::{Text, escape};
 use serde_json::json;
 
@@ -29,7 +29,12 @@ pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result
         Some(Value { value, stamp }) => Row::new(key, Some(value), version(stamp)),
         None if args.with_deferred.deferred => {
             let counter = Element::counter(key.clone());
-            let Some(Value { value, stamp }) = namespace.element(counter.clone()).await? else {
+            let found = match namespace.element(counter.clone()).await {
+                // A waiting write deletes the plain value.
+                Err(ClientError::Cluster(Error::WrongType { .. })) => None,
+                found => found?,
+            };
+            let Some(Value { value, stamp }) = found else {
                 let name = namespace.name();
                 let message =
                     format!("the key {} has no plain value and no counter in namespace {name}", escape(&key));

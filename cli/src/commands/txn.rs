@@ -33,7 +33,7 @@ pub(super) async fn run(client: &Client, args: &Txn, printer: Printer) -> Result
         Transaction::parse(&text).map_err(|why| Failure::usage(format!("the transaction is not valid: {why}")))?;
     let namespace = open(client, &args.namespace, false)?;
     let answer = if args.deferring.defer {
-        namespace.routing().run_or_defer(txn.batch()).await?
+        namespace.routing().run_or_defer(txn.batch()).await.inspect_err(super::deferred::explain)?
     } else {
         namespace.routing().run(txn.op()).await?
     };

@@ -366,12 +366,13 @@ export class Namespace {
   }
 
   /**
-   * Lists the writes that have lost a conflict, the oldest first.
+   * Lists the writes that have lost a conflict, the oldest first. If the list is `full`, older ones may have been dropped.
    * @param {Range & { key?: Data }} keys
-   * @returns {Promise<Conflict[]>}
+   * @returns {Promise<Conflict[] & { full: boolean }>}
    */
   async conflicts(keys = {}) {
-    return (await this.#json("GET", "conflicts", keys)).conflicts.map(conflictOf);
+    const { conflicts, full = false } = await this.#json("GET", "conflicts", keys);
+    return Object.defineProperty(conflicts.map(conflictOf), "full", { value: full });
   }
 
   /**

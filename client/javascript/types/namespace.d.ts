@@ -260,13 +260,15 @@ export declare class Namespace {
      */
     dismissDeferred(ticket: string): Promise<void>;
     /**
-     * Lists the writes that have lost a conflict, the oldest first.
+     * Lists the writes that have lost a conflict, the oldest first. If the list is `full`, older ones may have been dropped.
      * @param {Range & { key?: Data }} keys
-     * @returns {Promise<Conflict[]>}
+     * @returns {Promise<Conflict[] & { full: boolean }>}
      */
     conflicts(keys?: Range & {
         key?: Data;
-    }): Promise<Conflict[]>;
+    }): Promise<Conflict[] & {
+        full: boolean;
+    }>;
     /**
      * Lists the conflicts, and then waits for new ones until the `signal`, also while the cluster cannot be reached.
      * @param {Range & { key?: Data, signal?: AbortSignal }} options

@@ -1,7 +1,7 @@
 //! The replay of deferred writes. Each is a transaction of its own, and the mark of their outbox lets it run once.
 
 use duet_proto::{
-    Action, Error, Hlc, Lifetime, NodeId, Op, Outcome, Record, WriteId,
+    Action, Condition, Error, Expect, Hlc, Lifetime, NodeId, Op, Outcome, Record, Test, WriteId,
     deferred::{Intent, Mark, Refusal, Replay, ReplayedWrite, Ticket},
     frame,
 };
@@ -71,10 +71,16 @@ impl ApplyRun<'_> {
     }
 }
 
-fn transaction(ReplayedWrite { unchanged, intent: Intent { conditions, changes }, .. }: ReplayedWrite) -> Op {
+fn transaction(write: ReplayedWrite) -> Op {
+    let ReplayedWrite { unchanged, unchanged_or_ended, intent: Intent { conditions, changes }, .. } = write;
+    let unless = |conditions, otherwise| Action::If { conditions, at_start: false, then: 0, otherwise };
     let mut actions = Vec::with_capacity(changes.len() + 4);
     for (conditions, reason) in [(conditions, CONDITION), (unchanged, CHANGED)] {
-        actions.extend([Action::If { conditions, at_start: false, then: 0, otherwise: 1 }, Action::Abort { reason }]);
+        actions.extend([unless(conditions, 1), Action::Abort { reason }]);
+    }
+    for condition in unchanged_or_ended {
+        let ended = Condition { range: condition.range.clone(), test: Test::State(Expect::Absent) };
+        actions.extend([unless(vec![condition], 2), unless(vec![ended], 1), Action::Abort { reason: CHANGED }]);
     }
     for change in changes {
         // A delete would also remove a typed value, which no condition sees. A put refuses such a key.

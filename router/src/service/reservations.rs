@@ -136,7 +136,7 @@ pub(super) async fn reserve<'a>(
         replaced.push(read);
         None
     });
-    if replaced.iter().any(|read| matches!(read, Replaced::Receipt(..))) {
+    if matches!(request.op, Op::Replay(_)) || replaced.iter().any(|read| matches!(read, Replaced::Receipt(..))) {
         meter.has_new_receipts.store(true, Relaxed);
     }
     if let Ok(reserved) = router.requests.reservations.reserve(record.id, quota, most, stored) {

@@ -52,7 +52,7 @@ pub(super) struct Meter {
     admitted: AtomicU64,
     reclaimed: Mutex<Option<Instant>>,
     hidden: Cached<Hidden>,
-    /// Whether additions with an id have passed since `hidden` was measured for a refusal.
+    /// Whether writes with a receipt or a mark have passed since `hidden` was measured for a refusal.
     pub(super) has_new_receipts: AtomicBool,
 }
 

@@ -31,6 +31,26 @@ fn defer(cluster: &Cluster, command: &str) -> Result<String> {
 }
 
 #[test]
+fn the_delete_of_a_prefix_holds_against_the_writes_of_a_cut_off_node() -> Result<()> {
+    let relays = Relays::open(3)?;
+    let cluster = Cluster::start(relays.layout())?;
+    for command in ["upgrade --raise", "ns create users --mode eventual", "put users first 1 --copies 3"] {
+        succeed(&cluster, command)?;
+    }
+
+    relays.split(&[3]);
+    expect(&cluster, &[("put users ada/card 1 --only-nodes 3", ""), ("put users bob/card 2 --only-nodes 3", "")])?;
+    let switch = "ns switch users --to strong --without 3 --yes --only-nodes 1,2";
+    until("the others have switched", || Ok(run(&cluster, switch)?.0 == 0))?;
+    succeed(&cluster, "del users --prefix ada/ --only-nodes 1,2")?;
+
+    relays.heal();
+    until("the late writes have arrived", || Ok(run(&cluster, "get users bob/card")?.1 == "2\n"))?;
+    until("the loser is listed", || Ok(run(&cluster, "conflicts users")?.1.contains("ada/card")))?;
+    refuse(&cluster, "get users ada/card", 4, "")
+}
+
+#[test]
 fn a_cut_off_node_defers_writes_and_lists_the_refused_ones() -> Result<()> {
     let relays = Relays::open(3)?;
     let cluster = Cluster::start(relays.layout())?;
@@ -69,6 +89,11 @@ fn a_cut_off_node_defers_writes_and_lists_the_refused_ones() -> Result<()> {
             ("map get stock cart a --deferred --only-nodes 3", "1\n"),
         ],
     )?;
+
+    refuse(&cluster, "get stock offer --deferred --only-nodes 3", 4, "has no plain value")?;
+    refuse(&cluster, "cas stock new 2 --absent --defer --only-nodes 3", 4, "from a deferred write")?;
+    refuse(&cluster, "deferred stock --dismiss 9-1", 4, "no node 9")?;
+    refuse(&cluster, "deferred stok", 4, "not found")?;
 
     // The cut-off node describes itself, and its list names the silent nodes.
     let status = document(&cluster, "status --only-nodes 3")?;

@@ -129,7 +129,13 @@ pub(crate) async fn show(call: &Call) -> Answer {
 }
 
 pub(crate) async fn run_again(call: &Call) -> Answer {
-    written(call.namespace()?.run_again(&find(call).await?).await?.stamp)
+    match call.namespace()?.run_again(&find(call).await?).await {
+        Err(error @ duet_client::ClientError::Cluster(duet_client::Error::CompareFailed { .. })) => {
+            let detail = "the condition of the write does not hold, so it stays listed as refused";
+            Err(Problem::new(axum::http::StatusCode::PRECONDITION_FAILED, error.code(), detail))
+        }
+        done => written(done?.stamp),
+    }
 }
 
 pub(crate) async fn dismiss(call: &Call) -> Answer {

@@ -29,7 +29,7 @@ pub(super) async fn run(client: &Client, args: &Deferred, printer: Printer) -> R
     } else if args.dismiss_all {
         dismiss_all(&namespace, args, printer).await?;
     } else {
-        return list(&namespace, args.refused, printer).await;
+        return list(client, &namespace, args.refused, printer).await;
     }
     Ok(Exit::Done)
 }
@@ -37,7 +37,20 @@ pub(super) async fn run(client: &Client, args: &Deferred, printer: Printer) -> R
 impl Deferring {
     /// Runs a batch. With `--defer`, a node without a quorum may store the batch instead.
     pub(super) async fn submit(self, batch: Batch) -> Result<Submitted, ClientError> {
-        if self.defer { batch.run_or_defer().await } else { batch.run().await.map(Submitted::Committed) }
+        if self.defer {
+            batch.run_or_defer().await.inspect_err(explain)
+        } else {
+            batch.run().await.map(Submitted::Committed)
+        }
+    }
+}
+
+/// Names the usual reason if a write with `--defer` fails for lack of a quorum.
+pub(super) fn explain(error: &ClientError) {
+    if let ClientError::Cluster(Error::NoQuorum { namespace, .. }) = error {
+        say(format!(
+            "a node defers writes only if it has a replica, and knows of: duet ns set-deferred {namespace} on"
+        ));
     }
 }
 
@@ -65,12 +78,19 @@ pub(super) fn print_ticket(ticket: Ticket, printer: Printer) -> Result<(), Failu
 }
 
 /// Prints each write as soon as it arrives. In JSON, the parts form one document, which also holds a later error.
-async fn list(namespace: &Namespace, only_refused: bool, printer: Printer) -> Result<Exit, Failure> {
+async fn list(client: &Client, namespace: &Namespace, only_refused: bool, printer: Printer) -> Result<Exit, Failure> {
     let mut writes = namespace.deferred();
     if only_refused {
         writes = writes.only_refused();
     }
     let mut next = writes.next().await.transpose()?.map(Ok);
+    // The writes of a deleted namespace stay. Without any, the name is probably mistyped.
+    if next.is_none() && writes.silent().is_empty() {
+        let name = namespace.name();
+        if client.topology().await?.namespaces.iter().all(|info| info.name != *name) {
+            return Err(Error::NamespaceNotFound { name: name.clone() }.into());
+        }
+    }
     if printer.json() {
         printer.bytes(b"{\"writes\":[")?;
     }

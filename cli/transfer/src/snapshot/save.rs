@@ -133,6 +133,12 @@ impl Saver<'_> {
             };
             match copied {
                 Some(Ok(())) => return Ok(()),
+                // This is no election that passes.
+                Some(Err(error @ ClientError::Cluster(Error::NoQuorum { .. }))) if self.sources.lacks_catalog => {
+                    say(format!("{name} has no quorum; --local saves the copy of one node"));
+                    errors.push(error);
+                    break;
+                }
                 Some(Err(error)) => {
                     say(format!("{name}: {error}; trying again"));
                     errors.push(error);

@@ -9,7 +9,20 @@ from ._blocking import Client, Lease, Lock, Namespace, Watch
 from ._deferred import Deferred, DeferredWrite, DeferredWrites
 from ._errors import CompareFailed, DuetError, ForkError, OutcomeUnknown
 from ._tuning import Freshness
-from ._values import BatchResult, Conflict, ConflictWrite, Data, Entry, Event, Holder, Mode, NamespaceInfo, StepResult, Window
+from ._values import (
+    BatchResult,
+    Conflict,
+    Conflicts,
+    ConflictWrite,
+    Data,
+    Entry,
+    Event,
+    Holder,
+    Mode,
+    NamespaceInfo,
+    StepResult,
+    Window,
+)
 
 __all__ = [
     "BatchResult",
@@ -17,6 +30,7 @@ __all__ = [
     "CompareFailed",
     "Conflict",
     "ConflictWrite",
+    "Conflicts",
     "Data",
     "Deferred",
     "DeferredWrite",

@@ -15,6 +15,7 @@ from ._tuning import Tuning
 from ._values import (
     BatchResult,
     Conflict,
+    Conflicts,
     Data,
     Entry,
     Holder,
@@ -251,10 +252,12 @@ def transaction(
     return from_batch((yield from target.write("POST", "batch", {}, body)).json())
 
 
-def conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Operation[list[Conflict]]:
+def conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Operation[Conflicts]:
     """Lists the writes that have lost a conflict, the oldest first."""
     found = (yield from target.read("conflicts", {"key": key, **parameters(keys)})).json()
-    return [from_conflict(conflict) for conflict in found["conflicts"]]
+    listed = Conflicts(from_conflict(conflict) for conflict in found["conflicts"])
+    listed.full = found.get("full", False)
+    return listed
 
 
 def follow_conflicts(target: Target, *, key: Data | None = None, **keys: Unpack[Range]) -> Pages[Conflict]:

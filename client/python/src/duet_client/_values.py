@@ -101,6 +101,13 @@ class Conflict:
     winner: ConflictWrite
 
 
+class Conflicts(list[Conflict]):
+    """The conflicts of a namespace, the oldest first."""
+
+    full: bool = False
+    """Whether the namespace's list is full, so that older conflicts may have been dropped."""
+
+
 class NamespaceInfo(TypedDict):
     name: str
     mode: Mode

@@ -1,7 +1,7 @@
 //! The replay of deferred writes.
 
 use duet_proto::{
-    Action, Check, Condition, Element, Level, Lifetime, TypedAction,
+    Action, Check, Comparison, Condition, Element, Level, Lifetime, Test, TypedAction,
     deferred::{Era, Intent, Mark, Refusal, Replay, ReplayedWrite, Ticket},
 };
 use duet_typed::Stored;
@@ -83,6 +83,24 @@ fn a_write_replaces_no_value_that_its_node_has_not_seen() {
     let mark = shop.replay(0, &[put.clone(), put, delete]);
     assert_eq!(mark.refused, [(2, Refusal::Changed), (3, Refusal::WrongType)]);
     assert_eq!(shop.tea(), "8");
+}
+
+#[test]
+fn a_value_with_a_ttl_may_have_ended_but_not_changed() {
+    let mut shop = Shop::with_tea(9);
+    let put = |seen: &'static str, value: &'static str| ReplayedWrite {
+        unchanged_or_ended: vec![Condition {
+            range: KeyRange::key("pass"),
+            test: Test::Value(Comparison::Equal, seen.into()),
+        }],
+        intent: Intent {
+            conditions: Vec::new(),
+            changes: vec![Action::Put { key: "pass".into(), value: value.into(), lifetime: Lifetime::Unlimited }],
+        },
+        ..ReplayedWrite::default()
+    };
+    let mark = shop.replay(0, &[put("ended", "a"), put("a", "b"), put("a", "c")]);
+    assert_eq!(mark.refused, [(3, Refusal::Changed)]);
 }
 
 #[test]

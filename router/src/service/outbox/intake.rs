@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_engine_strong::Recall;
 use duet_proto::{
     Action, Answer, Check, Class, Comparison, Condition, DataRequest, EpochId, Error, Expect, Hlc, KeyRange, Kind,
-    Level, Meta, Outcome, Resource, Test, TypedAction, Who, WriteId,
+    Level, Lifetime, Meta, Outcome, Resource, Test, TypedAction, Who, WriteId,
     deferred::{Defer, Intent, Ticket, cannot_defer},
     limits, planted_bug,
     readable::{count, size},
@@ -162,10 +162,15 @@ impl Intake<'_> {
         for condition in &intent.conditions {
             let shown = &shown[&Target::of_condition(condition)];
             if !holds(&condition.test, shown) {
-                return Err(Error::CompareFailed { found: shown.stamp.filter(|_| shown.effect.is_none()) });
+                let version = shown.stamp.filter(|_| shown.effect.is_none()).unwrap_or_default();
+                return Err(Error::CompareFailed { found: shown.value.is_some().then_some(version) });
             }
         }
 
+        let (unchanged_or_ended, unchanged) =
+            intent.changes.iter().filter_map(|change| unchanged(change, &shown)).partition(
+                |condition| matches!(Target::of_condition(condition), key @ Target::Key(_) if shown[&key].has_ttl),
+            );
         let mut totals = outbox.totals();
         let entry = Entry {
             number: totals.last + 1,
@@ -176,7 +181,8 @@ impl Intake<'_> {
             is_time_confirmed: router.clock.standing() == Standing::Confirmed,
             attempt: self.request.attempt,
             owner: self.request.options.key_owner,
-            unchanged: intent.changes.iter().filter_map(|change| unchanged(change, &shown)).collect(),
+            unchanged,
+            unchanged_or_ended,
             intent: intent.clone(),
             refusal: None,
         };
@@ -282,9 +288,11 @@ fn holds(test: &Test, shown: &Shown) -> bool {
 /// Returns the condition that a change replaces only what this node shows. Additions and new members replace nothing.
 fn unchanged(change: &Action, shown: &BTreeMap<Target, Shown>) -> Option<Condition> {
     let target = Target::of_change(change).into_iter().next()?;
-    let Shown { value, stamp, effect } = shown.get(&target)?.clone();
+    let Shown { value, stamp, effect, has_ttl } = shown.get(&target)?.clone();
     match (change, target) {
         (_, Target::Key(key)) => {
+            // A value that has ended here may not have ended in the log yet.
+            let value = value.or(effect.as_ref().filter(|_| has_ttl).and_then(|effect| effect.value.clone()));
             let test = match (value, stamp.filter(|_| effect.is_none())) {
                 (None, _) => Test::State(Expect::Absent),
                 (Some(_), Some(stamp)) => Test::State(Expect::Stamp(stamp)),
@@ -321,6 +329,11 @@ fn effects(entry: &Entry, shown: &BTreeMap<Target, Shown>) -> Vec<(Target, Effec
                 _ if is_receipt => effect.replace(entry.number, Some(Default::default())),
                 Action::Typed(TypedAction::Add(_, amount) | TypedAction::AddOnce { amount, .. }) => {
                     effect.add(*amount)
+                }
+                Action::Put { value, lifetime: Lifetime::Millis(ms), .. } => {
+                    effect.replace(entry.number, Some(value.clone()));
+                    effect.ends_ms =
+                        Some(if entry.is_time_confirmed { entry.deferred_ms.saturating_add(*ms) } else { u64::MAX });
                 }
                 Action::Put { value, .. } | Action::Typed(TypedAction::Put(_, value)) => {
                     effect.replace(entry.number, Some(value.clone()));

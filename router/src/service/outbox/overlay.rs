@@ -93,7 +93,9 @@ pub(super) struct Effect {
     /// The number of the last entry that has replaced the value, or 0.
     replaced_by: u64,
     /// The value after the entry, if one has replaced it.
-    value: Option<Bytes>,
+    pub(super) value: Option<Bytes>,
+    /// The end of that value, if it has a TTL. It is the greatest time if the TTL counts from the replay.
+    pub(super) ends_ms: Option<u64>,
 }
 
 impl Effect {
@@ -105,6 +107,7 @@ impl Effect {
     pub(super) fn replace(&mut self, number: u64, value: Option<Bytes>) {
         self.replaced_by = number;
         self.value = value;
+        self.ends_ms = None;
     }
 
     pub(super) fn add(&mut self, amount: i64) {
@@ -131,6 +134,8 @@ pub(super) struct Shown {
     pub(super) stamp: Option<Stamp>,
     /// The last effect, if waiting entries change the target.
     pub(super) effect: Option<Effect>,
+    /// Whether the value has a TTL, or has ended by one that a waiting entry has given it.
+    pub(super) has_ttl: bool,
 }
 
 /// The answer of the replica to some reads, and their targets with the waiting writes.
@@ -168,12 +173,15 @@ pub(super) async fn show(
         let stamp = first(result).map(|entry| entry.stamp);
         let value = first(result).map(|entry| entry.value.clone());
         shown.push(match outbox.rows.effects(&*store, id, target, mark).map_err(|error| error.at(me))? {
-            None => Shown { value, stamp, effect: None },
+            None => Shown { value, stamp, effect: None, has_ttl: has_ttl(result) },
             Some([_, last]) if last.replaced_by > mark => {
-                Shown { value: last.value.clone(), stamp, effect: Some(last) }
+                let has_ended = last.ends_ms.zip(router.clock.passed_ms()).is_some_and(|(end, now)| end <= now);
+                let value = last.value.clone().filter(|_| !has_ended);
+                Shown { value, stamp, has_ttl: last.ends_ms.is_some(), effect: Some(last) }
             }
             Some([first, last]) => {
-                Shown { value: plus(value, last.after.wrapping_sub(first.before)), stamp, effect: Some(last) }
+                let value = plus(value, last.after.wrapping_sub(first.before));
+                Shown { value, stamp, effect: Some(last), has_ttl: false }
             }
         });
     }
@@ -194,6 +202,10 @@ fn local_read(request: &DataRequest, op: Op) -> DataRequest {
 
 fn first(result: &ActionResult) -> Option<&Entry> {
     if let ActionResult::Read { entries, .. } = result { entries.first() } else { None }
+}
+
+fn has_ttl(result: &ActionResult) -> bool {
+    matches!(result, ActionResult::Read { attributes, .. } if attributes.iter().any(|(_, known)| known.expiry.is_some()))
 }
 
 /// Answers a read that asks for the waiting writes.

@@ -10,7 +10,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Action, DataRequest, EpochId, Error, Lifetime, Mode, NamespaceId, Op, Outcome, Recorded, TypedAction,
+    Action, DataRequest, EpochId, Error, KeyRange, Lifetime, Mode, NamespaceId, Op, Outcome, Recorded, TypedAction,
     deferred::{Era, Mark, Refusal, Replay, ReplayedWrite},
     planted_bug,
     portion::Portion,
@@ -37,6 +37,8 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 /// The pause after a failure, and that while the replica catches up.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPLICA_PAUSE: Duration = Duration::from_millis(20);
+/// The time for which a replay waits for the catalog, if only the namespace has a quorum.
+const CATALOG_WAIT: Duration = Duration::from_secs(10);
 /// The time for which no copy of a write is deferred if another one may be in the log.
 const PROPOSALS_KEPT: Duration = Duration::from_secs(24 * 3600);
 
@@ -74,7 +76,8 @@ fn forget_proposals(router: &RouterState) -> Result<(), StoreError> {
 async fn drain(router: &RouterState, outbox: Arc<Outbox>) {
     let mut progress = outbox.progress.subscribe();
     while progress.wait_for(|progress| progress.totals.waiting > 0).await.is_ok() {
-        let mut drain = Drain { router, outbox: &outbox, known: None, most: REPLAYED.get(), unfit: None };
+        let mut drain =
+            Drain { router, outbox: &outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
         while outbox.totals().waiting > 0 {
             let stepped = Box::pin(drain.step()).await;
             outbox
@@ -83,6 +86,8 @@ async fn drain(router: &RouterState, outbox: Arc<Outbox>) {
             match stepped {
                 Ok(()) => tokio::task::yield_now().await,
                 Err(error) => {
+                    drain.known = None;
+                    drain.knows_rules = false;
                     match error {
                         Error::Corrupt { .. } | Error::Internal { .. } => {
                             tracing::error!(namespace = %outbox.rows.name, %error, "cannot run the deferred writes");
@@ -104,6 +109,8 @@ struct Drain<'a> {
     outbox: &'a Outbox,
     /// The last mark whose refusals are durable.
     known: Option<KnownMark>,
+    /// Whether the node has read the catalog since its last failure.
+    knows_rules: bool,
     /// The entries for the next replay. It shrinks until it has found those that a quota refuses.
     most: usize,
     /// The entry that has exceeded a quota alone.
@@ -140,7 +147,6 @@ impl Drain<'_> {
         let place = Place { origin: id.namespace, present: record.id, era: record.era() };
         let Some(KnownMark { number: mark, .. }) = self.known.filter(|known| known.place == place) else {
             self.check_links(&record)?;
-            router.gate().catch_up().await;
             return self.send(place, 0, Vec::new(), 0).await;
         };
         let is_open = record.id == id.namespace && record.epoch == id.epoch && record.mode == Mode::Strong;
@@ -161,8 +167,22 @@ impl Drain<'_> {
             sleep(REPLICA_PAUSE).await;
             return self.check_links(&record);
         }
+        if !self.knows_rules {
+            return self.learn_rules(&record).await;
+        }
         self.check_links(&record)?;
         self.replay(place, mark, entries).await
+    }
+
+    /// Learns the permissions and quotas that have changed during the outage. Without the catalog, the known ones count, as for any write.
+    async fn learn_rules(&mut self, record: &NamespaceRecord) -> Result<(), Error> {
+        let deadline = Instant::now() + CATALOG_WAIT + 4 * self.router.catalog.margin();
+        while self.router.catalog.refresh(deadline).await.is_err() && Instant::now() < deadline {
+            self.check_links(record)?;
+            sleep(RETRY_PAUSE).await;
+        }
+        self.knows_rules = true;
+        Ok(())
     }
 
     /// Returns the namespace that has the name now.
@@ -269,6 +289,7 @@ impl Drain<'_> {
                 }
                 planted_bug!(router, ReplaysWithoutConditions, entry.unchanged.clear());
                 write.unchanged = entry.unchanged;
+                write.unchanged_or_ended = entry.unchanged_or_ended;
                 write.intent = entry.intent;
             }
             writes.push(write);
@@ -351,11 +372,14 @@ impl Drain<'_> {
     }
 }
 
-/// Shortens the TTL of a change. A value whose time is over is written, and ends at once.
+/// Shortens the TTL of a change. A put whose time is over only deletes the value that it has replaced.
 fn shorten(change: &mut Action, waited_ms: u64) {
-    if let Action::Put { lifetime: Lifetime::Millis(ms), .. }
-    | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. }) = change
-    {
-        *ms = ms.saturating_sub(waited_ms).max(1);
+    match change {
+        Action::Put { key, lifetime: Lifetime::Millis(ms), .. } if *ms <= waited_ms => {
+            *change = Action::Delete { range: KeyRange::key(key.clone()), limit: 0 };
+        }
+        Action::Put { lifetime: Lifetime::Millis(ms), .. }
+        | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. }) => *ms = ms.saturating_sub(waited_ms).max(1),
+        _ => {}
     }
 }

@@ -38,6 +38,7 @@ pub(super) struct Entry {
     pub(super) attempt: Option<WriteId>,
     pub(super) owner: Option<SessionId>,
     pub(super) unchanged: Vec<Condition>,
+    pub(super) unchanged_or_ended: Vec<Condition>,
     pub(super) intent: Intent,
     pub(super) refusal: Option<Refusal>,
 }
@@ -53,7 +54,7 @@ impl Entry {
 
     /// Returns the size in bytes. A refusal does not change it.
     pub(super) fn size(&self) -> u64 {
-        let parts = (&self.user, &self.attempt, &self.unchanged, &self.intent);
+        let parts = (&self.user, &self.attempt, &self.unchanged, &self.unchanged_or_ended, &self.intent);
         postcard::experimental::serialized_size(&parts).unwrap_or_default() as u64
     }
 }

@@ -11,7 +11,7 @@ use duet_client::{
     RightsChange, SettingsChange, Submitted,
 };
 use duet_front::Caller;
-use duet_proto::Role;
+use duet_proto::{Mode, NodeId, Role};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
@@ -55,8 +55,13 @@ pub fn run_cut_off_node(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         site.check_table().await?;
 
         if seed % 2 == 1 {
-            let switch = ["ns", "switch", "--to", "strong", "--without", "3", "--yes"];
-            duet(&run.client, &switch, "carts", None).await?;
+            let without = || vec![NodeId(WAREHOUSE)];
+            until(async || run.admin.switch_mode("carts", Mode::Strong, without()).await.map_err(text)).await?;
+            until(async || {
+                let mode = run.admin.namespace("carts").await.map_err(text)?.mode;
+                check(mode == Mode::Strong, "the switch does not end")
+            })
+            .await?;
         }
         // The node's time lags by more than this TTL. The jump to the cluster's time must not end the value.
         site.carts.put_for("pass", "valid", Duration::from_secs(18)).await.map_err(text)?;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use duet_client::NewNamespace;
 use duet_proto::{
-    Consistency, DataRequest, Epoch, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId, StampWindow,
-    WriteId,
+    Consistency, DataRequest, Epoch, KeyRange, Mode, Mutation, NodeId, Op, Phase, Request, Role, SessionId,
+    StampWindow, WriteId,
 };
 use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Bug, Finding, Plan, RECOVERY, World, simulate, text, until,
+    Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until,
     world::{address, client_address},
 };
 
@@ -136,19 +136,21 @@ pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 }
 
 /// Lets a member that is cut off take a write. The others then delete its key, and switch to strong without that member.
+/// Afterwards, they delete the prefix of another key.
 ///
 /// # Errors
-/// If the key returns with the member, or another write of the member is lost.
+/// If a key returns with the member, or another write of the member is lost.
 pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let mut world = World::start(&Plan::scripted(seed), planted).await?;
         let (client, carts) = world.create("carts", NewNamespace::eventual()).await?;
         let (admin, away) = (client.admin(), world.client(2, Role::Client).await?);
         let (carts, away) = (carts.on(NodeId(1)), away.namespace("carts").map_err(text)?.on(NodeId(3)));
+        newest_level(&client).await?;
         until(async || away.put("first", "1").await.map_err(text)).await?;
         until(async || carts.get("first").await.map_err(text)?.ok_or("a write does not spread".into())).await?;
         world.cut(&[3], false, true);
-        for key in ["deleted", "kept"] {
+        for key in ["deleted", "kept", "users/ada"] {
             away.put(key, "1").await.map_err(text)?;
         }
         // Longer than the clocks differ.
@@ -160,11 +162,12 @@ pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             (info.namespace.mode == Mode::Strong && info.owed.len() == owed).then_some(()).ok_or(format!("{info:?}"))
         };
         until(async || is_strong_with(1).await).await?;
+        until(async || carts.delete_range(KeyRange::prefix("users/")).await.map_err(text)).await?;
         world.cut(&[3], false, false);
         until(async || is_strong_with(0).await).await?;
         let get = async |key: &'static str| until(async || carts.get(key).await.map_err(text)).await;
         get("kept").await?.ok_or("a late write is lost")?;
-        if get("deleted").await?.is_some() {
+        if get("deleted").await?.or(get("users/ada").await?).is_some() {
             return Err("a delete was undone by an older write".into());
         }
         world.stop();

@@ -24,6 +24,7 @@ use super::{
 /// The numbers of the clients.
 const SELLER: u32 = 2;
 const OPERATOR: u32 = 3;
+const BEAT: Duration = Duration::from_secs(2);
 /// The namespaces with one waiting write each, and the fate of that write.
 const FATES: [(&str, Option<Refusal>); 6] = [
     ("replaced", Some(Refusal::Replaced)),
@@ -78,6 +79,7 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         }
         expect_refused(&shop, &rivals).await?;
         expect_value(&shop, "shelf", "second").await?;
+        expect_value(&shop, "beat", "last").await?;
         expect_value(&shop, "price", "shop").await?;
 
         // Refusals outlast a power failure, also without their namespace.
@@ -90,6 +92,7 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         expect_refused(&deleted, &[]).await?;
 
         resolve(&shop).await?;
+        run_again_twice(&operator.namespace("switched").map_err(text)?).await?;
         run.world.stop();
         Ok(())
     })
@@ -142,6 +145,16 @@ async fn write_on_both_sides(shop: &Namespace, warehouse: &Namespace) -> Result<
     defer(warehouse.batch().put("shelf", "second")).await?;
     expect_value(&warehouse.with_deferred(), "shelf", "second").await?;
 
+    // A heartbeat continues after its value has ended.
+    for beat in ["first", "second", "third"] {
+        defer(warehouse.batch().put_for("beat", beat, BEAT)).await?;
+        expect_value(&warehouse.with_deferred(), "beat", beat).await?;
+        sleep(if beat == "first" { BEAT / 2 } else { 2 * BEAT }).await;
+    }
+    let ended = warehouse.with_deferred().get("beat").await.map_err(text)?;
+    check(ended.is_none(), "a waiting value outlasts its TTL")?;
+    defer(warehouse.batch().put("beat", "last")).await?;
+
     until(async || shop.batch().put("price", "shop").set_counter("tea", 0).run().await.map_err(text)).await?;
     Ok([(price, Refusal::Changed), (sold, Refusal::Condition)])
 }
@@ -183,6 +196,15 @@ async fn resolve(stock: &Namespace) -> Result<(), String> {
     expect_refused(stock, &[(sale.ticket, Refusal::Condition)]).await?;
     stock.dismiss_deferred(sale.ticket).await.map_err(text)?;
     expect_refused(stock, &[]).await
+}
+
+/// Lets two operators run a refused addition at the same time.
+async fn run_again_twice(namespace: &Namespace) -> Result<(), String> {
+    let refused = drained(namespace).await?.pop().ok_or("a refusal is missing")?;
+    let (one, other) = tokio::join!(biased; namespace.run_again(&refused), namespace.run_again(&refused));
+    one.or(other).map_err(text)?;
+    let sold = namespace.counter("sold").get().await.map_err(text)?;
+    check(sold == Some(1), &format!("a write that ran again has sold {sold:?}"))
 }
 
 async fn defer(batch: Batch) -> Result<Ticket, String> {

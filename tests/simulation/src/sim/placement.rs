@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until, world::address};
 
-const DEAD_AFTER: Duration = Duration::from_secs(8);
+pub(super) const DEAD_AFTER: Duration = Duration::from_secs(8);
 
 /// Waits until nothing moves, and the cluster is in a wanted state.
 pub(super) async fn at_rest(admin: &Admin, wanted: impl Fn(&Balance) -> bool) -> Result<Balance, String> {

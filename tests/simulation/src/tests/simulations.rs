@@ -130,6 +130,7 @@ simulations! {
     availability, first 1, all 8: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
     cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
     cut_off_node, first 1, all 3: |seed, bug| sim::run_cut_off_node(seed, bug).map(scripted), [];
+    long_outage, all 2: |seed, bug| sim::run_long_outage(seed, bug).map(scripted), [];
     deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
     recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];
