@@ -29,8 +29,8 @@ use crate::{
 };
 
 /// The entries in one replay, and their size. Other writes of the namespace wait while it is applied.
-pub(super) const REPLAYED: Portion = Portion::new("deferred writes", 512, 2);
-const REPLAYED_BYTES: u64 = 512 << 10;
+pub(super) const REPLAYED: Portion = Portion::new("deferred writes", 1024, 2);
+const REPLAYED_BYTES: u64 = 1 << 20;
 /// The time for a replay among nodes nearby, and the addition for each byte.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);

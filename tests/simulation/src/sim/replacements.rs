@@ -145,7 +145,8 @@ pub fn run_replaced_locks(seed: u64, planted: Option<Bug>) -> Result<(), Finding
             until(async || saved.replace(&run.client).await).await?;
         } else {
             until(async || run.admin.delete_namespace("jobs").await.map_err(text)).await?;
-            run.create("jobs", NewNamespace { replicas: Some(2), ..NewNamespace::strong() }).await?;
+            let members = (1..=3).filter(|node| *node != 1 + seed as u32 % 3).map(NodeId).collect();
+            run.create("jobs", NewNamespace { members, ..NewNamespace::strong() }).await?;
         }
         run.world.boot(1 + seed as u32 % 3).await?;
 

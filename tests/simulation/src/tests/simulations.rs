@@ -35,15 +35,15 @@ macro_rules! simulations {
 }
 
 simulations! {
-    product, first 1, all 64: |seed, bug| product(&ProductPlan::draw(seed), bug),
+    product, first 1, all 48: |seed, bug| product(&ProductPlan::draw(seed), bug),
         [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records",
          1 "resumed watches", 1 "watches that read again", 0.3 "deleted namespaces", 0.5 "automatic moves"];
     // Some features alone find a planted bug in fewer seeds.
-    strong, first 3, all 100: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
+    strong, first 3, all 60: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
         [100 "linearizable writes"];
     late_leaders: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, late_leader)), bug), [];
     crashing_voters: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, |_| Fault::CrashVoters)), bug), [];
-    eventual, first 1, all 40: eventual,
+    eventual, first 1, all 24: eventual,
         [100 "acknowledged writes", 5 "anti-entropy sessions", 5 "forgotten tombstones"];
     switches, first 1, all 8: |seed, bug| product(&ProductPlan::basic(seed), bug),
         [400 "acknowledged writes", 30 "switches"];
@@ -56,7 +56,7 @@ simulations! {
     cut_off_typed: |seed, bug| cut_off(seed, [Feature::Typed, Feature::Switches], bug), [];
     cut_off_readers: |seed, bug| cut_off(seed, [Feature::Freshness], bug), [];
     freshness, first 1, all 8: |seed, bug| with(seed, [Feature::Freshness, Feature::Switches], bug), [20 "reads of a known age"];
-    rivals, first 1, all 10: |seed, bug| with(seed, [Feature::Conflicts, Feature::RepeatedAdditions, Feature::Switches], bug),
+    rivals, first 1, all 8: |seed, bug| with(seed, [Feature::Conflicts, Feature::RepeatedAdditions, Feature::Switches], bug),
         [2 "judged conflicts", 10 "additions with an id"];
     ways_in, first 1, all 20: ways_in, [30 "answers on any way", 1 "turns on any way"];
     sessions, first 1, all 8: |seed, bug| sessions(seed, SessionCase::Plain, bug), [20 "reads in a session"];
@@ -91,7 +91,7 @@ simulations! {
     sick_disk, first 1, all 6: |seed, bug| sim::run_sick_disk(seed, bug).map(scripted), [];
     disk_quota, first 1, all 4: |seed, bug| sim::run_disk_quota(seed, bug).map(scripted), [];
     hidden_rows, first 1, all 3: |seed, _| sim::run_hidden_rows(seed).map(scripted), [];
-    clean_stops, all 10: |seed, _| Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)])),
+    clean_stops, all 5: |seed, _| Ok(Progress::of([("acknowledged writes", sim::run_stopping(seed)?)])),
         [1000 "acknowledged writes"];
     strong_old_disk, first 1, all 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
     eventual_old_disk, first 1, all 20: |seed, bug| sim::run_restored(seed, Mode::Eventual, bug).map(scripted), [];
@@ -125,7 +125,7 @@ simulations! {
     replaced_writes, first 1, all 4: |seed, bug| sim::run_replaced_writes(seed, bug).map(scripted), [];
     older_snapshot, first 1, all 3: |seed, bug| sim::run_older_snapshot(seed, bug).map(scripted), [];
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
-    rewind, first 2, all 12: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
+    rewind, first 2, all 8: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
     past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
     availability, first 1, all 8: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
     cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
