@@ -28,7 +28,9 @@ pub fn kept_end(rows: &dyn Rows, key: &Bytes, merged: &Record, time: Hlc) -> Res
 
     let life = match winner.body {
         Body::Tombstone => Life { born: Some(winner.stamp.hlc), ..Life::default() },
-        Body::Removal { .. } => return Ok(None),
+        Body::Removal { version, swept: false } => Life { born: Some(version.hlc), ..Life::default() },
+        // All members have swept the rows that it has hidden.
+        Body::Removal { swept: true, .. } => return Ok(None),
         _ => Life::of(Some(&winner.body)),
     };
     let undoes = life.cut < end && life.born.is_some_and(|born| end <= born);

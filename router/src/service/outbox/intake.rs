@@ -47,6 +47,11 @@ pub(in crate::service) async fn write(
     if let Some(answer) = intake.recognize(is_repeated).await? {
         return Ok(answer);
     }
+    // This copy can neither queue behind the waiting writes nor overtake them.
+    if is_repeated && !intake.becomes_empty().await {
+        let why = "its earlier deferred writes must run first".into();
+        return Err(Error::Unavailable { node: router.config.me, why });
+    }
     let id = id.filter(|_| !is_repeated);
     if let Some(id) = id
         && !intake.becomes_empty().await

@@ -37,6 +37,23 @@ fn a_lifetime_brings_back_only_what_it_has_prolonged() {
 }
 
 #[test]
+fn a_delete_brings_nothing_back() {
+    let [old, new] = ["old", "new"].map(|name| Element::member("cart", name));
+    let mut a = Replica::new(1);
+    a.at(1, put(&old, ""));
+    a.at(2, expire("cart", Some(8)));
+    a.reach(20);
+
+    let mut b = Replica::new(2);
+    for time_ms in [30, 32] {
+        b.at(time_ms, put(&new, ""));
+        b.at(time_ms + 1, TypedAction::Clear { key: "cart".into() });
+    }
+    receive(&mut a, &b, 40);
+    assert_eq!(heal(&mut a, &mut b, &old), None);
+}
+
+#[test]
 fn a_late_element_stays_out_of_a_deleted_range() {
     let [inside, outside] = ["carts/1", "orders/1"].map(Element::counter);
     let mut away = Replica::new(3);
