@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, origin, planted_bug};
-use duet_store::StoreError;
+use duet_store::{Standing, StoreError};
 
 use super::{Cx, Effects, State, registers::Registers};
 use crate::{Envelope, Frontier, message::Message, rows::CopyState};
@@ -98,7 +98,9 @@ impl Step<'_> {
         if taken {
             self.state.stamps = HlcState::above(self.state.stamps.last().max(last));
         }
-        self.state.counters.clock_refused += u64::from(!taken);
+        // A node that has just started is behind by its downtime, which is no fault of the peer.
+        let is_behind = || matches!(self.cx.clock.standing(), Standing::Comparing | Standing::Silent);
+        self.state.counters.clock_refused += u64::from(!taken && !is_behind());
         taken
     }
 

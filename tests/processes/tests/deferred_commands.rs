@@ -92,7 +92,7 @@ fn a_cut_off_node_defers_writes_and_lists_the_refused_ones() -> Result<()> {
 
     refuse(&cluster, "get stock offer --deferred --only-nodes 3", 4, "has no plain value")?;
     refuse(&cluster, "cas stock new 2 --absent --defer --only-nodes 3", 4, "from a deferred write")?;
-    refuse(&cluster, "deferred stock --dismiss 9-1", 4, "no node 9")?;
+    refuse(&cluster, "deferred stock --dismiss 9-1", 4, "node 9 not found")?;
     refuse(&cluster, "deferred stok", 4, "not found")?;
 
     // The cut-off node describes itself, and its list names the silent nodes.
