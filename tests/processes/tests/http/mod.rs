@@ -4,6 +4,7 @@ mod conventions;
 mod deferred;
 mod library;
 mod programs;
+mod proxy;
 mod released;
 mod safety;
 mod scenarios;
