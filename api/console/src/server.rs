@@ -49,7 +49,9 @@ const FILES: &[(&str, &str)] = files! {
         "nodes.js" "permissions.js" "grants.js" "quotas.js" "audit.js" "create.js" "dialog.js" "table.js" "typed.js"
         "folder.js" "records.js" "files.js" "deferred.js";
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
-        "transport.js" "session.js" "encoding.js" "error.js";
+        "transport.js" "session.js" "encoding.js" "error.js" "addresses.js" "arguments.js" "call.js" "changes.js"
+        "clock.js" "credentials.js" "http.js" "lock.js" "mirror.js" "options.js" "requests.js" "slots.js" "steps.js"
+        "unsettled.js" "waiting.js";
 };
 
 /// Knows the users of one connection.

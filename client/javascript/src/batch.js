@@ -3,12 +3,15 @@
 import { Entry } from "./encoding.js";
 
 /** @import { Data, Row } from "./encoding.js" */
+/** @import { Lease } from "./lease.js" */
+/** @import { Lock } from "./lock.js" */
 
 /**
  * @typedef {{ exists: { key: Data } }
  *   | { absent: { key: Data } }
  *   | { version: { key: Data, is: string } }
  *   | { value: { key: Data, is: Data } }
+ *   | { holds: Lock }
  *   | { has_member: { key: Data, member: Data } }
  *   | { lacks_member: { key: Data, member: Data } }
  *   | { at_least: { key: Data, field?: Data, number: number | bigint } }
@@ -17,7 +20,7 @@ import { Entry } from "./encoding.js";
 
 /**
  * @typedef {{ get: { key: Data } }
- *   | { put: { key: Data, value: Data, ttl?: number, lease?: string } }
+ *   | { put: { key: Data, value: Data, ttl?: number, lease?: Lease | string } }
  *   | { delete: { key: Data } }
  *   | { delete_prefix: { prefix: Data } }
  *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }

@@ -6,7 +6,7 @@
 /**
  * @typedef {object} Row
  * @property {Text | Data} [key]
- * @property {"counter" | "set" | "map"} [type]
+ * @property {"counter" | "set" | "map" | "folder"} [type]
  * @property {Text} [member]
  * @property {Text} [field]
  * @property {Text | Data} [value]
@@ -19,7 +19,7 @@
  * @property {number} [expires_ms]
  */
 
-/** A plain key, a counter, a member of a set, or a field of a map. */
+/** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export class Entry {
   /** @param {Row} row */
   constructor(row) {
@@ -48,7 +48,22 @@ export class Entry {
   get text() {
     return text(this.value);
   }
+
+  /**
+   * Parses the value as JSON.
+   * @returns {any}
+   */
+  json() {
+    return JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(this.value));
+  }
 }
+
+/**
+ * Reads an answer whose body is JSON, or empty.
+ * @param {{ body: Uint8Array }} answer
+ * @returns {any}
+ */
+export const documentOf = ({ body }) => (body.length ? JSON.parse(text(body)) : null);
 
 /**
  * Reads an answer whose body is the value.
@@ -86,8 +101,20 @@ export const bytes = (value) => {
 /** @type {(value: Uint8Array) => string} */
 export const text = (value) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(value);
 
+/**
+ * Returns a string with one character for each byte. Such strings compare and sort as keys do.
+ * @param {Data} value
+ */
+export function toByteString(value) {
+  if (typeof value === "string" && /^[ -~]*$/.test(value)) return value;
+  return Array.from(bytes(value), (byte) => String.fromCharCode(byte)).join("");
+}
+
+/** @type {(value: string) => Uint8Array} */
+export const fromByteString = (value) => Uint8Array.from(value, (character) => character.charCodeAt(0));
+
 /** @type {(value: Text | Data) => Data} */
-export const data = (value) => (typeof value === "object" && "base64" in value ? Uint8Array.from(atob(value.base64), (c) => c.charCodeAt(0)) : value);
+export const data = (value) => (typeof value === "object" && "base64" in value ? fromByteString(atob(value.base64)) : value);
 
 /** @type {(time: number | string | undefined) => string | undefined} */
 export const span = (time) => (typeof time === "number" ? `${Math.ceil(time)}ms` : time);
@@ -107,18 +134,35 @@ export function encodeJson(document) {
   return JSON.stringify(document, function (name, value) {
     // `value` is already the result of `toJSON`, which a Buffer has.
     const original = this[name];
-    if (original instanceof Uint8Array) return { base64: btoa(Array.from(original, (byte) => String.fromCharCode(byte)).join("")) };
-    return typeof value === "bigint" ? String(value) : name === "ttl" ? span(value) : value;
+    if (original instanceof Uint8Array) return { base64: btoa(toByteString(original)) };
+    if (typeof value === "bigint") return String(value);
+    return name === "ttl" ? span(value) : refuseLoss(value);
   });
 }
 
 /**
- * Refuses unknown options. A write with a mistyped condition or lifetime would do harm.
- * @template {object} T
- * @param {T} options
- * @param {(keyof T & string)[]} names
+ * Returns the text of a JSON value that a program stores.
+ * @param {unknown} value
  */
-export function checked(options, ...names) {
-  if (typeof options === "object" && Object.keys(options).every((name) => names.some((known) => known === name))) return options;
-  throw new TypeError(`the options must be an object with some of: ${names.join(", ")}`);
+export function encodeValue(value) {
+  const encoded = JSON.stringify(value, (_, part) => refuseLoss(part));
+  if (encoded === undefined) throw new TypeError("JSON cannot hold undefined; use null");
+  return encoded;
 }
+
+/**
+ * Refuses a value that `JSON.stringify` would silently turn into another one, such as NaN into null, or a Map into {}.
+ * @param {unknown} value
+ */
+function refuseLoss(value) {
+  const type = typeOf(value);
+  if (type === "Number" && !Number.isFinite(value)) throw new TypeError(`JSON cannot hold ${value}`);
+  if (["Object", "Array", "String", "Number", "Boolean", "Null", "Undefined"].includes(type)) return value;
+  throw new TypeError(`JSON cannot hold a value of the type ${type}; convert it first`);
+}
+
+/**
+ * Returns a name such as `Object`, `Map` or `Null`.
+ * @param {unknown} value
+ */
+export const typeOf = (value) => Object.prototype.toString.call(value).slice("[object ".length, -1);

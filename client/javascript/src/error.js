@@ -30,6 +30,9 @@ export const ignoring = (code) => (error) => {
 /** @param {unknown} error */
 export const isPassing = (error) => error instanceof DuetError && (error.kind === "retry" || error.kind === "unknown");
 
+/** @param {string} awaited */
+export const timedOut = (awaited) => new DuetError("timed_out", "retry", `the time ran out while the call waited for ${awaited}`);
+
 /**
  * Reads the body of an error. One without a code comes from a proxy, or from a limit of the server.
  * @param {number} status
@@ -42,5 +45,18 @@ export function problem(status, text) {
   } catch {
     // The status must do.
   }
-  return new DuetError("http_error", status >= 500 ? "unknown" : "caller", `the server has answered with the status ${status}`);
+
+  // A browser shows a redirect as the status 0.
+  if (status < 400) return new DuetError("http_error", "caller", "the server redirects the request; give the client the final address");
+  return new DuetError("http_error", classOf(status), `the server has answered with the status ${status}`);
+}
+
+/**
+ * @param {number} status
+ * @returns {ErrorClass}
+ */
+function classOf(status) {
+  // Some proxies also answer 503 after they have passed the request on.
+  if (status >= 500) return "unknown";
+  return status === 408 || status === 429 ? "retry" : "caller";
 }

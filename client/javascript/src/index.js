@@ -4,7 +4,9 @@ export { Deferred } from "./batch.js";
 export { Client } from "./client.js";
 export { Entry } from "./encoding.js";
 export { DuetError } from "./error.js";
-export { Lease, Lock } from "./lease.js";
+export { Lease } from "./lease.js";
+export { Lock } from "./lock.js";
+export { Mirror } from "./mirror.js";
 export { Namespace } from "./namespace.js";
 export { Watch } from "./watch.js";
 
@@ -15,6 +17,7 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./client.js").Mode} Mode */
 /** @typedef {import("./encoding.js").Conflict} Conflict */
 /** @typedef {import("./encoding.js").Data} Data */
-/** @typedef {import("./namespace.js").Tuning} Tuning */
+/** @typedef {import("./options.js").CallOptions} CallOptions */
+/** @typedef {import("./options.js").Tuning} Tuning */
 /** @typedef {import("./transport.js").Options} Options */
 /** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -1,23 +1,11 @@
-// Leases, and the locks that are made of them.
-
-import { span } from "./encoding.js";
+import * as check from "./arguments.js";
+import { documentOf, span } from "./encoding.js";
 import { DuetError, ignoring, isPassing } from "./error.js";
-import { pause } from "./transport.js";
+import { CALL } from "./options.js";
+import { LONGEST_TIMER, pause } from "./waiting.js";
 
-/** @import { Data } from "./encoding.js" */
+/** @import { CallOptions } from "./options.js" */
 /** @import { Transport } from "./transport.js" */
-
-/**
- * @typedef {object} LockOptions
- * @property {Data} [value] A value that others can read, such as the name of this process.
- * @property {number} [ttl] The time after which the lock is free if this process dies. Default: 10,000.
- * @property {number} [wait] The longest wait. Default: no limit.
- */
-
-/** The longest wait of one request. */
-const POLL = 10_000;
-/** The longest time of a timer. */
-const TIMER = 2 ** 31 - 1;
 
 /** A period that this client renews. Keys that were written with it are deleted at its end. */
 export class Lease {
@@ -38,7 +26,7 @@ export class Lease {
   constructor(transport, path, id, ttl) {
     this.#transport = transport;
     this.#path = `${path}/leases/${id}`;
-    this.#ttl = Math.min(ttl, TIMER);
+    this.#ttl = Math.min(ttl, LONGEST_TIMER);
     this.id = id;
     /** Aborts when the lease has ended, or may end at any moment. */
     this.signal = this.#lost.signal;
@@ -48,12 +36,13 @@ export class Lease {
    * @param {Transport} transport
    * @param {string} path
    * @param {number} ttl
+   * @param {CallOptions & { deadline?: number }} call
    */
-  static async grant(transport, path, ttl) {
-    const sent = performance.now();
-    const { id } = await transport.json({ method: "POST", path: `${path}/leases`, query: { ttl: span(ttl) }, repeat: "always" });
-    const lease = new Lease(transport, path, id, ttl);
-    lease.#renewed(sent);
+  static async grant(transport, path, ttl, call = {}) {
+    const query = { ttl: span(ttl) };
+    const answer = await transport.send({ method: "POST", path: `${path}/leases`, query, repeat: "always", ...call });
+    const lease = new Lease(transport, path, documentOf(answer).id, ttl);
+    lease.#renewed(answer.sentAt);
     return lease;
   }
 
@@ -62,82 +51,50 @@ export class Lease {
     return this.signal.aborted || performance.now() >= this.#ends;
   }
 
-  /** Ends the lease, and deletes its keys. */
-  async revoke() {
-    this.#lose();
+  /**
+   * Ends the lease, and deletes its keys.
+   * @param {CallOptions} options
+   */
+  async revoke(options = {}) {
+    const call = check.options(options, CALL);
+    this.abandon();
+
+    const revoked = this.#transport.send({ method: "DELETE", path: this.#path, repeat: "always", ...call });
     // After a switch to eventual, the keys end by themselves.
-    await this.#transport.send({ method: "DELETE", path: this.#path, repeat: "always" }).catch(ignoring("lease_not_found")).catch(ignoring("unsupported"));
+    await revoked.catch(ignoring("lease_not_found")).catch(ignoring("unsupported"));
   }
 
-  /** @param {number} sent The cluster counts the time from a later moment, so this client notices the end first. */
-  #renewed(sent) {
-    this.#ends = sent + this.#ttl;
+  /**
+   * Stops the renewals, without a request. The lease counts as lost at once, and its keys end within its TTL.
+   * @param {unknown} reason The reason of the signal.
+   */
+  abandon(reason = new DuetError("lease_not_found", "caller", `lease ${this.id} has ended`)) {
+    this.#timers.forEach(clearTimeout);
+    this.#lost.abort(reason);
+  }
+
+  /** @param {number} sentAt The cluster counts the time from a later moment, so this client notices the end first. */
+  #renewed(sentAt) {
+    this.#ends = sentAt + this.#ttl;
     const left = this.#ends - performance.now();
     this.#timers.forEach(clearTimeout);
-    this.#timers = [setTimeout(() => this.#renew(), Math.max(0, left - (2 * this.#ttl) / 3)), setTimeout(() => this.#lose(), Math.max(0, left))];
+    this.#timers = [
+      setTimeout(() => this.#renew(), Math.max(0, left - (2 * this.#ttl) / 3)),
+      setTimeout(() => this.abandon(), Math.max(0, left)),
+    ];
   }
 
   async #renew() {
     while (!this.lost) {
-      const sent = performance.now();
       try {
-        await this.#transport.send({ method: "PUT", path: this.#path, repeat: "always", timeout: this.#ends - sent, signal: this.signal });
-        if (!this.lost) return this.#renewed(sent);
+        const call = { timeout: this.#ends - performance.now(), signal: this.signal };
+        const { sentAt } = await this.#transport.send({ method: "PUT", path: this.#path, repeat: "always", ...call });
+        if (!this.lost) return this.#renewed(sentAt);
       } catch (error) {
         if (!isPassing(error)) break;
         await pause(100);
       }
     }
-    this.#lose();
-  }
-
-  #lose() {
-    this.#timers.forEach(clearTimeout);
-    this.#lost.abort(new DuetError("lease_not_found", "caller", `lease ${this.id} has ended`));
-  }
-}
-
-/** A lock that this client holds. */
-export class Lock {
-  /**
-   * @param {Lease} lease
-   * @param {bigint} token
-   */
-  constructor(lease, token) {
-    /** The lock ends with this lease. */
-    this.lease = lease;
-    /** A number that is higher than those of all earlier holders. */
-    this.token = token;
-  }
-
-  /**
-   * @param {Transport} transport
-   * @param {string} path
-   * @param {Data} key
-   * @param {LockOptions} options
-   */
-  static async acquire(transport, path, key, { value: body, ttl = 10_000, wait: patience = Infinity }) {
-    const deadline = performance.now() + patience;
-    let lease = await Lease.grant(transport, path, ttl);
-    for (;;) {
-      try {
-        // After an outage, the client waits at the end of the queue.
-        if (lease.lost) lease = await Lease.grant(transport, path, ttl);
-        const wait = Math.max(1, Math.min(POLL, deadline - performance.now()));
-        const query = { key, lease: lease.id, wait: span(wait), stay: true };
-        const { token } = await transport.json({ method: "POST", path: `${path}/locks/`, query, body, wait, repeat: "always" });
-        if (!lease.lost) return new Lock(lease, BigInt(token));
-      } catch (error) {
-        const code = error instanceof DuetError && error.code;
-        const continues = (code === "locked" || code === "lease_not_found" || isPassing(error)) && performance.now() < deadline;
-        // If this fails, the lease ends after its time.
-        if (!continues || code === "lease_not_found") await lease.revoke().catch(() => undefined);
-        if (!continues) throw error;
-      }
-    }
-  }
-
-  release() {
-    return this.lease.revoke();
+    this.abandon();
   }
 }

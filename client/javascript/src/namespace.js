@@ -1,64 +1,65 @@
+import * as check from "./arguments.js";
 import { Deferred, batchResult, deferredWriteOf } from "./batch.js";
-import { Entry, bytes, checked, conflictOf, data, encodeJson, entryOf, span, text } from "./encoding.js";
-import { ignoring, isPassing } from "./error.js";
-import { Lease, Lock } from "./lease.js";
-import { pause } from "./transport.js";
+import { conflictOf, data, documentOf, encodeValue, entryOf, text, toByteString } from "./encoding.js";
+import { DuetError, ignoring, isPassing, timedOut } from "./error.js";
+import { Lease } from "./lease.js";
+import { Lock } from "./lock.js";
+import { Mirror } from "./mirror.js";
+import { CALL, KEYS, PAGING, PRECONDITIONS, RANGE, READ, READ_ONE, TUNING, WRITE } from "./options.js";
+import { Requests } from "./requests.js";
+import { CheckedBatch } from "./steps.js";
+import { EXPIRED, backoff, pause, until } from "./waiting.js";
 import { Watch } from "./watch.js";
 
 /** @import { BatchResult, Condition, DeferredWrite, Step } from "./batch.js" */
-/** @import { Conflict, Data, Query, Row } from "./encoding.js" */
-/** @import { LockOptions } from "./lease.js" */
-/** @import { Session } from "./session.js" */
-/** @import { Request, Transport } from "./transport.js" */
+/** @import { Conflict, Data, Entry } from "./encoding.js" */
+/** @import { LockOptions } from "./lock.js" */
+/** @import { CallOptions, Keys, Paging, Preconditions, Range, Read, ReadOne, Tuning, Write } from "./options.js" */
+/** @import { Arguments } from "./requests.js" */
 
 /** The time between two requests for new conflicts, in milliseconds. */
 const CONFLICT_POLL = 500;
 /** The ids that a follower remembers. Two members may have different lists of 1,000 for a moment. */
 const KNOWN_CONFLICTS = 2000;
 
+/** @typedef {CallOptions & Preconditions & { ttl?: number | "keep", lease?: Lease | string }} Put */
+const PUT = { ...CALL, ...PRECONDITIONS, ttl: check.time("keep", "never"), lease: check.lease };
+
 /**
- * Returns the headers of a conditional write.
- * @param {string} [ifVersion]
- * @param {boolean} [ifAbsent]
+ * @typedef {object} Listing
+ * @property {boolean} [keysOnly]
+ * @property {boolean} [reverse] Begins with the last key.
+ * @property {Data} [after] Begins after this key, in the direction of the list.
+ * @property {boolean} [folders] Joins the keys with a further `/` after the prefix into entries of the type `folder`.
  */
-const preconditions = (ifVersion, ifAbsent) => ({ "if-match": ifVersion !== undefined && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" });
+const LISTING = { keysOnly: check.flag, reverse: check.flag, after: check.key, folders: check.flag };
 
-/** @param {string} ticket */
-function ticketPath(ticket) {
-  if (!/^\d+-\d+$/.test(ticket)) throw new TypeError("a ticket is a node and a number, such as 3-17");
-  return `deferred/${ticket}`;
-}
-
-/** @typedef {{ revision?: bigint, local?: boolean }} Read */
-/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, together with the writes that wait there. */
-/** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
-/** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
-/** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
+const checkEntry = check.that("an Entry", (given) => typeof given.version === "string" && given.value instanceof Uint8Array);
+const checkTicket = check.matching("a node and a number, such as 3-17", /^\d+-\d+$/);
+const checkSession = check.matching("the text of a session", /^[\s!-~]*$/);
 
 /** The data of a namespace. It reads its own writes, through every node and in both modes. */
 export class Namespace {
-  #transport;
-  #path;
-  #session;
-  #tuning;
-  #age = 0;
+  #requests;
 
-  /**
-   * @param {Transport} transport
-   * @param {string} path
-   * @param {Session} session
-   * @param {Tuning} tuning
-   */
-  constructor(transport, path, session, tuning = {}) {
-    this.#tuning = tuning;
-    this.#transport = transport;
-    this.#path = path;
-    this.#session = session;
+  /** @param {Requests} requests */
+  constructor(requests) {
+    this.#requests = requests;
   }
 
   /** The session as text, for a cookie or another process. */
   get session() {
-    return this.#session.tokens.join();
+    return this.#requests.session.text;
+  }
+
+  /**
+   * Returns a handle with a session of its own, such as for one visitor. It shares the connections, and needs no request.
+   * @param {string | null} [session] The text of a session to continue.
+   */
+  newSession(session) {
+    const { transport, tuning } = this.#requests;
+    const separate = this.#requests.session.separate(checkSession(session ?? "", "the session"));
+    return new Namespace(new Requests(transport, separate, tuning));
   }
 
   /**
@@ -66,20 +67,22 @@ export class Namespace {
    * @param {string} session
    */
   resume(session) {
-    return new Namespace(this.#transport, this.#path, this.#session.separate(session), this.#tuning);
+    return this.newSession(session);
   }
 
   /**
-   * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members.
+   * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many replicas.
+   * A setting that is not given stays as in this handle.
    * @param {Tuning} tuning
    */
   tuned(tuning = {}) {
-    return new Namespace(this.#transport, this.#path, this.#session, checked(tuning, "freshness", "copies"));
+    const { transport, session } = this.#requests;
+    return new Namespace(new Requests(transport, session, { ...this.#requests.tuning, ...check.options(tuning, TUNING) }));
   }
 
   /** The greatest age of this handle's answers so far: 0 if all were current, and `Infinity` if one age was unknown. */
   get age() {
-    return this.#age;
+    return this.#requests.age;
   }
 
   /**
@@ -88,83 +91,192 @@ export class Namespace {
    * @param {ReadOne & { known?: Entry | null }} options
    * @returns {Promise<Entry | null>}
    */
-  async get(key, { known, ...options } = {}) {
-    const headers = { "if-none-match": known ? `"${known.version}"` : undefined };
-    const answer = await this.#send("GET", "keys/", { key, ...options }, { headers }).catch(ignoring("not_found"));
-    return answer && (known && answer.status === 304 ? known : entryOf(key, answer));
+  async get(key, options = {}) {
+    const { known, ...args } = keyed(key, options, { ...READ_ONE, known: checkEntry });
+    // All keys of a transaction have the same version.
+    if (!known || toByteString(known.key) !== toByteString(args.key)) return this.#entry("keys/", args);
+
+    // An empty value may come from a list of keys only.
+    const isEmpty = known.value.length === 0;
+    const headers = { "if-none-match": !isEmpty && `"${known.version}"` };
+    const answer = await this.#requests.read("keys/", args, { headers }).catch(ignoring("not_found"));
+    if (!answer) return null;
+
+    const entry = entryOf(args.key, answer);
+    const isStillEmpty = isEmpty && entry.value.length === 0 && entry.version === known.version;
+    return answer.status === 304 || isStillEmpty ? known : entry;
+  }
+
+  /**
+   * Reads a JSON value. An absent key is `null`.
+   * @param {Data} key
+   * @param {ReadOne} options
+   * @returns {Promise<any>}
+   */
+  async getJson(key, options = {}) {
+    const entry = await this.get(key, options);
+    return entry && entry.json();
   }
 
   /**
    * Writes a value, and returns its version. If a condition fails, it throws `compare_failed`.
    * @param {Data} key
    * @param {Data} value
-   * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
+   * @param {Put} options
    */
   async put(key, value, options = {}) {
-    const { ttl, lease, ifVersion, ifAbsent } = checked(options, "ttl", "lease", "ifVersion", "ifAbsent");
-    const headers = preconditions(ifVersion, ifAbsent);
-    return entryOf(key, await this.#send("PUT", "keys/", { key, ttl: span(ttl), lease: lease?.id }, { headers, body: bytes(value) })).version;
+    const answer = await this.#requests.write("PUT", "keys/", keyed(key, options, PUT), { body: check.value(value) });
+    return entryOf(key, answer).version;
+  }
+
+  /**
+   * Writes a value as JSON, and returns its version.
+   * @param {Data} key
+   * @param {unknown} value
+   * @param {Put} options
+   */
+  async putJson(key, value, options = {}) {
+    return this.put(key, encodeValue(value), options);
+  }
+
+  /**
+   * Replaces a value by the result of a function, atomically, and returns that result. It needs a strong namespace.
+   * If another client writes in between, the function runs again, until the timeout.
+   * @template {Data | null} T
+   * @param {Data} key
+   * @param {(entry: Entry | null) => T | Promise<T>} change Returns the new value, or `null` to delete the key.
+   * @param {Write} options Without a `ttl`, the key keeps its TTL or its lease.
+   * @returns {Promise<T>}
+   */
+  async update(key, change, options = {}) {
+    check.callback(change, "the change");
+    const { ttl, ...call } = keyed(key, options, WRITE);
+    const args = { ...call, deadline: this.#requests.transport.deadline(call) };
+
+    for (let round = 0; ; round++) {
+      const entry = await this.#entry("keys/", { ...args, freshness: undefined });
+      const value = await until(Promise.resolve(change(entry)), args.deadline, args.signal);
+      if (value === EXPIRED) throw timedOut("the function of an update");
+
+      try {
+        await this.#replace(entry, value, ttl, args);
+        return value;
+      } catch (error) {
+        const delay = backoff(round);
+        const hasLostRace = error instanceof DuetError && error.code === "compare_failed";
+        if (!hasLostRace || performance.now() + delay >= args.deadline) throw error;
+        await pause(delay, args.signal);
+      }
+    }
+  }
+
+  /**
+   * Works like `update`, with JSON values. `null` stands for an absent key.
+   * @template T
+   * @param {Data} key
+   * @param {(value: any) => T | Promise<T>} change
+   * @param {Write} options
+   * @returns {Promise<T>}
+   */
+  async updateJson(key, change, options = {}) {
+    check.callback(change, "the change");
+    /** @type {any} */
+    let value;
+    /** @param {Entry | null} entry */
+    const changeText = async (entry) => {
+      value = await change(entry && entry.json());
+      return value === null ? null : encodeValue(value);
+    };
+
+    await this.update(key, changeText, options);
+    return value;
   }
 
   /**
    * Deletes a key of any type.
    * @param {Data} key
-   * @param {{ ifVersion?: string }} options
+   * @param {CallOptions & { ifVersion?: string }} options
    */
   async delete(key, options = {}) {
-    const { ifVersion } = checked(options, "ifVersion");
-    await this.#send("DELETE", "keys/", { key }, { headers: preconditions(ifVersion) });
+    await this.#requests.write("DELETE", "keys/", keyed(key, options, { ...CALL, ifVersion: check.version }));
   }
 
   /**
-   * Sets the lifetime of a key of any type, and returns whether the key exists.
+   * Sets the TTL of a key of any type, and returns whether the key exists.
    * @param {Data} key
    * @param {number | "never"} ttl
+   * @param {CallOptions} options
    */
-  async expire(key, ttl) {
-    return (await this.#send("PATCH", "keys/", { key, ttl: span(ttl) }, { repeat: "never" }).catch(ignoring("not_found"))) !== null;
+  async expire(key, ttl, options = {}) {
+    const args = { ...keyed(key, options, CALL), ttl: WRITE.ttl(ttl, "the TTL") };
+    return (await this.#requests.write("PATCH", "keys/", args, { repeat: "never" }).catch(ignoring("not_found"))) !== null;
   }
 
   /**
    * Lists plain keys in order.
-   * @param {Range & Read & Paging} options
+   * @param {Range & Read & Paging & Listing} options
    */
   scan(options = {}) {
-    return this.#pages("keys", options);
+    return this.#requests.list("keys", check.options(options, { ...RANGE, ...READ, ...PAGING, ...LISTING }));
+  }
+
+  /**
+   * Counts plain keys, without transferring them.
+   * @param {Range & Read} options
+   */
+  async count(options = {}) {
+    const args = check.options(options, { ...RANGE, ...READ });
+    const deadline = this.#requests.transport.deadline(args);
+    let count = 0;
+    let cursor = null;
+    do {
+      /** @type {{ count: number, next: string | null }} */
+      const page = documentOf(await this.#requests.read("count", { ...args, deadline, cursor }));
+      count += page.count;
+      cursor = page.next;
+    } while (cursor !== null);
+    return count;
   }
 
   /**
    * Lists counters, members and fields in order.
-   * @param {Range & Read & Paging & { key?: Data }} options
+   * @param {Keys & Read & Paging & { keysOnly?: boolean }} options
    */
   elements(options = {}) {
-    return this.#pages("elements", options);
+    return this.#requests.list("elements", check.options(options, { ...KEYS, ...READ, ...PAGING, keysOnly: check.flag }));
   }
 
   /**
    * Lists the values of a key, the newest first. The generator returns whether earlier ones were compacted.
    * @param {Data} key
+   * @param {CallOptions & Paging} options
    */
-  history(key) {
-    return this.#pages("history/", { key });
+  history(key, options = {}) {
+    return this.#requests.list("history/", { ...keyed(key, options, { ...CALL, ...PAGING }), freshness: undefined });
   }
 
-  /** Returns the present revision of a strong namespace. */
-  async revision() {
-    return BigInt((await this.#json("GET", "revision", {})).revision);
+  /**
+   * Returns the present revision of a strong namespace.
+   * @param {CallOptions} options
+   */
+  async revision(options = {}) {
+    return BigInt((await this.#document("revision", check.options(options, CALL))).revision);
   }
 
   /**
    * Adds to a counter, or to a field of a map. Returns the sum. With an `id`, a retry within an hour is safe in both modes.
    * @param {Data} key
    * @param {number | bigint} amount
-   * @param {{ field?: Data, ttl?: number, id?: Data }} options
+   * @param {Write & { field?: Data, id?: Data }} options
    */
   async add(key, amount = 1, options = {}) {
-    const { field, ttl, id } = checked(options, "field", "ttl", "id");
-    const repeat = id === undefined ? "numbered" : "idempotent";
-    const path = field === undefined ? "counters/" : "maps/";
-    return BigInt(text((await this.#send("POST", path, { key, field, id, ttl: span(ttl) }, { body: String(amount), repeat })).body));
+    const args = keyed(key, options, { ...WRITE, field: check.key, id: check.key });
+    const answer = await this.#requests.write("POST", args.field === undefined ? "counters/" : "maps/", args, {
+      body: check.integer(amount, "the amount"),
+      repeat: args.id === undefined ? "numbered" : "idempotent",
+      effect: { keys: [args.key], commutes: args.ttl === undefined },
+    });
+    return BigInt(text(answer.body));
   }
 
   /**
@@ -172,9 +284,11 @@ export class Namespace {
    * @param {Data} key
    * @param {number} window
    * @param {number | bigint} amount
+   * @param {CallOptions} options
    */
-  async addInWindow(key, window, amount = 1) {
-    const sum = entryOf(key, await this.#send("POST", "counters/", { key, window: span(window) }, { body: String(amount) }));
+  async addInWindow(key, window, amount = 1, options = {}) {
+    const args = { ...keyed(key, options, CALL), window: check.time()(window, "the window") };
+    const sum = entryOf(key, await this.#requests.write("POST", "counters/", args, { body: check.integer(amount, "the amount") }));
     return { count: BigInt(sum.text), endsMs: Number(sum.expiresMs) };
   }
 
@@ -184,40 +298,41 @@ export class Namespace {
    * @param {ReadOne} options
    */
   async counter(key, options = {}) {
-    const found = await this.#element("counters/", key, options);
+    const found = await this.#entry("counters/", keyed(key, options, READ_ONE));
     return found && BigInt(found.text);
   }
 
   /**
    * @param {Data} key
    * @param {number | bigint} number
-   * @param {{ ttl?: number }} options
+   * @param {Write} options
    */
   async setCounter(key, number, options = {}) {
-    const { ttl } = checked(options, "ttl");
-    await this.#send("PUT", "counters/", { key, ttl: span(ttl) }, { body: String(number) });
+    await this.#requests.write("PUT", "counters/", keyed(key, options, WRITE), { body: check.integer(number, "the number") });
   }
 
   /**
    * Adds a member to a set, and returns whether it is new.
    * @param {Data} key
    * @param {Data} member
-   * @param {{ ttl?: number }} options
+   * @param {Write} options
    * @returns {Promise<boolean>}
    */
   async addMember(key, member, options = {}) {
-    const { ttl } = checked(options, "ttl");
-    return (await this.#json("POST", "sets/", { key, member, ttl: span(ttl) })).new;
+    const args = { ...keyed(key, options, WRITE), member: check.key(member, "the member") };
+    return documentOf(await this.#requests.write("POST", "sets/", args)).new;
   }
 
   /**
    * Removes a member, and returns whether the set had it.
    * @param {Data} key
    * @param {Data} member
+   * @param {CallOptions} options
    * @returns {Promise<boolean>}
    */
-  async removeMember(key, member) {
-    return (await this.#json("DELETE", "sets/", { key, member })).removed;
+  async removeMember(key, member, options = {}) {
+    const args = { ...keyed(key, options, CALL), member: check.key(member, "the member") };
+    return documentOf(await this.#requests.write("DELETE", "sets/", args)).removed;
   }
 
   /**
@@ -226,35 +341,37 @@ export class Namespace {
    * @param {ReadOne} options
    */
   async hasMember(key, member, options = {}) {
-    return (await this.#element("sets/", key, { member: bytes(member), ...options })) !== null;
+    const args = { ...keyed(key, options, READ_ONE), member: check.key(member, "the member") };
+    return (await this.#entry("sets/", args)) !== null;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Read & Paging} options
+   * @returns {AsyncGenerator<Data>}
+   */
+  async *members(key, options = {}) {
+    for await (const { name = "" } of this.#requests.list("sets/", keyed(key, options, { ...READ, ...PAGING }))) yield name;
   }
 
   /**
    * @param {Data} key
    * @param {Read} options
-   * @returns {AsyncGenerator<Data>}
-   */
-  async *members(key, options = {}) {
-    for await (const { name = "" } of this.#pages("sets/", { key, ...options })) yield name;
-  }
-
-  /**
-   * @param {Data} key
    * @returns {Promise<number>}
    */
-  async countMembers(key) {
-    return (await this.#json("GET", "sets/", { key, size: true })).size;
+  async countMembers(key, options = {}) {
+    return documentOf(await this.#requests.read("sets/", { ...keyed(key, options, READ), size: true })).size;
   }
 
   /**
    * @param {Data} key
    * @param {Data} field
    * @param {Data} value
-   * @param {{ ttl?: number }} options
+   * @param {Write} options
    */
   async setField(key, field, value, options = {}) {
-    const { ttl } = checked(options, "ttl");
-    await this.#send("PUT", "maps/", { key, field, ttl: span(ttl) }, { body: bytes(value) });
+    const args = { ...keyed(key, options, WRITE), field: check.key(field, "the field") };
+    await this.#requests.write("PUT", "maps/", args, { body: check.value(value) });
   }
 
   /**
@@ -262,42 +379,46 @@ export class Namespace {
    * @param {Data} field
    * @param {ReadOne} options
    */
-  field(key, field, options = {}) {
-    return this.#element("maps/", key, { field: bytes(field), ...options });
+  async field(key, field, options = {}) {
+    return this.#entry("maps/", { ...keyed(key, options, READ_ONE), field: check.key(field, "the field") });
   }
 
   /**
    * Removes a field, and returns whether the map had it.
    * @param {Data} key
    * @param {Data} field
+   * @param {CallOptions} options
    * @returns {Promise<boolean>}
    */
-  async removeField(key, field) {
-    return (await this.#json("DELETE", "maps/", { key, field })).removed;
+  async removeField(key, field, options = {}) {
+    const args = { ...keyed(key, options, CALL), field: check.key(field, "the field") };
+    return documentOf(await this.#requests.write("DELETE", "maps/", args)).removed;
+  }
+
+  /**
+   * @param {Data} key
+   * @param {Read & Paging} options
+   */
+  fields(key, options = {}) {
+    return this.#requests.list("maps/", keyed(key, options, { ...READ, ...PAGING }));
   }
 
   /**
    * @param {Data} key
    * @param {Read} options
-   */
-  fields(key, options = {}) {
-    return this.#pages("maps/", { key, ...options });
-  }
-
-  /**
-   * @param {Data} key
    * @returns {Promise<number>}
    */
-  async countFields(key) {
-    return (await this.#json("GET", "maps/", { key, size: true })).size;
+  async countFields(key, options = {}) {
+    return documentOf(await this.#requests.read("maps/", { ...keyed(key, options, READ), size: true })).size;
   }
 
   /**
    * Runs steps in one request. In a strong namespace, they are atomic.
    * @param {Step[]} steps
+   * @param {CallOptions} options
    */
-  batch(steps) {
-    return this.transaction([], steps);
+  batch(steps, options = {}) {
+    return this.transaction([], steps, [], options);
   }
 
   /**
@@ -305,132 +426,167 @@ export class Namespace {
    * @param {Condition[]} conditions
    * @param {Step[]} then
    * @param {Step[]} otherwise
+   * @param {CallOptions} options
    */
-  async transaction(conditions, then, otherwise = []) {
-    return batchResult(await this.#json("POST", "batch", {}, encodeJson({ if: conditions, then, else: otherwise })));
+  async transaction(conditions, then, otherwise = [], options = {}) {
+    const batch = new CheckedBatch(this.#requests.session, conditions, then, otherwise);
+    return batch.resultForCaller(batchResult(await this.#requests.batch(batch, check.options(options, CALL))));
   }
 
   /**
    * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
    * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
    * @param {Step[]} steps
-   * @param {{ conditions?: Condition[] }} options
+   * @param {CallOptions & { conditions?: Condition[] }} options
    * @returns {Promise<BatchResult | Deferred>}
    */
   async runOrDefer(steps, options = {}) {
-    const { conditions = [] } = checked(options, "conditions");
-    const answer = await this.#json("POST", "batch", { defer: true }, encodeJson({ if: conditions, then: steps }));
-    return "deferred" in answer ? new Deferred(answer.deferred) : batchResult(answer);
+    const { conditions = [], ...call } = check.options(options, { ...CALL, conditions: check.that("an array", Array.isArray) });
+    const batch = new CheckedBatch(this.#requests.session, conditions, steps, []);
+    const answer = await this.#requests.batch(batch, { ...call, defer: true });
+    return "deferred" in answer ? new Deferred(answer.deferred) : batch.resultForCaller(batchResult(answer));
   }
 
   /**
    * Lists the writes that wait or were refused, on all nodes. The writes of the `silent` nodes are missing.
-   * @param {{ refused?: boolean }} options `refused` leaves out the writes that wait.
+   * @param {CallOptions & { refused?: boolean }} options `refused` leaves out the writes that wait.
    * @returns {Promise<{ writes: DeferredWrite[], silent: number[] }>}
    */
   async deferredWrites(options = {}) {
-    const { refused } = checked(options, "refused");
+    const args = check.options(options, { ...CALL, refused: check.flag });
+    const deadline = this.#requests.transport.deadline(args);
     const writes = [];
     const silent = new Set();
-    for (let cursor = null; ; ) {
+    let cursor = null;
+    do {
       /** @type {{ writes: unknown[], next: string | null, silent: number[] }} */
-      const page = await this.#json("GET", "deferred", { refused, cursor });
+      const page = await this.#document("deferred", { ...args, deadline, cursor });
       writes.push(...page.writes.map(deferredWriteOf));
       for (const node of page.silent) silent.add(node);
-      if ((cursor = page.next) === null) return { writes, silent: [...silent] };
-    }
+      cursor = page.next;
+    } while (cursor !== null);
+    return { writes, silent: [...silent] };
   }
 
   /**
    * Returns the write of a ticket, or `null` if it has run or was dismissed.
    * @param {string} ticket
+   * @param {CallOptions} options
    */
-  async deferredWrite(ticket) {
-    return this.#json("GET", ticketPath(ticket), {}).then(deferredWriteOf, ignoring("not_found"));
+  async deferredWrite(ticket, options = {}) {
+    return this.#document(ticketRoute(ticket), check.options(options, CALL)).then(deferredWriteOf, ignoring("not_found"));
   }
 
   /**
    * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
    * @param {string} ticket
+   * @param {CallOptions} options
    */
-  async runAgain(ticket) {
-    await this.#send("POST", ticketPath(ticket), { copies: null }, { repeat: "never" });
+  async runAgain(ticket, options = {}) {
+    await this.#requests.send("POST", ticketRoute(ticket), check.options(options, CALL));
   }
 
   /**
    * Removes a refused write from the list.
    * @param {string} ticket
+   * @param {CallOptions} options
    */
-  async dismissDeferred(ticket) {
-    await this.#send("DELETE", ticketPath(ticket), { copies: null }, { repeat: "always" });
+  async dismissDeferred(ticket, options = {}) {
+    await this.#requests.send("DELETE", ticketRoute(ticket), check.options(options, CALL), { repeat: "always" });
   }
 
   /**
    * Lists the writes that have lost a conflict, the oldest first. If the list is `full`, older ones may have been dropped.
-   * @param {Range & { key?: Data }} keys
+   * @param {Keys & CallOptions} options
    * @returns {Promise<Conflict[] & { full: boolean }>}
    */
-  async conflicts(keys = {}) {
-    const { conflicts, full = false } = await this.#json("GET", "conflicts", keys);
+  async conflicts(options = {}) {
+    const { conflicts, full = false } = await this.#document("conflicts", check.options(options, { ...KEYS, ...CALL }));
     return Object.defineProperty(conflicts.map(conflictOf), "full", { value: full });
   }
 
   /**
    * Lists the conflicts, and then waits for new ones until the `signal`, also while the cluster cannot be reached.
-   * @param {Range & { key?: Data, signal?: AbortSignal }} options
+   * @param {Keys & { signal?: AbortSignal }} options
    * @returns {AsyncGenerator<Conflict, void>}
    */
-  async *followConflicts({ signal, ...keys } = {}) {
+  async *followConflicts(options = {}) {
+    const args = check.options(options, { ...KEYS, signal: check.signal });
+    /** @type {(error: unknown) => null} */
+    const ignoreOutageOrAbort = (error) => {
+      if (isPassing(error) || args.signal?.aborted) return null;
+      throw error;
+    };
+
     /** @type {Set<string>} */
     const known = new Set();
-    /** @type {string | undefined} */
-    let tag;
-    for (; !signal?.aborted; await pause(CONFLICT_POLL)) {
-      const request = this.#send("GET", "conflicts", keys, { headers: { "if-none-match": tag } });
-      const answer = await request.catch((error) => (isPassing(error) ? null : Promise.reject(error)));
-      if (answer?.status !== 200) continue;
-      tag = answer.headers.get("etag") ?? undefined;
-      for (const conflict of JSON.parse(text(answer.body)).conflicts) {
-        if (!known.has(conflict.id)) yield conflictOf(conflict);
-        known.add(conflict.id);
+    /** @type {Record<string, string | undefined>} */
+    const headers = {};
+    while (!args.signal?.aborted) {
+      const answer = await this.#requests.send("GET", "conflicts", args, { headers }).catch(ignoreOutageOrAbort);
+      if (answer?.status === 200) {
+        headers["if-none-match"] = answer.headers.get("etag") ?? undefined;
+        for (const conflict of documentOf(answer).conflicts) {
+          if (!known.has(conflict.id)) yield conflictOf(conflict);
+          known.add(conflict.id);
+        }
+        for (const id of [...known].slice(0, -KNOWN_CONFLICTS)) known.delete(id);
       }
-      for (const id of [...known].slice(0, -KNOWN_CONFLICTS)) known.delete(id);
+      await pause(CONFLICT_POLL, args.signal).catch(ignoreOutageOrAbort);
     }
   }
 
   /**
    * Writes the loser again, and returns its version. Unless the key has the winner or the given state, it throws `compare_failed`.
    * @param {Conflict} conflict
-   * @param {{ ifVersion?: string, ifAbsent?: boolean }} options
+   * @param {CallOptions & Preconditions} options
    */
   async putBack({ key, id }, options = {}) {
-    const { ifVersion, ifAbsent } = checked(options, "ifVersion", "ifAbsent");
-    const headers = preconditions(ifVersion, ifAbsent);
-    return entryOf(key, await this.#send("POST", "conflicts/", { key, conflict: id }, { headers, repeat: "never" })).version;
+    const args = { ...keyed(key, options, { ...CALL, ...PRECONDITIONS }), conflict: check.string(id, "the conflict's id") };
+    const { copies } = this.#requests.tuning;
+    return entryOf(key, await this.#requests.send("POST", "conflicts/", { ...args, copies })).version;
   }
 
   /**
    * Removes a conflict from the list.
    * @param {Conflict} conflict
+   * @param {CallOptions} options
    */
-  async dismiss({ key, id }) {
-    await this.#send("DELETE", "conflicts/", { key, conflict: id, copies: null }, { repeat: "always" }).catch(ignoring("not_found"));
+  async dismiss({ key, id }, options = {}) {
+    const args = { ...keyed(key, options, CALL), conflict: check.string(id, "the conflict's id") };
+    await this.#requests.send("DELETE", "conflicts/", args, { repeat: "always" }).catch(ignoring("not_found"));
   }
 
   /**
    * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
-   * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options
+   * The timeout applies to the beginning. Later, the signal closes the watch.
+   * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string }} options
    */
-  watch({ after, ...query } = {}) {
-    return new Watch(this.#transport, { method: "GET", path: `${this.#path}/watch`, query, session: this.#session }, after).start();
+  async watch(options = {}) {
+    const checks = { ...KEYS, ...CALL, present: check.flag, previous: check.flag, after: check.string };
+    const { after, ...args } = check.options(options, checks);
+    const changes = this.#requests.changes(args, after);
+    return new Watch(changes, await changes.nextBefore(this.#requests.transport.deadline(args)), after);
+  }
+
+  /**
+   * Returns a local copy of the plain keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+   * @param {Data} prefix
+   * @param {CallOptions} options
+   */
+  async mirror(prefix, options = {}) {
+    const args = { ...check.options(options, CALL), prefix: check.key(prefix, "the prefix"), present: true };
+    return Mirror.start(this.#requests.changes(args), this.#requests.transport.deadline(args));
   }
 
   /**
    * Creates a lease that is renewed until it is revoked. It needs a strong namespace.
    * @param {number} ttl
+   * @param {CallOptions} options
    */
-  lease(ttl) {
-    return Lease.grant(this.#transport, this.#path, ttl);
+  async lease(ttl, options = {}) {
+    const { transport, session } = this.#requests;
+    return Lease.grant(transport, session.path, check.period(ttl, "the TTL"), check.options(options, CALL));
   }
 
   /**
@@ -438,61 +594,65 @@ export class Namespace {
    * @param {Data} name
    * @param {LockOptions} options
    */
-  lock(name, options = {}) {
-    return Lock.acquire(this.#transport, this.#path, name, checked(options, "value", "ttl", "wait"));
+  async lock(name, options = {}) {
+    const { transport, session } = this.#requests;
+    const { key, ...args } = keyed(name, options, { ...CALL, value: check.value, ttl: check.period, wait: check.wait });
+    return Lock.acquire(transport, session.path, key, args);
   }
 
-  /** @param {Data} name */
-  async lockHolder(name) {
-    const holder = await this.#json("GET", "locks/", { key: name }).catch(ignoring("not_found"));
+  /**
+   * @param {Data} name
+   * @param {CallOptions} options
+   */
+  async lockHolder(name, options = {}) {
+    const holder = await this.#document("locks/", keyed(name, options, CALL)).catch(ignoring("not_found"));
     return holder ? { token: BigInt(holder.token), value: data(holder.value) } : null;
   }
 
   /**
-   * @param {string} method
-   * @param {string} path
-   * @param {Query} query
-   * @param {Partial<Request>} more
+   * Writes or deletes a key, if it still has the entry that was read.
+   * @param {Entry | null} entry
+   * @param {Data | null} value
+   * @param {string | undefined} ttl
+   * @param {Arguments & { key: Data }} args
    */
-  #send(method, path, query, more = {}) {
-    const repeat = method === "GET" ? "always" : "numbered";
-    const reads = path === "batch" || (method === "GET" && /^(keys|elements|counters|sets|maps)/.test(path));
-    const tuning = { freshness: reads ? span(this.#tuning.freshness) : null, copies: method === "GET" ? null : this.#tuning.copies };
-    /** @type {Request["onAnswer"]} */
-    const onAnswer = ({ headers }) => (this.#age = Math.max(this.#age, Number(headers.get("duet-age-ms")?.replace("unknown", "Infinity") ?? 0)));
-    return this.#transport.send({ method, path: `${this.#path}/${path}`, query: { ...tuning, ...query }, session: this.#session, repeat, onAnswer, ...more });
-  }
-
-  /**
-   * @param {string} method
-   * @param {string} path
-   * @param {Query} query
-   * @param {string} [body]
-   */
-  async #json(method, path, query, body) {
-    return JSON.parse(text((await this.#send(method, path, query, { body })).body));
-  }
-
-  /**
-   * @param {string} path
-   * @param {Data} key
-   * @param {Query} query
-   */
-  #element(path, key, query) {
-    return this.#send("GET", path, { key, ...query }).then((answer) => entryOf(key, answer), ignoring("not_found"));
-  }
-
-  /**
-   * @param {string} path
-   * @param {Query & Paging} options
-   * @returns {AsyncGenerator<Entry, boolean>}
-   */
-  async *#pages(path, { keysOnly, page, ...query }) {
-    for (let cursor = null; ; ) {
-      /** @type {{ entries: Row[], next: string | null, compacted?: boolean }} */
-      const found = await this.#json("GET", path, { ...query, keys_only: keysOnly, limit: page, cursor });
-      yield* found.entries.map((row) => new Entry(row));
-      if ((cursor = found.next) === null) return found.compacted ?? false;
+  async #replace(entry, value, ttl, args) {
+    if (value !== null) {
+      const body = check.value(value, "a result of the change other than null");
+      const terms = entry ? { ifVersion: entry.version, ttl: ttl ?? "keep" } : { ifAbsent: true, ttl };
+      await this.#requests.write("PUT", "keys/", { ...args, ...terms }, { body });
+    } else if (entry) {
+      await this.#requests.write("DELETE", "keys/", { ...args, ifVersion: entry.version });
     }
   }
+
+  /**
+   * @param {string} route
+   * @param {Arguments & { key: Data }} args
+   */
+  #entry(route, args) {
+    return this.#requests.read(route, args).then((answer) => entryOf(args.key, answer), ignoring("not_found"));
+  }
+
+  /**
+   * @param {string} route
+   * @param {Arguments} args
+   */
+  async #document(route, args) {
+    return documentOf(await this.#requests.send("GET", route, args));
+  }
 }
+
+/**
+ * Checks a key and the options of its call, and returns them as one object.
+ * @template {Record<string, check.Check<unknown>>} Checks
+ * @param {Data} key
+ * @param {unknown} options
+ * @param {Checks} checks
+ */
+function keyed(key, options, checks) {
+  return { key: check.key(key), ...check.options(options, checks) };
+}
+
+/** @param {string} ticket */
+const ticketRoute = (ticket) => `deferred/${checkTicket(ticket, "the ticket")}`;

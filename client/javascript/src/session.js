@@ -1,10 +1,37 @@
 // The state of a client in one namespace.
 
+import { Slots } from "./slots.js";
+import { UnsettledWrites } from "./unsettled.js";
+
+/** @import { ClusterClock } from "./clock.js" */
+/** @import { Request } from "./transport.js" */
+
+/** @typedef {{ node: number } | null} Outbox The node where deferred writes of a client may still wait. */
+
+/** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
+export const FIRST_POSITION = "0.0.0";
+
+/** The requests that are under way at a time. A session that waits for a dead node leaves room for other sessions. */
+const SESSION_SLOTS = 64;
+const NAMESPACE_SLOTS = 256;
+/** The tokens of one request. nginx takes 8 kB for a header, and a node takes 256 tokens. */
+const HEADER_BYTES = 6000;
+const HEADER_TOKENS = 250;
+
+const AFTER = /^after\.(\d{1,15})$/;
+const ALL_KEYS = { keys: [], prefixes: [""] };
+
+/**
+ * Returns the token with which a write gets a stamp after a limit, unless the limit is 0.
+ * @param {number} limit
+ */
+export const afterToken = (limit) => (limit ? [`after.${limit}`] : []);
+
 /** The numbers of a client's writes. */
 class Writes {
   /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
-  position = "0.0.0";
-  /** @type {{ node: number } | null} The node where writes of this client may still wait, as an index into its addresses. */
+  position = FIRST_POSITION;
+  /** @type {Outbox} */
   outbox = null;
   #key = crypto.getRandomValues(new Uint32Array(4)).join("-");
   #last = 0;
@@ -26,7 +53,7 @@ class Writes {
    * Notes the answer to a write that may be deferred.
    * @param {number} node
    * @param {boolean} isDeferred
-   * @param {Writes["outbox"] | undefined} before The outbox when the write was sent.
+   * @param {Outbox | undefined} before The outbox when the write was sent.
    */
   submitted(node, isDeferred, before) {
     if (isDeferred) this.outbox = { node };
@@ -49,39 +76,82 @@ class Writes {
 export class Session {
   /** @type {Set<string>} Requests that run side by side each bring a token. The next answer joins them. */
   #answers = new Set();
-  /** @type {Map<object, string>} The last token of each watch, the newest at the end. */
+  /** @type {Map<object, string>} The last token of each watch. */
   #watches = new Map();
+  #slots = slotsOf(SESSION_SLOTS);
+  #clock;
+  #shared;
 
-  /** @param {Writes} writes */
-  constructor(writes = new Writes()) {
-    this.writes = writes;
+  /**
+   * @param {string} path The path of the namespace.
+   * @param {ClusterClock} clock
+   * @param {{ writes: Writes, slots: ReturnType<typeof slotsOf> }} shared The state of all sessions in this namespace.
+   */
+  constructor(path, clock, shared = { writes: new Writes(), slots: slotsOf(NAMESPACE_SLOTS) }) {
+    this.#clock = clock;
+    this.#shared = shared;
+    this.path = path;
+    this.writes = shared.writes;
+    this.unsettled = new UnsettledWrites(clock);
   }
 
-  /** The tokens for the next request. Those of very many watches take several requests. */
+  /** The tokens for the next request. */
   get tokens() {
-    return [...this.#answers, ...[...new Set(this.#watches.values())].slice(-128)];
+    return [...new Set([...this.#answers, ...this.#watches.values()])];
+  }
+
+  /** The session for another process. */
+  get text() {
+    return [...this.tokens, ...afterToken(this.unsettled.limitFor(ALL_KEYS))].join();
   }
 
   /**
-   * Returns another session of the same client.
+   * Returns another session of the same client, which continues a text.
    * @param {string} text
    */
   separate(text) {
-    const session = new Session(this.writes);
+    const session = new Session(this.path, this.#clock, this.#shared);
     session.answered([], text);
+    for (const token of tokensOf(text)) {
+      const limit = AFTER.exec(token)?.[1];
+      if (limit) session.unsettled.remember(ALL_KEYS, Number(limit));
+    }
     return session;
+  }
+
+  /**
+   * Runs a request as soon as the session and the namespace have room for it.
+   * @template T
+   * @param {Request} request
+   * @param {number} deadline
+   * @param {() => Promise<T>} send
+   */
+  inSlot({ query = {}, signal }, deadline, send) {
+    const kind = slotKind(query);
+    return this.#slots[kind].run(deadline, signal, () => this.#shared.slots[kind].run(deadline, signal, send));
+  }
+
+  /** Returns `null` if all tokens fit into one header, and otherwise as many as fit. */
+  tokensToJoin() {
+    const { tokens } = this;
+    let length = 0;
+    for (const [index, token] of tokens.entries()) {
+      length += token.length + 1;
+      if (length > HEADER_BYTES || index === HEADER_TOKENS) return tokens.slice(0, index);
+    }
+    return null;
   }
 
   /**
    * Replaces tokens by a text that covers them.
    * @param {string[]} covered
-   * @param {string | null} text
+   * @param {string | null} [text]
    */
   answered(covered, text) {
     if (!text) return;
     for (const token of covered) this.#answers.delete(token);
     for (const [watch, token] of this.#watches) if (covered.includes(token)) this.#watches.delete(watch);
-    for (const token of text.split(",")) this.#answers.add(token.trim());
+    for (const token of tokensOf(text)) if (!AFTER.test(token)) this.#answers.add(token);
   }
 
   /**
@@ -89,7 +159,21 @@ export class Session {
    * @param {string} token
    */
   watched(watch, token) {
-    this.#watches.delete(watch);
     this.#watches.set(watch, token);
   }
+}
+
+/** @param {string} text */
+const tokensOf = (text) => text.split(/[\s,]+/).filter(Boolean);
+
+/** @param {number} count */
+const slotsOf = (count) => ({ quorum: new Slots(count), usual: new Slots(count), local: new Slots(count) });
+
+/**
+ * Separates the requests that work without a quorum from those that wait for one, in both modes.
+ * @param {NonNullable<Request["query"]>} query
+ */
+function slotKind({ local, deferred, defer, freshness, copies }) {
+  if (local || deferred || defer || freshness === "if-possible") return "local";
+  return (freshness ?? "default") !== "default" || Number(copies) > 1 ? "quorum" : "usual";
 }

@@ -1,112 +1,104 @@
-import { Entry } from "./encoding.js";
-import { isPassing, problem } from "./error.js";
-import { pause } from "./transport.js";
+import * as check from "./arguments.js";
+import { WAIT } from "./options.js";
+import { Waiters } from "./waiting.js";
 
-/** @import { Request, Transport } from "./transport.js" */
+/** @import { Changes, Group } from "./changes.js" */
+/** @import { Entry } from "./encoding.js" */
+/** @import { WaitOptions } from "./options.js" */
 
-/** @typedef {{ kind: "put" | "delete" | "present" | "cleared", entry: Entry } | { kind: "complete" | "restarted", entry?: undefined }} WatchEvent */
+/**
+ * @typedef {{ kind: "put" | "delete" | "present" | "cleared", entry: Entry }
+ *   | { kind: "complete" | "restarted", entry?: undefined }} WatchEvent
+ */
 
-/** A node sends something at least every 30 seconds. */
-const SILENCE = 35_000;
-
-/** The changes of some keys, for `for await`. The watch continues through outages and switches. */
+/** The changes of some keys, for `for await`. The watch continues through outages, switches and the end of its login. */
 export class Watch {
-  #transport;
-  #request;
-  #closed = new AbortController();
-  /** @type {ReadableStreamDefaultReader<Uint8Array> | undefined} */
-  #reader;
-  #groups = this.#follow();
-  /** @type {{ events: WatchEvent[], id: string } | void} */
-  #first = undefined;
+  #changes;
+  #group;
+  /** The events of the group that were returned. */
+  #returned = 0;
+  #isFetching = false;
+  #waiters = new Waiters();
+  /** @type {unknown} */
+  #error;
 
   /**
-   * @param {Transport} transport
-   * @param {Request} request
+   * @param {Changes} changes
+   * @param {Group} first
    * @param {string} [after]
    */
-  constructor(transport, request, after) {
-    this.#transport = transport;
-    this.#request = request;
+  constructor(changes, first, after) {
+    this.#changes = changes;
+    this.#group = first;
     /** A later watch with this as `after` misses no event. It can repeat the last ones. */
-    this.cursor = after;
+    this.cursor = first.events.length === 0 ? first.id : after;
   }
 
-  /** Waits for the first position. `Namespace.watch` calls this. */
-  async start() {
-    this.#first = (await this.#groups.next()).value;
-    if (this.#first?.events.length === 0) this.cursor = this.#first.id;
-    return this;
+  /** Whether the watch has ended. */
+  get closed() {
+    return this.#changes.isClosed;
+  }
+
+  /**
+   * Returns the next event, or `null` after the timeout or `close`. A wait that ends early loses no event.
+   * @param {WaitOptions} options
+   * @returns {Promise<WatchEvent | null>}
+   */
+  async next(options = {}) {
+    const { timeout = Infinity, signal } = check.options(options, WAIT);
+    const deadline = performance.now() + timeout;
+    for (;;) {
+      signal?.throwIfAborted();
+      if (this.#error) throw this.#error;
+
+      const hasEvent = this.#returned < this.#group.events.length;
+      // The caller asks for more, so it has handled the whole group.
+      if (!hasEvent) this.cursor = this.#group.id;
+      if (this.closed && !this.#isFetching) return null;
+      if (hasEvent) return this.#group.events[this.#returned++];
+
+      if (!this.#isFetching) void this.#fetch();
+      if (!(await this.#waiters.wait(deadline, signal))) return null;
+    }
   }
 
   /** Ends the watch and its loop. Leaving the loop does so, too. */
   close() {
-    this.#closed.abort();
-    this.#disconnect();
+    this.#changes.close();
   }
 
   /** @returns {AsyncGenerator<WatchEvent, void>} */
-  async *[Symbol.asyncIterator]() {
+  [Symbol.asyncIterator]() {
+    const events = this.#events();
+    const finish = events.return.bind(events);
+    // A generator's own `return` would wait for the next event.
+    events.return = (value) => {
+      this.close();
+      return finish(value);
+    };
+    return events;
+  }
+
+  async *#events() {
     try {
-      for (let group = this.#first; group && !this.#closed.signal.aborted; group = (await this.#groups.next()).value) {
-        yield* group.events;
-        this.cursor = group.id;
-      }
+      for (let event = await this.next(); event; event = await this.next()) yield event;
     } finally {
       this.close();
     }
   }
 
-  /** Returns the events up to each id. Those of a broken group come again, so they are dropped. */
-  async *#follow() {
-    const { signal } = this.#closed;
-    while (!signal.aborted) {
-      try {
-        const { stream } = await this.#transport.send({ ...this.#request, headers: { "last-event-id": this.cursor }, streams: true, signal });
-        this.#reader = stream?.getReader();
-        /** @type {WatchEvent[]} */
-        const events = [];
-        for await (const { event: kind, data, session, id } of this.#messages()) {
-          // The next request logs in again, if it can.
-          if (kind === "problem" && problem(500, data).code !== "invalid_token") throw problem(500, data);
-          if (kind === "complete" || kind === "restarted") events.push({ kind });
-          if (kind === "put" || kind === "delete" || kind === "present" || kind === "cleared") events.push({ kind, entry: new Entry(JSON.parse(data)) });
-          if (session) this.#request.session?.watched(this, session);
-          if (id) yield { events: events.splice(0), id };
-        }
-      } catch (error) {
-        if (!signal.aborted && !(this.#reader && isPassing(error))) throw error;
-      } finally {
-        this.#disconnect();
+  async #fetch() {
+    this.#isFetching = true;
+    try {
+      const group = await this.#changes.next();
+      if (group) {
+        this.#group = group;
+        this.#returned = 0;
       }
-      if (signal.aborted) return;
-      this.#transport.rotate();
-      await pause(100);
+    } catch (error) {
+      this.#error = error;
     }
-  }
-
-  /** @returns {AsyncGenerator<Record<string, string>>} The fields of each event, until the connection ends. */
-  async *#messages() {
-    const decoder = new TextDecoder();
-    /** @type {[string, string][]} */
-    const fields = [];
-    for (let rest = ""; ; ) {
-      const timer = setTimeout(() => this.#disconnect(), SILENCE);
-      const chunk = await this.#reader?.read().catch(() => undefined);
-      clearTimeout(timer);
-      if (!chunk?.value) return;
-      const lines = decoder.decode(chunk.value, { stream: true }).split("\n");
-      lines[0] = rest + lines[0];
-      rest = lines.pop() ?? "";
-      for (const line of lines) {
-        const colon = line.indexOf(": ");
-        if (line) fields.push([line.slice(0, colon), line.slice(colon + 2)]);
-        else yield Object.fromEntries(fields.splice(0));
-      }
-    }
-  }
-
-  #disconnect() {
-    this.#reader?.cancel().catch(() => undefined);
+    this.#isFetching = false;
+    this.#waiters.notifyAll();
   }
 }

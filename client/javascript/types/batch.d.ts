@@ -1,5 +1,7 @@
 import { Entry } from "./encoding.js";
 import type { Data, Row } from "./encoding.js";
+import type { Lease } from "./lease.js";
+import type { Lock } from "./lock.js";
 export type Condition = {
     exists: {
         key: Data;
@@ -18,6 +20,8 @@ export type Condition = {
         key: Data;
         is: Data;
     };
+} | {
+    holds: Lock;
 } | {
     has_member: {
         key: Data;
@@ -50,7 +54,7 @@ export type Step = {
         key: Data;
         value: Data;
         ttl?: number;
-        lease?: string;
+        lease?: Lease | string;
     };
 } | {
     delete: {
@@ -119,11 +123,14 @@ export type BatchResult = {
     }[];
 };
 /** @import { Data, Row } from "./encoding.js" */
+/** @import { Lease } from "./lease.js" */
+/** @import { Lock } from "./lock.js" */
 /**
  * @typedef {{ exists: { key: Data } }
  *   | { absent: { key: Data } }
  *   | { version: { key: Data, is: string } }
  *   | { value: { key: Data, is: Data } }
+ *   | { holds: Lock }
  *   | { has_member: { key: Data, member: Data } }
  *   | { lacks_member: { key: Data, member: Data } }
  *   | { at_least: { key: Data, field?: Data, number: number | bigint } }
@@ -131,7 +138,7 @@ export type BatchResult = {
  */
 /**
  * @typedef {{ get: { key: Data } }
- *   | { put: { key: Data, value: Data, ttl?: number, lease?: string } }
+ *   | { put: { key: Data, value: Data, ttl?: number, lease?: Lease | string } }
  *   | { delete: { key: Data } }
  *   | { delete_prefix: { prefix: Data } }
  *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }

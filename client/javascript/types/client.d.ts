@@ -1,5 +1,6 @@
 import { Namespace } from "./namespace.js";
 import type { Query } from "./encoding.js";
+import type { CallOptions } from "./options.js";
 import type { Options } from "./transport.js";
 export type Mode = "strong" | "eventual";
 export type NamespaceInfo = {
@@ -38,14 +39,6 @@ export type Plan = {
     notes: string[];
     stopped_ms: number | null;
 };
-/** @import { Query } from "./encoding.js" */
-/** @import { Options } from "./transport.js" */
-/** @typedef {"strong" | "eventual"} Mode */
-/** @typedef {{ name: string, mode: Mode, epoch: number, phase: string, members: number[], copies: number, leader: number | null }} NamespaceInfo */
-/** @typedef {{ id: number, address: string, reachable: boolean }} NodeInfo */
-/** @typedef {{ cluster: string, healthy: boolean, problems: string[], notes: string[], nodes: NodeInfo[] }} Status */
-/** @typedef {{ node: number, reachable: boolean, state: string, keys: number | null, writes: number | null }} Member */
-/** @typedef {{ from: Mode, to: Mode, members: Member[], blocks: string[], notes: string[], stopped_ms: number | null }} Plan */
 /** A client of a cluster. Use one for the whole program. */
 export declare class Client {
     #private;
@@ -59,16 +52,22 @@ export declare class Client {
      * @param {string} name
      */
     namespace(name: string): Namespace;
-    /** @returns {Promise<Status>} */
-    status(): Promise<Status>;
-    /** @returns {Promise<NamespaceInfo[]>} */
-    namespaces(): Promise<NamespaceInfo[]>;
+    /**
+     * @param {CallOptions} options
+     * @returns {Promise<Status>}
+     */
+    status(options?: CallOptions): Promise<Status>;
+    /**
+     * @param {CallOptions} options
+     * @returns {Promise<NamespaceInfo[]>}
+     */
+    namespaces(options?: CallOptions): Promise<NamespaceInfo[]>;
     /**
      * @param {string} name
-     * @param {{ mode?: Mode, replicas?: number, members?: number[], copies?: number }} options
+     * @param {CallOptions & { mode?: Mode, replicas?: number, members?: number[], copies?: number }} options
      * @returns {Promise<NamespaceInfo>}
      */
-    createNamespace(name: string, options?: {
+    createNamespace(name: string, options?: CallOptions & {
         mode?: Mode;
         replicas?: number;
         members?: number[];
@@ -77,47 +76,52 @@ export declare class Client {
     /**
      * Deletes a namespace with all its data.
      * @param {string} name
+     * @param {CallOptions} options
      */
-    deleteNamespace(name: string): Promise<void>;
+    deleteNamespace(name: string, options?: CallOptions): Promise<void>;
     /**
      * Allows or forbids deferred writes in a strong namespace.
      * @param {string} name
      * @param {boolean} enabled
+     * @param {CallOptions} options
      */
-    setDeferred(name: string, enabled: boolean): Promise<void>;
+    setDeferred(name: string, enabled: boolean, options?: CallOptions): Promise<void>;
     /**
      * Predicts a switch, and changes nothing.
      * @param {string} name
      * @param {Mode} to
-     * @param {{ without?: number[] }} options
+     * @param {CallOptions & { without?: number[] }} options
      * @returns {Promise<Plan>}
      */
-    planSwitch(name: string, to: Mode, options?: {
+    planSwitch(name: string, to: Mode, options?: CallOptions & {
         without?: number[];
     }): Promise<Plan>;
     /**
      * Switches the mode. Unless `wait` is false, it waits until the switch has ended or was aborted.
+     * Only this call's own `timeout` or `signal` ends that wait early. The switch then continues.
      * @param {string} name
      * @param {Mode} to
-     * @param {{ without?: number[], wait?: boolean }} options
+     * @param {CallOptions & { without?: number[], wait?: boolean }} options
      * @returns {Promise<NamespaceInfo>}
      */
-    switch(name: string, to: Mode, options?: {
+    switch(name: string, to: Mode, options?: CallOptions & {
         without?: number[];
         wait?: boolean;
     }): Promise<NamespaceInfo>;
     /**
      * @param {string} name
+     * @param {CallOptions} options
      * @returns {Promise<NamespaceInfo>}
      */
-    abortSwitch(name: string): Promise<NamespaceInfo>;
+    abortSwitch(name: string, options?: CallOptions): Promise<NamespaceInfo>;
     /**
-     * Calls any route with JSON, such as those for rights and quotas.
+     * Calls any route with JSON, such as those for permissions and quotas.
      * @param {string} method
      * @param {string} path
      * @param {unknown} [body]
      * @param {Query} [query]
+     * @param {CallOptions} options
      * @returns {Promise<any>}
      */
-    request(method: string, path: string, body?: unknown, query?: Query): Promise<any>;
+    request(method: string, path: string, body?: unknown, query?: Query, options?: CallOptions): Promise<any>;
 }

@@ -5,7 +5,7 @@ export type Text = string | {
 export type Query = Record<string, Data | number | bigint | boolean | null | undefined>;
 export type Row = {
     key?: Text | Data;
-    type?: "counter" | "set" | "map";
+    type?: "counter" | "set" | "map" | "folder";
     member?: Text;
     field?: Text;
     value?: Text | Data;
@@ -23,7 +23,7 @@ export type Row = {
 /**
  * @typedef {object} Row
  * @property {Text | Data} [key]
- * @property {"counter" | "set" | "map"} [type]
+ * @property {"counter" | "set" | "map" | "folder"} [type]
  * @property {Text} [member]
  * @property {Text} [field]
  * @property {Text | Data} [value]
@@ -35,12 +35,12 @@ export type Row = {
  * @property {number} [written_ms]
  * @property {number} [expires_ms]
  */
-/** A plain key, a counter, a member of a set, or a field of a map. */
+/** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export declare class Entry {
     /** The key: a string, unless it is not UTF-8. */
     key: Data;
     /** A plain key has no type. */
-    type: "counter" | "map" | "set" | undefined;
+    type: "counter" | "folder" | "map" | "set" | undefined;
     /** The member, or the name of the field. */
     name: Data | undefined;
     value: Uint8Array<ArrayBufferLike>;
@@ -59,7 +59,20 @@ export declare class Entry {
     constructor(row: Row);
     /** The value as UTF-8. */
     get text(): string;
+    /**
+     * Parses the value as JSON.
+     * @returns {any}
+     */
+    json(): any;
 }
+/**
+ * Reads an answer whose body is JSON, or empty.
+ * @param {{ body: Uint8Array }} answer
+ * @returns {any}
+ */
+export declare const documentOf: ({ body }: {
+    body: Uint8Array;
+}) => any;
 /**
  * Reads an answer whose body is the value.
  * @param {Data} key
@@ -99,6 +112,13 @@ export declare function conflictOf({ id, key, cause, ...sides }: Pick<Conflict, 
 export declare const bytes: (value: Data) => Uint8Array;
 /** @type {(value: Uint8Array) => string} */
 export declare const text: (value: Uint8Array) => string;
+/**
+ * Returns a string with one character for each byte. Such strings compare and sort as keys do.
+ * @param {Data} value
+ */
+export declare function toByteString(value: Data): string;
+/** @type {(value: string) => Uint8Array} */
+export declare const fromByteString: (value: string) => Uint8Array;
 /** @type {(value: Text | Data) => Data} */
 export declare const data: (value: Text | Data) => Data;
 /** @type {(time: number | string | undefined) => string | undefined} */
@@ -108,9 +128,12 @@ export declare function encodeQuery(query: Query): string;
 /** @param {unknown} document */
 export declare function encodeJson(document: unknown): string;
 /**
- * Refuses unknown options. A write with a mistyped condition or lifetime would do harm.
- * @template {object} T
- * @param {T} options
- * @param {(keyof T & string)[]} names
+ * Returns the text of a JSON value that a program stores.
+ * @param {unknown} value
  */
-export declare function checked<T extends object>(options: T, ...names: (keyof T & string)[]): T;
+export declare function encodeValue(value: unknown): string;
+/**
+ * Returns a name such as `Object`, `Map` or `Null`.
+ * @param {unknown} value
+ */
+export declare const typeOf: (value: unknown) => string;

@@ -21,6 +21,8 @@ export declare class DuetError extends Error {
 export declare const ignoring: (code: string) => (error: unknown) => null;
 /** @param {unknown} error */
 export declare const isPassing: (error: unknown) => boolean;
+/** @param {string} awaited */
+export declare const timedOut: (awaited: string) => DuetError;
 /**
  * Reads the body of an error. One without a code comes from a proxy, or from a limit of the server.
  * @param {number} status

@@ -1,19 +1,7 @@
-import type { Data } from "./encoding.js";
+import type { CallOptions } from "./options.js";
 import type { Transport } from "./transport.js";
-export type LockOptions = {
-    /**
-     * A value that others can read, such as the name of this process.
-     */
-    value?: Data;
-    /**
-     * The time after which the lock is free if this process dies. Default: 10,000.
-     */
-    ttl?: number;
-    /**
-     * The longest wait. Default: no limit.
-     */
-    wait?: number;
-};
+/** @import { CallOptions } from "./options.js" */
+/** @import { Transport } from "./transport.js" */
 /** A period that this client renews. Keys that were written with it are deleted at its end. */
 export declare class Lease {
     #private;
@@ -31,30 +19,21 @@ export declare class Lease {
      * @param {Transport} transport
      * @param {string} path
      * @param {number} ttl
+     * @param {CallOptions & { deadline?: number }} call
      */
-    static grant(transport: Transport, path: string, ttl: number): Promise<Lease>;
+    static grant(transport: Transport, path: string, ttl: number, call?: CallOptions & {
+        deadline?: number;
+    }): Promise<Lease>;
     /** Whether the lease may have ended. Unlike the signal, this does not wait for the event loop. */
     get lost(): boolean;
-    /** Ends the lease, and deletes its keys. */
-    revoke(): Promise<void>;
-}
-/** A lock that this client holds. */
-export declare class Lock {
-    /** The lock ends with this lease. */
-    lease: Lease;
-    /** A number that is higher than those of all earlier holders. */
-    token: bigint;
     /**
-     * @param {Lease} lease
-     * @param {bigint} token
+     * Ends the lease, and deletes its keys.
+     * @param {CallOptions} options
      */
-    constructor(lease: Lease, token: bigint);
+    revoke(options?: CallOptions): Promise<void>;
     /**
-     * @param {Transport} transport
-     * @param {string} path
-     * @param {Data} key
-     * @param {LockOptions} options
+     * Stops the renewals, without a request. The lease counts as lost at once, and its keys end within its TTL.
+     * @param {unknown} reason The reason of the signal.
      */
-    static acquire(transport: Transport, path: string, key: Data, { value: body, ttl, wait: patience }: LockOptions): Promise<Lock>;
-    release(): Promise<void>;
+    abandon(reason?: unknown): void;
 }

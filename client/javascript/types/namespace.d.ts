@@ -1,56 +1,52 @@
 import { Deferred } from "./batch.js";
-import { Entry } from "./encoding.js";
-import { Lease, Lock } from "./lease.js";
+import { Lease } from "./lease.js";
+import { Lock } from "./lock.js";
+import { Mirror } from "./mirror.js";
+import { Requests } from "./requests.js";
 import { Watch } from "./watch.js";
 import type { BatchResult, Condition, DeferredWrite, Step } from "./batch.js";
-import type { Conflict, Data } from "./encoding.js";
-import type { LockOptions } from "./lease.js";
-import type { Session } from "./session.js";
-import type { Transport } from "./transport.js";
-export type Read = {
-    revision?: bigint;
-    local?: boolean;
+import type { Conflict, Data, Entry } from "./encoding.js";
+import type { LockOptions } from "./lock.js";
+import type { CallOptions, Keys, Paging, Preconditions, Range, Read, ReadOne, Tuning, Write } from "./options.js";
+export type Put = CallOptions & Preconditions & {
+    ttl?: number | "keep";
+    lease?: Lease | string;
 };
-export type ReadOne = Read & {
-    deferred?: boolean;
-};
-export type Range = {
-    prefix?: Data;
-    from?: Data;
-    to?: Data;
-};
-export type Paging = {
+export type Listing = {
     keysOnly?: boolean;
-    page?: number;
+    /**
+     * Begins with the last key.
+     */
+    reverse?: boolean;
+    /**
+     * Begins after this key, in the direction of the list.
+     */
+    after?: Data;
+    /**
+     * Joins the keys with a further `/` after the prefix into entries of the type `folder`.
+     */
+    folders?: boolean;
 };
-export type Tuning = {
-    freshness?: number | "default" | "quorum" | "if-possible";
-    copies?: number;
-};
-/** @typedef {{ revision?: bigint, local?: boolean }} Read */
-/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, together with the writes that wait there. */
-/** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
-/** @typedef {{ keysOnly?: boolean, page?: number }} Paging */
-/** @typedef {{ freshness?: number | "default" | "quorum" | "if-possible", copies?: number }} Tuning A number is the greatest age. */
 /** The data of a namespace. It reads its own writes, through every node and in both modes. */
 export declare class Namespace {
     #private;
-    /**
-     * @param {Transport} transport
-     * @param {string} path
-     * @param {Session} session
-     * @param {Tuning} tuning
-     */
-    constructor(transport: Transport, path: string, session: Session, tuning?: Tuning);
+    /** @param {Requests} requests */
+    constructor(requests: Requests);
     /** The session as text, for a cookie or another process. */
     get session(): string;
+    /**
+     * Returns a handle with a session of its own, such as for one visitor. It shares the connections, and needs no request.
+     * @param {string | null} [session] The text of a session to continue.
+     */
+    newSession(session?: string | null): Namespace;
     /**
      * Returns a handle that continues the session of a text. This handle keeps its own.
      * @param {string} session
      */
     resume(session: string): Namespace;
     /**
-     * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members.
+     * Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many replicas.
+     * A setting that is not given stays as in this handle.
      * @param {Tuning} tuning
      */
     tuned(tuning?: Tuning): Namespace;
@@ -62,63 +58,100 @@ export declare class Namespace {
      * @param {ReadOne & { known?: Entry | null }} options
      * @returns {Promise<Entry | null>}
      */
-    get(key: Data, { known, ...options }?: ReadOne & {
+    get(key: Data, options?: ReadOne & {
         known?: Entry | null;
     }): Promise<Entry | null>;
+    /**
+     * Reads a JSON value. An absent key is `null`.
+     * @param {Data} key
+     * @param {ReadOne} options
+     * @returns {Promise<any>}
+     */
+    getJson(key: Data, options?: ReadOne): Promise<any>;
     /**
      * Writes a value, and returns its version. If a condition fails, it throws `compare_failed`.
      * @param {Data} key
      * @param {Data} value
-     * @param {{ ttl?: number | "keep", lease?: Lease, ifVersion?: string, ifAbsent?: boolean }} options
+     * @param {Put} options
      */
-    put(key: Data, value: Data, options?: {
-        ttl?: number | "keep";
-        lease?: Lease;
-        ifVersion?: string;
-        ifAbsent?: boolean;
-    }): Promise<string>;
+    put(key: Data, value: Data, options?: Put): Promise<string>;
+    /**
+     * Writes a value as JSON, and returns its version.
+     * @param {Data} key
+     * @param {unknown} value
+     * @param {Put} options
+     */
+    putJson(key: Data, value: unknown, options?: Put): Promise<string>;
+    /**
+     * Replaces a value by the result of a function, atomically, and returns that result. It needs a strong namespace.
+     * If another client writes in between, the function runs again, until the timeout.
+     * @template {Data | null} T
+     * @param {Data} key
+     * @param {(entry: Entry | null) => T | Promise<T>} change Returns the new value, or `null` to delete the key.
+     * @param {Write} options Without a `ttl`, the key keeps its TTL or its lease.
+     * @returns {Promise<T>}
+     */
+    update<T extends Data | null>(key: Data, change: (entry: Entry | null) => T | Promise<T>, options?: Write): Promise<T>;
+    /**
+     * Works like `update`, with JSON values. `null` stands for an absent key.
+     * @template T
+     * @param {Data} key
+     * @param {(value: any) => T | Promise<T>} change
+     * @param {Write} options
+     * @returns {Promise<T>}
+     */
+    updateJson<T>(key: Data, change: (value: any) => T | Promise<T>, options?: Write): Promise<T>;
     /**
      * Deletes a key of any type.
      * @param {Data} key
-     * @param {{ ifVersion?: string }} options
+     * @param {CallOptions & { ifVersion?: string }} options
      */
-    delete(key: Data, options?: {
+    delete(key: Data, options?: CallOptions & {
         ifVersion?: string;
     }): Promise<void>;
     /**
-     * Sets the lifetime of a key of any type, and returns whether the key exists.
+     * Sets the TTL of a key of any type, and returns whether the key exists.
      * @param {Data} key
      * @param {number | "never"} ttl
+     * @param {CallOptions} options
      */
-    expire(key: Data, ttl: number | "never"): Promise<boolean>;
+    expire(key: Data, ttl: number | "never", options?: CallOptions): Promise<boolean>;
     /**
      * Lists plain keys in order.
-     * @param {Range & Read & Paging} options
+     * @param {Range & Read & Paging & Listing} options
      */
-    scan(options?: Range & Read & Paging): AsyncGenerator<Entry, boolean, any>;
+    scan(options?: Range & Read & Paging & Listing): AsyncGenerator<Entry, boolean, any>;
+    /**
+     * Counts plain keys, without transferring them.
+     * @param {Range & Read} options
+     */
+    count(options?: Range & Read): Promise<number>;
     /**
      * Lists counters, members and fields in order.
-     * @param {Range & Read & Paging & { key?: Data }} options
+     * @param {Keys & Read & Paging & { keysOnly?: boolean }} options
      */
-    elements(options?: Range & Read & Paging & {
-        key?: Data;
+    elements(options?: Keys & Read & Paging & {
+        keysOnly?: boolean;
     }): AsyncGenerator<Entry, boolean, any>;
     /**
      * Lists the values of a key, the newest first. The generator returns whether earlier ones were compacted.
      * @param {Data} key
+     * @param {CallOptions & Paging} options
      */
-    history(key: Data): AsyncGenerator<Entry, boolean, any>;
-    /** Returns the present revision of a strong namespace. */
-    revision(): Promise<bigint>;
+    history(key: Data, options?: CallOptions & Paging): AsyncGenerator<Entry, boolean, any>;
+    /**
+     * Returns the present revision of a strong namespace.
+     * @param {CallOptions} options
+     */
+    revision(options?: CallOptions): Promise<bigint>;
     /**
      * Adds to a counter, or to a field of a map. Returns the sum. With an `id`, a retry within an hour is safe in both modes.
      * @param {Data} key
      * @param {number | bigint} amount
-     * @param {{ field?: Data, ttl?: number, id?: Data }} options
+     * @param {Write & { field?: Data, id?: Data }} options
      */
-    add(key: Data, amount?: number | bigint, options?: {
+    add(key: Data, amount?: number | bigint, options?: Write & {
         field?: Data;
-        ttl?: number;
         id?: Data;
     }): Promise<bigint>;
     /**
@@ -126,8 +159,9 @@ export declare class Namespace {
      * @param {Data} key
      * @param {number} window
      * @param {number | bigint} amount
+     * @param {CallOptions} options
      */
-    addInWindow(key: Data, window: number, amount?: number | bigint): Promise<{
+    addInWindow(key: Data, window: number, amount?: number | bigint, options?: CallOptions): Promise<{
         count: bigint;
         endsMs: number;
     }>;
@@ -140,28 +174,25 @@ export declare class Namespace {
     /**
      * @param {Data} key
      * @param {number | bigint} number
-     * @param {{ ttl?: number }} options
+     * @param {Write} options
      */
-    setCounter(key: Data, number: number | bigint, options?: {
-        ttl?: number;
-    }): Promise<void>;
+    setCounter(key: Data, number: number | bigint, options?: Write): Promise<void>;
     /**
      * Adds a member to a set, and returns whether it is new.
      * @param {Data} key
      * @param {Data} member
-     * @param {{ ttl?: number }} options
+     * @param {Write} options
      * @returns {Promise<boolean>}
      */
-    addMember(key: Data, member: Data, options?: {
-        ttl?: number;
-    }): Promise<boolean>;
+    addMember(key: Data, member: Data, options?: Write): Promise<boolean>;
     /**
      * Removes a member, and returns whether the set had it.
      * @param {Data} key
      * @param {Data} member
+     * @param {CallOptions} options
      * @returns {Promise<boolean>}
      */
-    removeMember(key: Data, member: Data): Promise<boolean>;
+    removeMember(key: Data, member: Data, options?: CallOptions): Promise<boolean>;
     /**
      * @param {Data} key
      * @param {Data} member
@@ -170,24 +201,23 @@ export declare class Namespace {
     hasMember(key: Data, member: Data, options?: ReadOne): Promise<boolean>;
     /**
      * @param {Data} key
-     * @param {Read} options
+     * @param {Read & Paging} options
      * @returns {AsyncGenerator<Data>}
      */
-    members(key: Data, options?: Read): AsyncGenerator<Data>;
+    members(key: Data, options?: Read & Paging): AsyncGenerator<Data>;
     /**
      * @param {Data} key
+     * @param {Read} options
      * @returns {Promise<number>}
      */
-    countMembers(key: Data): Promise<number>;
+    countMembers(key: Data, options?: Read): Promise<number>;
     /**
      * @param {Data} key
      * @param {Data} field
      * @param {Data} value
-     * @param {{ ttl?: number }} options
+     * @param {Write} options
      */
-    setField(key: Data, field: Data, value: Data, options?: {
-        ttl?: number;
-    }): Promise<void>;
+    setField(key: Data, field: Data, value: Data, options?: Write): Promise<void>;
     /**
      * @param {Data} key
      * @param {Data} field
@@ -198,47 +228,51 @@ export declare class Namespace {
      * Removes a field, and returns whether the map had it.
      * @param {Data} key
      * @param {Data} field
+     * @param {CallOptions} options
      * @returns {Promise<boolean>}
      */
-    removeField(key: Data, field: Data): Promise<boolean>;
+    removeField(key: Data, field: Data, options?: CallOptions): Promise<boolean>;
+    /**
+     * @param {Data} key
+     * @param {Read & Paging} options
+     */
+    fields(key: Data, options?: Read & Paging): AsyncGenerator<Entry, boolean, any>;
     /**
      * @param {Data} key
      * @param {Read} options
-     */
-    fields(key: Data, options?: Read): AsyncGenerator<Entry, boolean, any>;
-    /**
-     * @param {Data} key
      * @returns {Promise<number>}
      */
-    countFields(key: Data): Promise<number>;
+    countFields(key: Data, options?: Read): Promise<number>;
     /**
      * Runs steps in one request. In a strong namespace, they are atomic.
      * @param {Step[]} steps
+     * @param {CallOptions} options
      */
-    batch(steps: Step[]): Promise<BatchResult>;
+    batch(steps: Step[], options?: CallOptions): Promise<BatchResult>;
     /**
      * Runs one of two lists of steps, atomically. It needs a strong namespace.
      * @param {Condition[]} conditions
      * @param {Step[]} then
      * @param {Step[]} otherwise
+     * @param {CallOptions} options
      */
-    transaction(conditions: Condition[], then: Step[], otherwise?: Step[]): Promise<BatchResult>;
+    transaction(conditions: Condition[], then: Step[], otherwise?: Step[], options?: CallOptions): Promise<BatchResult>;
     /**
      * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
      * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
      * @param {Step[]} steps
-     * @param {{ conditions?: Condition[] }} options
+     * @param {CallOptions & { conditions?: Condition[] }} options
      * @returns {Promise<BatchResult | Deferred>}
      */
-    runOrDefer(steps: Step[], options?: {
+    runOrDefer(steps: Step[], options?: CallOptions & {
         conditions?: Condition[];
     }): Promise<BatchResult | Deferred>;
     /**
      * Lists the writes that wait or were refused, on all nodes. The writes of the `silent` nodes are missing.
-     * @param {{ refused?: boolean }} options `refused` leaves out the writes that wait.
+     * @param {CallOptions & { refused?: boolean }} options `refused` leaves out the writes that wait.
      * @returns {Promise<{ writes: DeferredWrite[], silent: number[] }>}
      */
-    deferredWrites(options?: {
+    deferredWrites(options?: CallOptions & {
         refused?: boolean;
     }): Promise<{
         writes: DeferredWrite[];
@@ -247,74 +281,82 @@ export declare class Namespace {
     /**
      * Returns the write of a ticket, or `null` if it has run or was dismissed.
      * @param {string} ticket
+     * @param {CallOptions} options
      */
-    deferredWrite(ticket: string): Promise<DeferredWrite | null>;
+    deferredWrite(ticket: string, options?: CallOptions): Promise<DeferredWrite | null>;
     /**
      * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
      * @param {string} ticket
+     * @param {CallOptions} options
      */
-    runAgain(ticket: string): Promise<void>;
+    runAgain(ticket: string, options?: CallOptions): Promise<void>;
     /**
      * Removes a refused write from the list.
      * @param {string} ticket
+     * @param {CallOptions} options
      */
-    dismissDeferred(ticket: string): Promise<void>;
+    dismissDeferred(ticket: string, options?: CallOptions): Promise<void>;
     /**
      * Lists the writes that have lost a conflict, the oldest first. If the list is `full`, older ones may have been dropped.
-     * @param {Range & { key?: Data }} keys
+     * @param {Keys & CallOptions} options
      * @returns {Promise<Conflict[] & { full: boolean }>}
      */
-    conflicts(keys?: Range & {
-        key?: Data;
-    }): Promise<Conflict[] & {
+    conflicts(options?: Keys & CallOptions): Promise<Conflict[] & {
         full: boolean;
     }>;
     /**
      * Lists the conflicts, and then waits for new ones until the `signal`, also while the cluster cannot be reached.
-     * @param {Range & { key?: Data, signal?: AbortSignal }} options
+     * @param {Keys & { signal?: AbortSignal }} options
      * @returns {AsyncGenerator<Conflict, void>}
      */
-    followConflicts({ signal, ...keys }?: Range & {
-        key?: Data;
+    followConflicts(options?: Keys & {
         signal?: AbortSignal;
     }): AsyncGenerator<Conflict, void>;
     /**
      * Writes the loser again, and returns its version. Unless the key has the winner or the given state, it throws `compare_failed`.
      * @param {Conflict} conflict
-     * @param {{ ifVersion?: string, ifAbsent?: boolean }} options
+     * @param {CallOptions & Preconditions} options
      */
-    putBack({ key, id }: Conflict, options?: {
-        ifVersion?: string;
-        ifAbsent?: boolean;
-    }): Promise<string>;
+    putBack({ key, id }: Conflict, options?: CallOptions & Preconditions): Promise<string>;
     /**
      * Removes a conflict from the list.
      * @param {Conflict} conflict
+     * @param {CallOptions} options
      */
-    dismiss({ key, id }: Conflict): Promise<void>;
+    dismiss({ key, id }: Conflict, options?: CallOptions): Promise<void>;
     /**
      * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
-     * @param {Range & { key?: Data, present?: boolean, previous?: boolean, after?: string }} options
+     * The timeout applies to the beginning. Later, the signal closes the watch.
+     * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string }} options
      */
-    watch({ after, ...query }?: Range & {
-        key?: Data;
+    watch(options?: Keys & CallOptions & {
         present?: boolean;
         previous?: boolean;
         after?: string;
     }): Promise<Watch>;
     /**
+     * Returns a local copy of the plain keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+     * @param {Data} prefix
+     * @param {CallOptions} options
+     */
+    mirror(prefix: Data, options?: CallOptions): Promise<Mirror>;
+    /**
      * Creates a lease that is renewed until it is revoked. It needs a strong namespace.
      * @param {number} ttl
+     * @param {CallOptions} options
      */
-    lease(ttl: number): Promise<Lease>;
+    lease(ttl: number, options?: CallOptions): Promise<Lease>;
     /**
      * Waits for a lock. After `wait`, it throws `locked`. It needs a strong namespace.
      * @param {Data} name
      * @param {LockOptions} options
      */
     lock(name: Data, options?: LockOptions): Promise<Lock>;
-    /** @param {Data} name */
-    lockHolder(name: Data): Promise<{
+    /**
+     * @param {Data} name
+     * @param {CallOptions} options
+     */
+    lockHolder(name: Data, options?: CallOptions): Promise<{
         token: bigint;
         value: Data;
     } | null>;

@@ -1,12 +1,27 @@
+import { Slots } from "./slots.js";
+import { UnsettledWrites } from "./unsettled.js";
+import type { ClusterClock } from "./clock.js";
+import type { Request } from "./transport.js";
+export type Outbox = {
+    node: number;
+} | null;
+/** @import { ClusterClock } from "./clock.js" */
+/** @import { Request } from "./transport.js" */
+/** @typedef {{ node: number } | null} Outbox The node where deferred writes of a client may still wait. */
+/** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
+export declare const FIRST_POSITION = "0.0.0";
+/**
+ * Returns the token with which a write gets a stamp after a limit, unless the limit is 0.
+ * @param {number} limit
+ */
+export declare const afterToken: (limit: number) => string[];
 /** The numbers of a client's writes. */
 declare class Writes {
     #private;
     /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
     position: string | null;
-    /** @type {{ node: number } | null} The node where writes of this client may still wait, as an index into its addresses. */
-    outbox: {
-        node: number;
-    } | null;
+    /** @type {Outbox} */
+    outbox: Outbox;
     /** Returns the number of a new write. */
     begin(): number;
     /** @param {number} number */
@@ -15,9 +30,9 @@ declare class Writes {
      * Notes the answer to a write that may be deferred.
      * @param {number} node
      * @param {boolean} isDeferred
-     * @param {Writes["outbox"] | undefined} before The outbox when the write was sent.
+     * @param {Outbox | undefined} before The outbox when the write was sent.
      */
-    submitted(node: number, isDeferred: boolean, before: Writes["outbox"] | undefined): void;
+    submitted(node: number, isDeferred: boolean, before: Outbox | undefined): void;
     /**
      * Returns the headers with which a write runs at most once.
      * @param {number} number
@@ -31,26 +46,53 @@ declare class Writes {
 /** The writes that a client has made or seen. */
 export declare class Session {
     #private;
+    path: string;
     writes: Writes;
-    /** @param {Writes} writes */
-    constructor(writes?: Writes);
-    /** The tokens for the next request. Those of very many watches take several requests. */
-    get tokens(): string[];
+    unsettled: UnsettledWrites;
     /**
-     * Returns another session of the same client.
+     * @param {string} path The path of the namespace.
+     * @param {ClusterClock} clock
+     * @param {{ writes: Writes, slots: ReturnType<typeof slotsOf> }} shared The state of all sessions in this namespace.
+     */
+    constructor(path: string, clock: ClusterClock, shared?: {
+        writes: Writes;
+        slots: ReturnType<typeof slotsOf>;
+    });
+    /** The tokens for the next request. */
+    get tokens(): string[];
+    /** The session for another process. */
+    get text(): string;
+    /**
+     * Returns another session of the same client, which continues a text.
      * @param {string} text
      */
     separate(text: string): Session;
     /**
+     * Runs a request as soon as the session and the namespace have room for it.
+     * @template T
+     * @param {Request} request
+     * @param {number} deadline
+     * @param {() => Promise<T>} send
+     */
+    inSlot<T>({ query, signal }: Request, deadline: number, send: () => Promise<T>): Promise<T>;
+    /** Returns `null` if all tokens fit into one header, and otherwise as many as fit. */
+    tokensToJoin(): string[] | null;
+    /**
      * Replaces tokens by a text that covers them.
      * @param {string[]} covered
-     * @param {string | null} text
+     * @param {string | null} [text]
      */
-    answered(covered: string[], text: string | null): void;
+    answered(covered: string[], text?: string | null): void;
     /**
      * @param {object} watch
      * @param {string} token
      */
     watched(watch: object, token: string): void;
 }
+/** @param {number} count */
+declare const slotsOf: (count: number) => {
+    quorum: Slots;
+    usual: Slots;
+    local: Slots;
+};
 export {};

@@ -1,5 +1,6 @@
-import { Entry } from "./encoding.js";
-import type { Request, Transport } from "./transport.js";
+import type { Changes, Group } from "./changes.js";
+import type { Entry } from "./encoding.js";
+import type { WaitOptions } from "./options.js";
 export type WatchEvent = {
     kind: "put" | "delete" | "present" | "cleared";
     entry: Entry;
@@ -7,19 +8,32 @@ export type WatchEvent = {
     kind: "complete" | "restarted";
     entry?: undefined;
 };
-/** The changes of some keys, for `for await`. The watch continues through outages and switches. */
+/** @import { Changes, Group } from "./changes.js" */
+/** @import { Entry } from "./encoding.js" */
+/** @import { WaitOptions } from "./options.js" */
+/**
+ * @typedef {{ kind: "put" | "delete" | "present" | "cleared", entry: Entry }
+ *   | { kind: "complete" | "restarted", entry?: undefined }} WatchEvent
+ */
+/** The changes of some keys, for `for await`. The watch continues through outages, switches and the end of its login. */
 export declare class Watch {
     #private;
     /** A later watch with this as `after` misses no event. It can repeat the last ones. */
     cursor: string | undefined;
     /**
-     * @param {Transport} transport
-     * @param {Request} request
+     * @param {Changes} changes
+     * @param {Group} first
      * @param {string} [after]
      */
-    constructor(transport: Transport, request: Request, after?: string);
-    /** Waits for the first position. `Namespace.watch` calls this. */
-    start(): Promise<this>;
+    constructor(changes: Changes, first: Group, after?: string);
+    /** Whether the watch has ended. */
+    get closed(): boolean;
+    /**
+     * Returns the next event, or `null` after the timeout or `close`. A wait that ends early loses no event.
+     * @param {WaitOptions} options
+     * @returns {Promise<WatchEvent | null>}
+     */
+    next(options?: WaitOptions): Promise<WatchEvent | null>;
     /** Ends the watch and its loop. Leaving the loop does so, too. */
     close(): void;
     /** @returns {AsyncGenerator<WatchEvent, void>} */

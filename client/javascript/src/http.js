@@ -1,0 +1,69 @@
+// One HTTP request to one address.
+
+import { bytes, encodeQuery, span, text } from "./encoding.js";
+import { DuetError, problem } from "./error.js";
+import { EXPIRED, until } from "./waiting.js";
+
+/** @import { Request } from "./transport.js" */
+
+/**
+ * @typedef {object} Answer
+ * @property {number} status
+ * @property {Headers} headers
+ * @property {Uint8Array} body
+ * @property {ReadableStream<Uint8Array> | null} stream
+ * @property {number} sentAt The time of `performance.now()` at which the request was sent.
+ */
+
+/** @typedef {{ answer: Answer, error?: undefined } | { answer?: Answer, error: DuetError }} Outcome */
+
+/**
+ * Sends a request. The time includes the whole body, and holds even with a `fetch` that ignores its signal.
+ * @param {typeof globalThis.fetch} fetch
+ * @param {string} address
+ * @param {Request} request
+ * @param {number} time
+ * @returns {Promise<Outcome>}
+ */
+export async function exchange(fetch, address, request, time) {
+  const { method, path, query, wait = 0, streams, signal } = request;
+  signal?.throwIfAborted();
+
+  // The node's own timeout says more than ours, so it comes first.
+  const url = `${address}${path}?${encodeQuery({ ...query, timeout: span(0.8 * time) })}`;
+  const body = /** @type {BodyInit | undefined} */ (request.body === undefined ? undefined : bytes(request.body));
+  const headers = new Headers();
+  for (const [name, value] of Object.entries(request.headers ?? {})) if (value) headers.set(name, value);
+
+  const connection = new AbortController();
+  const sentAt = performance.now();
+  const receive = async () => {
+    // With `redirect: "error"`, Node.js 20 and 22 lose the signal in a garbage collection.
+    const response = await fetch(url, { method, headers, body, signal: connection.signal, redirect: "manual" });
+    const whole = new Uint8Array(streams && response.ok ? [] : await response.arrayBuffer());
+    return { status: response.status, headers: response.headers, body: whole, stream: response.body, sentAt };
+  };
+
+  try {
+    const answer = await until(receive(), sentAt + time + wait, signal);
+    if (answer === EXPIRED) throw new Error("no answer in time");
+
+    const succeeded = (answer.status >= 200 && answer.status < 300) || answer.status === 304;
+    return succeeded ? { answer } : { answer, error: problem(answer.status, text(answer.body)) };
+  } catch (error) {
+    connection.abort();
+    signal?.throwIfAborted();
+    return { error: unreachable(address, error) };
+  }
+}
+
+/**
+ * @param {string} address
+ * @param {any} error
+ */
+function unreachable(address, error) {
+  // Only Node.js tells that the request was not sent.
+  const { syscall, code, message } = error.cause ?? error;
+  const isUnsent = syscall === "connect" || syscall === "getaddrinfo" || /ECONNREFUSED|CONNECT_TIMEOUT|CERT|SIGNATURE/.test(code);
+  return new DuetError("unreachable", isUnsent ? "retry" : "unknown", `${address}: ${message || code}`);
+}
