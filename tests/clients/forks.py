@@ -14,6 +14,7 @@ import stat
 import subprocess
 import sys
 import threading
+import time
 import traceback
 import unittest
 from contextlib import ExitStack, contextmanager, suppress
@@ -28,7 +29,9 @@ TRUST = ssl.create_default_context(cafile=os.environ.get("API_CERT"))
 
 
 def connect(kind=Client, **options):
-    return kind(os.environ["DUET_URLS"], user="ops", password="secret", verify=TRUST, **options)
+    if "transport" not in options:
+        options["verify"] = TRUST
+    return kind(os.environ["DUET_URLS"], user="ops", password="secret", **options)
 
 
 def start(work, *arguments, fork=os.fork):
@@ -144,8 +147,8 @@ class Blocking(unittest.TestCase):
 
     def test_the_mutexes_are_held(self):
         # No public call holds a mutex long enough for a test.
-        session = self.data._target.session
-        with session._lock.get(), session.writes._numbers.get().lock:
+        target = self.data._target
+        with target.session._lock.get(), target.namespace.writes._numbers.get().lock:
             join(start(self.read_and_count, 1))
 
     def test_a_child_continues_the_session(self):
@@ -166,6 +169,39 @@ class Blocking(unittest.TestCase):
             join(start(child))
             self.data.put(self.key, "second")
             self.assertEqual([next(watch).entry.text, next(watch).entry.text], ["first", "second"])
+
+    def test_a_mirror_stays_current_in_every_process(self):
+        def child(text, generations):
+            self.data.put(self.key, text)
+            while mirror[self.key].text != text:
+                mirror.changed()
+            if generations:
+                join(start(child, f"{text}'s child", generations - 1))
+            mirror.close()
+
+        with self.data.mirror(self.key) as mirror:
+            join(start(child, "child", 1))
+            child("parent again", 0)
+
+    def test_a_mirror_follows_before_the_child_reads_it(self):
+        def child():
+            while len(self.ports) == responses:
+                time.sleep(0.01)
+
+        with self.data.mirror(self.key):
+            responses = len(self.ports)
+            join(start(child))
+
+    def test_a_mirror_of_asyncio_outlives_its_loop_and_a_fork(self):
+        async def child():
+            await data.put(self.key, "child")
+            while mirror[self.key].text != "child":
+                await mirror.changed()
+
+        data = connect(aio.Client).namespace("forks")
+        mirror = asyncio.run(data.mirror(self.key))
+        join(start(lambda: asyncio.run(child())))
+        asyncio.run(mirror.close())
 
     def test_a_child_keeps_no_socket_of_the_parent_open(self):
         before = sockets()
@@ -222,7 +258,8 @@ def exit_while_the_pool_is_locked():
     """Lets a child run all finalizers, which `os._exit` would skip."""
     client = connect()
     watch = client.namespace("forks").watch(key="exit")
-    mutex = client._http._transport._pool._optional_thread_lock
+    *_, connection = watch._runner._borrowed
+    mutex = connection._transport._pool._optional_thread_lock
     mutex.__enter__()
     if child := os.fork():
         mutex.__exit__()
@@ -230,7 +267,7 @@ def exit_while_the_pool_is_locked():
         watch.close()
     else:
         signal.alarm(PATIENCE)
-        del watch, client
+        del watch, client, connection
         gc.collect()
 
 
@@ -250,7 +287,7 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_child_has_its_own_connections_and_turns(self):
         async def count():
-            # With more requests than turns, the semaphore binds itself to the event loop.
+            # With more requests than slots, some requests wait in this event loop.
             await asyncio.gather(*(self.data.add(self.key) for _ in range(70)))
 
         await count()

@@ -5,16 +5,16 @@
 """
 
 from . import aio, step, when
-from ._blocking import Client, Lease, Lock, Namespace, Watch
+from ._arguments import Data
+from ._blocking import Client, Lease, Lock, Mirror, Namespace, Watch
 from ._deferred import Deferred, DeferredWrite, DeferredWrites
-from ._errors import CompareFailed, DuetError, ForkError, OutcomeUnknown
+from ._errors import CompareFailed, DuetError, ForkError, InvalidArgument, OutcomeUnknown
 from ._tuning import Freshness
 from ._values import (
     BatchResult,
     Conflict,
     Conflicts,
     ConflictWrite,
-    Data,
     Entry,
     Event,
     Holder,
@@ -41,8 +41,10 @@ __all__ = [
     "ForkError",
     "Freshness",
     "Holder",
+    "InvalidArgument",
     "Lease",
     "Lock",
+    "Mirror",
     "Mode",
     "Namespace",
     "NamespaceInfo",

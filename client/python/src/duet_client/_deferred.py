@@ -5,9 +5,13 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
-from ._data import Target
-from ._exchange import Operation, ignoring
-from ._values import BatchResult, from_batch, to_json
+from ._arguments import flag, string
+from ._batches import Batch
+from ._effects import Operation
+from ._errors import invalid
+from ._exchange import Request, ignoring
+from ._target import Target
+from ._values import BatchResult, from_batch
 from .step import Step
 from .when import Condition
 
@@ -53,8 +57,7 @@ def run_or_defer(
 
     If the steps would be deferred, but a condition fails on the data of that node, it raises `CompareFailed`.
     """
-    body = to_json({"if": list(conditions), "then": list(steps)})
-    answer = (yield from target.write("POST", "batch", {"defer": True}, body)).json()
+    answer = yield from Batch(conditions, steps).send(target, defer=True)
     return Deferred(answer["deferred"]) if "deferred" in answer else from_batch(answer)
 
 
@@ -63,8 +66,10 @@ def deferred_writes(target: Target, *, refused: bool = False) -> Operation[Defer
     writes: list[DeferredWrite] = []
     silent: set[int] = set()
     cursor = None
+    target = target.with_deadline()
     while True:
-        page = (yield from target.read("deferred", {"refused": refused, "cursor": cursor})).json()
+        query = {"refused": flag(refused, "refused"), "cursor": cursor}
+        page = (yield from target.send(Request("GET", "deferred", query))).json()
         writes.extend(map(_from_listed, page["writes"]))
         silent.update(page["silent"])
         if (cursor := page["next"]) is None:
@@ -73,23 +78,23 @@ def deferred_writes(target: Target, *, refused: bool = False) -> Operation[Defer
 
 def deferred_write(target: Target, ticket: str) -> Operation[DeferredWrite | None]:
     """Returns the write of a ticket, or `None` if it has run or was dismissed."""
-    found = yield from ignoring("not_found", target.read(_path(ticket), {}))
+    found = yield from ignoring("not_found", target.send(Request("GET", _path(ticket))))
     return _from_listed(found.json()) if found else None
 
 
 def run_again(target: Target, ticket: str) -> Operation[None]:
     """Runs a refused write on the present values, and dismisses it. If a condition fails, it raises `CompareFailed`."""
-    yield from target.write("POST", _path(ticket), {"copies": None}, repeat="never")
+    yield from target.send(Request("POST", _path(ticket), repeat="never"))
 
 
 def dismiss_deferred(target: Target, ticket: str) -> Operation[None]:
     """Removes a refused write from the list."""
-    yield from target.write("DELETE", _path(ticket), {"copies": None}, repeat="always")
+    yield from target.send(Request("DELETE", _path(ticket)))
 
 
 def _path(ticket: str) -> str:
-    if not ticket.strip("."):
-        raise ValueError("a ticket is a node and a number, such as 3-17")
+    if not string(ticket, "ticket").strip("."):
+        raise invalid("a ticket is a node and a number, such as 3-17")
     return f"deferred/{quote(ticket, safe='')}"
 
 

@@ -1,6 +1,7 @@
 """The errors of requests."""
 
 import json
+from http import HTTPStatus
 from typing import Literal
 
 Kind = Literal["retry", "caller", "fatal", "unknown"]
@@ -35,6 +36,18 @@ class ForkError(DuetError):
     """A forked child has used a watch, lease, lock or transport of its parent. The code is `forked`."""
 
 
+class InvalidArgument(DuetError, ValueError):
+    """An argument has a wrong value, or contradicts another one. Nothing was sent. The code is `invalid_request`."""
+
+
+def invalid(message: str) -> InvalidArgument:
+    return InvalidArgument("invalid_request", "caller", message)
+
+
+def timed_out(reason: str) -> DuetError:
+    return DuetError("timed_out", "retry", f"the call has reached its timeout: {reason}")
+
+
 def problem(status: int, body: bytes) -> DuetError:
     """Reads the body of an error. One without a code comes from a proxy, or from a limit of the server."""
     try:
@@ -42,6 +55,7 @@ def problem(status: int, body: bytes) -> DuetError:
         error = CompareFailed if details["code"] == "compare_failed" else DuetError
         return error(details["code"], details["class"], details["detail"])
     except (ValueError, LookupError, TypeError):
-        return DuetError(
-            "http_error", "unknown" if status >= 500 else "caller", f"the server has answered with the status {status}"
-        )
+        kind: Kind = "unknown" if status >= 500 else "caller"
+        if status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS):
+            kind = "retry"
+        return DuetError("http_error", kind, f"the server has answered with the status {status}")

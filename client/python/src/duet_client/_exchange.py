@@ -1,188 +1,257 @@
-"""Sends a request to one node after another, as long as that is safe. docs/http.md has the rules.
+"""Sends a request to one node after another, as long as that is safe and time is left. docs/http.md has the rules."""
 
-This module does no input or output. An operation is a generator: it yields a request or a pause, and gets the answer.
-The blocking client and that for asyncio run the same generators.
-"""
-
+import enum
 import random
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Literal, TypeVar
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 import httpx
 
-from ._errors import CompareFailed, DuetError, OutcomeUnknown, problem
-from ._session import Session, Writes
-from ._values import span, to_json
+from ._arguments import span, to_bytes
+from ._effects import Operation, Send, T, pause, time_until
+from ._errors import CompareFailed, DuetError, OutcomeUnknown, invalid, problem, timed_out
+from ._nodes import Nodes, Route
+from ._unsettled import Footprint
 
-T = TypeVar("T")
-Operation = Generator[httpx.Request | float, Any, T]
 Query = Mapping[str, object]
 Repeat = Literal["always", "numbered", "idempotent", "never"]
 """Whether a request is sent again after it may have run."""
 
-IN_FLIGHT = 64
-"""Requests for data that are sent at a time. This limits the tokens of a session, too."""
-LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=IN_FLIGHT)
+SILENCE = 25.0
+"""The time after which a silent stream counts as broken. A node sends something at least every 20 seconds."""
 _LOGIN = "/v1/login"
-_UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+_UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
+_LARGE_BODY = 65_536
 
 
 @dataclass(frozen=True)
 class Request:
     method: str
     path: str
-    repeat: Repeat = "always"
     query: Query = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = None
-    session: Session | None = None
-    timeout: float | None = None
-    wait: float = 0
-    """The time for which the server may hold the request."""
-    on_answer: Callable[[httpx.Response], None] = lambda _: None
+    repeat: Repeat = "always"
+    footprint: Footprint | None = None
+    """The keys, if this is a write of data."""
+    wait_until: float | None = None
+    """The time until which the node may hold a request for a lock."""
+    stream: bool = False
 
 
-def is_stream(response: httpx.Response) -> bool:
-    return bool(response.headers.get("content-type") == "text/event-stream")
+@dataclass
+class Attempt:
+    """The result of sending a request once."""
+
+    response: httpx.Response
+    """The answer. Its status is 0 if there was none."""
+    error: DuetError | None = None
+    is_corrected: bool = False
+    """Whether the client has removed the cause of the error, so that the same node can be asked again."""
 
 
-class Nodes:
-    """The addresses of a cluster, and the state that all requests share."""
+class Call:
+    """A request with all its attempts."""
 
     def __init__(
-        self, addresses: str | Sequence[str], user: str | None, password: str | None, token: str | None, timeout: float
+        self,
+        nodes: Nodes,
+        request: Request,
+        route: Route | None = None,
+        timeout: float | None = None,
+        deadline: float | None = None,
     ) -> None:
-        listed = addresses.split(",") if isinstance(addresses, str) else addresses
-        self._addresses = [address.strip().rstrip("/") for address in listed]
-        if not listed or not all(address.startswith(("http://", "https://")) for address in self._addresses):
-            raise ValueError("a client needs addresses such as http://127.0.0.1:7480")
-        if (user is None) != (password is None) or token == "":
-            raise ValueError("give both a user and a password, or a token that is not empty")
-        self._login = None if password is None else Request("POST", _LOGIN, body=to_json({"user": user, "password": password}))
-        self._token = token
-        self._login_ends = 0.0
-        self._timeout = timeout
-        self._current = 0
-        self._sessions: dict[str, Session] = {}
+        self.sent = 0.0
+        """The time at which the last attempt began."""
+        self._nodes = nodes
+        self._request = request
+        self._route = route or nodes.route
+        self._timeout = timeout or nodes.timeout
+        self._deadline = deadline or time.monotonic() + self._timeout
+        # A later attempt could hardly succeed, but could leave the outcome of a write unknown.
+        self._last_start = self._deadline - min(self._timeout / 10, 0.5)
+        self._patience = min(self._timeout / 3, 60)
+        self._node = self._route.first()
+        self._failures = 0
+        self._may_have_run = False
+        self._has_renewed_token = False
 
-    def session(self, namespace: str) -> Session:
-        return self._sessions.get(namespace) or self._sessions.setdefault(namespace, Session(Writes()))
-
-    def rotate(self, failed: int | None = None) -> None:
-        """Lets the next request begin with another node."""
-        if failed in (None, self._current):
-            self._current = (self._current + 1) % len(self._addresses)
-
-    def send(self, request: Request) -> Operation[httpx.Response]:
-        if request.session and request.repeat == "numbered":
-            with request.session.writes.number() as number:
-                return (yield from self._retry(request, number, request.session.writes.position))
-        return (yield from self._retry(request, 0, None))
-
-    def _retry(self, request: Request, number: int, position: str | None) -> Operation[httpx.Response]:
-        session, timeout = request.session, request.timeout or self._timeout
-        deadline, may_have_run, rounds = time.monotonic() + timeout, False, 0
-        may_defer = bool(request.query.get("defer"))
-        uses_outbox = may_defer or request.query.get("deferred")
-        node = self._current
+    def run(self) -> Operation[httpx.Response]:
+        """Returns a successful response, or raises the error for the caller."""
+        reported: DuetError | None = None
+        rounds = 0
         while True:
-            outbox = session.writes.outbox if session and uses_outbox else None
-            if may_defer and may_have_run:
-                # Only the same node knows whether it has deferred the earlier copy.
-                copy = replace(request, query={**request.query, "defer": "repeated"})
-            else:
-                copy = request
-                node = outbox.node if outbox else self._current
-            shown, headers = session.tokens() if session else set(), dict(request.headers)
-            if shown:
-                headers["duet-session"] = ",".join(shown)
-            if session and position:
-                headers |= session.writes.headers(number, position)
-            response, error = yield from self._attempt(self._addresses[node], copy, headers, min(timeout / 3, 60))
-            request.on_answer(response)
-            # After `epoch_changed`, no copy has run. After `session_expired`, only this copy is known not to have.
-            code = error and error.code
-            is_outdated = position and (code == "epoch_changed" or (code == "session_expired" and not may_have_run))
-            if session:
-                session.answered(shown, response.headers.get("duet-session", ""))
-                if not error or is_outdated:
-                    position = session.writes.position = response.headers.get("duet-position")
-                    may_have_run = False
-            if not error:
-                if session and may_defer:
-                    session.writes.submitted(node, response.status_code == httpx.codes.ACCEPTED, outbox)
-                return response
-            if error.is_passing and not is_outdated:
-                self.rotate(node)
-            may_have_run |= error.kind == "unknown" and request.repeat != "always"
-            delay, rounds = self._delay(response, rounds), rounds + 1
-            is_safe = not may_have_run or request.repeat == "idempotent" or (position and code != "session_expired")
-            if not error.is_passing or not is_safe or time.monotonic() + delay >= deadline:
-                if session and outbox and may_defer and error.code == "unreachable":
-                    # A node that is down must not hold the client while the others have a quorum.
-                    session.writes.outbox = None
-                raise _final_error(error, may_have_run)
-            yield delay
+            is_hurried = time_until(self._deadline) < self._patience
+            try:
+                attempt = yield from self._attempt()
+            except DuetError as unsent:
+                raise self._final(reported if reported and unsent.is_passing else unsent) from None
+
+            error = attempt.error
+            if error is None:
+                if self._failures:
+                    self._route.node = self._node
+                return attempt.response
+
+            # The reason of a node, such as `no_quorum`, says more than a dead node or the end of the time.
+            is_vague = error.code in ("unreachable", "http_error") or (error.code == "timed_out" and is_hurried)
+            if not error.is_passing or (not attempt.is_corrected and not (reported and is_vague)):
+                reported = error
+            self._may_have_run |= error.kind == "unknown" and self._request.repeat != "always"
+
+            delay = self._delay(attempt.response, rounds)
+            if not (error.is_passing and self._may_repeat(error) and self._has_time(attempt, delay)):
+                self._give_up(error)
+                raise self._final(reported or error)
+
+            if not attempt.is_corrected:
+                self._change_node()
+            rounds += 1
+            yield pause(delay)
+
+    def _attempt(self) -> Operation[Attempt]:
+        """Sends the request once. Raises `DuetError` only if nothing was sent."""
+        token = yield from self._log_in()
+        self._choose_node()
+        return (yield from self._send(self._request, token))
+
+    def _choose_node(self) -> None:
+        # While this call was waiting, other calls may have found a better node.
+        if not self.sent:
+            self._node = self._route.first()
+
+    def _change_node(self) -> None:
+        self._failures += 1
+        self._node = self._nodes.after(self._node)
+
+    def _may_repeat(self, error: DuetError) -> bool:
+        return not self._may_have_run or self._request.repeat == "idempotent"
+
+    def _has_time(self, attempt: Attempt, delay: float) -> bool:
+        start = time.monotonic() + delay
+        if attempt.response.status_code and self._request.repeat != "always" and not self._may_have_run:
+            # The next refusal may take as long as this one. Leaving before it would make a certain failure unknown.
+            start += time.monotonic() - self.sent
+        return start < self._last_start
 
     def _delay(self, response: httpx.Response, rounds: int) -> float:
-        if response.status_code == 429 and response.headers.get("retry-after", "").isdigit():
-            return float(response.headers["retry-after"])
-        return 0.0 if rounds < len(self._addresses) else random.uniform(0.004, 0.008) * (1 << min(rounds, 6))
+        backoff = 0.0 if rounds < len(self._nodes.addresses) else random.uniform(0.004, 0.008) * (1 << min(rounds, 6))
+        if response.status_code == httpx.codes.TOO_MANY_REQUESTS and response.headers.get("retry-after", "").isdecimal():
+            return max(backoff, float(response.headers["retry-after"]))
+        return backoff
 
-    def _attempt(
-        self, address: str, request: Request, headers: dict[str, str], patience: float
-    ) -> Operation[tuple[httpx.Response, DuetError | None]]:
-        try:
-            token = None if request.path == _LOGIN else (yield from self._log_in())
-        except DuetError as refusal:
-            return httpx.Response(0), refusal
-        if token:
-            headers["authorization"] = f"Bearer {token}"
-        # The node's own timeout says more than ours, so it comes first.
-        query = {name: value for name, value in request.query.items() if value is not None and value is not False} | {
-            "timeout": span(0.8 * patience)
-        }
-        url = f"{address}{request.path}?{urlencode(query, safe='/', quote_via=quote)}"
-        extensions = {"timeout": httpx.Timeout(patience, read=patience + request.wait).as_dict()}
-        try:
-            answer = yield httpx.Request(request.method, url, headers=headers, content=request.body, extensions=extensions)
-        except httpx.InvalidURL as fault:
-            return httpx.Response(0), DuetError("invalid_request", "caller", str(fault))
-        if isinstance(answer, Exception):
-            return httpx.Response(0), DuetError(
-                "unreachable", "retry" if isinstance(answer, _UNSENT) else "unknown", f"{address}: {answer!r}"
-            )
-        if answer.is_success or answer.status_code == httpx.codes.NOT_MODIFIED:
-            return answer, None
-        error = problem(answer.status_code, answer.content)
-        if self._login and error.code == "invalid_token":
-            self._token = None if self._token == token else self._token
-            error.kind = "retry"
-        return answer, error
+    def _give_up(self, error: DuetError) -> None:
+        if error.kind != "caller":
+            self._route.avoid(self._node)
+        elif self._failures:
+            # An answer such as `not_found` shows a working node.
+            self._route.node = self._node
+
+    def _final(self, error: DuetError) -> DuetError:
+        """Returns the error for the caller. If a copy may have run, it never says that nothing was done."""
+        # A failed comparison is remembered, so it is the answer to every copy.
+        if self._may_have_run and not isinstance(error, CompareFailed):
+            return OutcomeUnknown("outcome_unknown", "unknown", f"the write may have run: {error}")
+        return DuetError(error.code, "retry", str(error)) if error.kind == "unknown" else error
+
+    def _aside(self, request: Request) -> Operation[httpx.Response]:
+        """Sends a request that this call needs first, within the same deadline."""
+        return Call(self._nodes, request, self._route, self._timeout, self._deadline).run()
 
     def _log_in(self) -> Operation[str | None]:
-        # A password takes the node long to check, so requests wait for a login that is under way.
-        awaited = self._login_ends
-        while not self._token and time.monotonic() < awaited == self._login_ends:
-            yield 0.01
-        if self._login and not self._token:
-            self._login_ends = time.monotonic() + 1
+        nodes = self._nodes
+        if self._request.path == _LOGIN:
+            return None
+
+        # A password takes the node long to check, so calls wait for a login that is under way.
+        awaited = nodes.login_ends
+        while not nodes.token and nodes.login_ends == awaited and time.monotonic() < min(awaited, self._last_start):
+            yield pause(0.01)
+
+        token = nodes.token
+        if nodes.login and not token:
+            nodes.login_ends = time.monotonic() + 1
             try:
-                self._token = (yield from self.send(self._login)).json()["token"]
+                response = yield from self._aside(Request("POST", _LOGIN, body=nodes.login))
+                token = nodes.token = response.json()["token"]
             finally:
-                self._login_ends = 0
-        return self._token
+                nodes.login_ends = 0
+        return token
 
+    def _send(self, request: Request, token: str | None) -> Operation[Attempt]:
+        self.sent = time.monotonic()
+        if self.sent >= self._last_start:
+            raise timed_out("no time was left to send the request")
 
-def _final_error(error: DuetError, may_have_run: bool) -> DuetError:
-    """Returns the error for the caller. If a copy may have run, it never says that nothing was done."""
-    # A failed comparison is remembered, so it is the answer to every copy.
-    if may_have_run and not isinstance(error, CompareFailed):
-        return OutcomeUnknown("outcome_unknown", "unknown", f"the write may have run: {error}")
-    return DuetError(error.code, "retry", str(error)) if error.kind == "unknown" else error
+        patience = min(self._patience, self._deadline - self.sent)
+        message = self._build(request, token, patience)
+        try:
+            answer = yield Send(message, self.sent + patience if request.stream else self._deadline, request.stream)
+        except BaseException:
+            # A caller with a shorter timeout of its own would otherwise never leave a paused node.
+            if request.wait_until is None:
+                self._route.avoid(self._node)
+            raise
+
+        if isinstance(answer, Exception):
+            return self._unanswered(message, answer, token)
+        return self._answered(message, answer, token)
+
+    def _build(self, request: Request, token: str | None, patience: float) -> httpx.Request:
+        # The node's own timeout says more than ours, so it comes first.
+        query = {"timeout": span(0.8 * patience, "timeout"), **request.query}
+        silence = SILENCE if request.stream else patience
+        if request.wait_until is not None:
+            wait = max(time_until(request.wait_until), 0.001)
+            query["wait"] = span(wait, "wait")
+            silence += wait
+
+        headers = self._nodes.headers.copy()
+        headers.update(request.headers)
+        if token:
+            headers["authorization"] = f"Bearer {token}"
+
+        given = {name: _parameter(value, name) for name, value in query.items() if value is not None and value is not False}
+        url = f"{self._nodes.addresses[self._node]}{request.path}?{urlencode(given, safe='/', quote_via=quote)}"
+        extensions = {"timeout": httpx.Timeout(patience, read=silence).as_dict()}
+        try:
+            return httpx.Request(request.method, url, headers=headers, content=request.body, extensions=extensions)
+        except httpx.InvalidURL as error:
+            raise invalid(str(error)) from None
+
+    def _unanswered(self, message: httpx.Request, cause: Exception, token: str | None) -> Attempt:
+        self._nodes.missed(self._node)
+        if len(message.content) > _LARGE_BODY and isinstance(cause, httpx.ReadError | httpx.RemoteProtocolError):
+            # If a server refuses a token without reading the body, the reset of the connection can hide its answer.
+            self._forget(token)
+
+        detail = f"{message.url.scheme}://{message.url.netloc.decode()}: {cause!r}"
+        return Attempt(httpx.Response(0), DuetError("unreachable", "retry" if isinstance(cause, _UNSENT) else "unknown", detail))
+
+    def _answered(self, message: httpx.Request, response: httpx.Response, token: str | None) -> Attempt:
+        self._nodes.reached(self._node)
+        if response.request.method != message.method:
+            detail = "a redirect has turned the request into a GET; give the client the final address"
+            return Attempt(response, DuetError("http_error", "caller", detail))
+        if response.is_success or response.status_code == httpx.codes.NOT_MODIFIED:
+            return Attempt(response)
+
+        error = problem(response.status_code, response.content)
+        if self._nodes.login and error.code == "invalid_token":
+            self._forget(token)
+            error = DuetError(error.code, "retry", str(error))
+            # If the node refuses the new token as well, its users are outdated.
+            is_first = not self._has_renewed_token
+            self._has_renewed_token = True
+            return Attempt(response, error, is_corrected=is_first)
+        return Attempt(response, error)
+
+    def _forget(self, token: str | None) -> None:
+        if self._nodes.login and self._nodes.token == token:
+            self._nodes.token = None
 
 
 def ignoring(code: str, operation: Operation[T]) -> Operation[T | None]:
@@ -193,3 +262,9 @@ def ignoring(code: str, operation: Operation[T]) -> Operation[T | None]:
         if error.code != code:
             raise
         return None
+
+
+def _parameter(value: Any, name: str) -> bytes | str:
+    if isinstance(value, enum.Enum):
+        value = value.value
+    return str(value).lower() if isinstance(value, int | float) else to_bytes(value, name)

@@ -3,7 +3,7 @@
 A child inherits the parent's sockets, and mutexes that other threads held at that moment. If both processes used one socket,
 each could read the answer for the other. So every piece of such state has one of two forms:
 
-- `PerProcess` state is created again in the child: connections, mutexes, and the numbers of writes.
+- `PerProcess` state is created again in the child: connections, mutexes, the numbers of writes, and the watches of mirrors.
 - State with an `Owner` refuses the child: watches, leases, and requests that are under way.
 
 Both compare process ids at each use, because a server that is written in C can fork without running Python's hooks.
@@ -15,8 +15,6 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
-import httpx
-
 from ._errors import ForkError
 
 T = TypeVar("T")
@@ -27,6 +25,8 @@ _streams: WeakKeyDictionary[Any, os.stat_result] = WeakKeyDictionary()
 """The network streams of this process, each with the identity of its socket."""
 _protected: WeakSet[object] = WeakSet()
 _inherited: list[object] = []
+restarts: set[Callable[[], None]] = set()
+"""The functions that continue background work in a child, which inherits no threads."""
 
 with suppress(ImportError, AttributeError):
     import ctypes
@@ -76,12 +76,11 @@ def protect(holder: object) -> None:
     _protected.add(holder)
 
 
-def note_socket(response: httpx.Response) -> None:
-    """Remembers the socket of a response, so that a child gives up its copy.
+def note_socket(stream: Any) -> None:
+    """Remembers the socket of a network stream, so that a child gives up its copy.
 
     Otherwise, a node would continue a watch that the parent has closed, for as long as the child lives.
     """
-    stream = response.extensions.get("network_stream")
     # A transport of the user can have streams of any type.
     with suppress(Exception):
         if stream is not None and stream not in _streams:
@@ -106,6 +105,9 @@ def _enter_child() -> None:
                 # This sends nothing. The number stays taken, so the inherited object can never reach another file.
                 os.dup2(placeholder.fileno(), descriptor, inheritable=False)
     _streams.clear()
+
+    for restart in restarts.copy():
+        restart()
 
 
 if hasattr(os, "register_at_fork"):

@@ -1,97 +1,62 @@
-"""The state of a client in one namespace. Threads can share it."""
+"""A session: the writes that one user has made or seen in a namespace. Threads can share it."""
 
-import secrets
+import re
 import threading
-from collections import OrderedDict
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 
+from ._errors import invalid
 from ._forks import PerProcess
+from ._unsettled import Clock, Footprint, Unsettled
 
-
-class _Numbers:
-    """A series of write numbers under one idempotency key."""
-
-    def __init__(self) -> None:
-        self.key = secrets.token_hex(16)
-        self.last = 0
-        self.open: set[int] = set()
-        self.lock = threading.Lock()
-
-
-@dataclass(eq=False)
-class Outbox:
-    """The node that has deferred a write, as an index into the client's addresses. Each deferral makes a new object."""
-
-    node: int
-
-
-class Writes:
-    """The numbers of a client's writes."""
-
-    def __init__(self) -> None:
-        self.position: str | None = "0.0.0"
-        """The position for the next write, or `None` if the namespace is eventual."""
-        self.outbox: Outbox | None = None
-        """The place where writes of this client may still wait."""
-        self._numbers = PerProcess(_Numbers)
-
-    def submitted(self, node: int, is_deferred: bool, before: Outbox | None) -> None:
-        """Notes the answer to a write that may be deferred. `before` was the outbox when the write was sent."""
-        if is_deferred:
-            self.outbox = Outbox(node)
-        elif before and before is self.outbox and before.node == node:
-            # A node runs such a write at once only if no earlier write waits.
-            self.outbox = None
-
-    @contextmanager
-    def number(self) -> Iterator[int]:
-        numbers = self._numbers.get()
-        with numbers.lock:
-            number = numbers.last = numbers.last + 1
-            numbers.open.add(number)
-        try:
-            yield number
-        finally:
-            # A forked child gets here when it drops a request of its parent.
-            if numbers is self._numbers.existing():
-                with numbers.lock:
-                    numbers.open.remove(number)
-
-    def headers(self, number: int, position: str) -> dict[str, str]:
-        """Returns the headers with which a write runs at most once."""
-        numbers = self._numbers.get()
-        with numbers.lock:
-            return {"idempotency-key": numbers.key, "duet-attempt": f"{number} {min(numbers.open)} {position}"}
+_TOKEN = re.compile(r"[A-Za-z0-9_-]+")
+_AFTER = re.compile(r"after\.([0-9]{1,19})")
+_ALL_KEYS = Footprint(prefixes=(b"",))
 
 
 class Session:
-    """The writes that a client has made or seen."""
-
-    def __init__(self, writes: Writes, text: str = "") -> None:
-        self.writes = writes
+    def __init__(self, clock: Clock, text: str = "") -> None:
+        self.unsettled = Unsettled(clock)
         # Requests that run side by side each bring a token. The next answer joins them.
         self._answers: set[str] = set()
-        # The last token of each watch, the newest at the end.
-        self._watches: OrderedDict[object, str] = OrderedDict()
+        # The last token of each watch.
+        self._watches: dict[object, str] = {}
         # A child continues with the tokens, so they must be complete after each statement that changes them.
         self._lock = PerProcess(threading.Lock)
-        self.answered(set(), text)
+
+        for token in _split(text):
+            if after := _AFTER.fullmatch(token):
+                self.unsettled.remember(_ALL_KEYS, int(after[1]))
+            elif _TOKEN.fullmatch(token):
+                self._answers.add(token)
+            else:
+                raise invalid("this is not the text of a session; pass the unchanged value of `namespace.session`")
+
+    def text(self) -> str:
+        tokens = sorted(self.tokens())
+        if limit := self.unsettled.limit(_ALL_KEYS):
+            tokens.append(f"after.{limit}")
+        return ",".join(tokens)
 
     def tokens(self) -> set[str]:
-        """Returns the tokens for the next request. Those of very many watches take several requests."""
+        """Returns the tokens for the next request."""
         with self._lock.get():
-            return self._answers.union(list(self._watches.values())[-128:])
+            return self._answers.union(self._watches.values())
 
-    def answered(self, covered: set[str], text: str) -> None:
-        """Replaces tokens by a text that covers them."""
-        if text:
+    def answered(self, covered: set[str], header: str) -> None:
+        """Replaces tokens by the `Duet-Session` of an answer that covers them."""
+        if tokens := tokens_in(header):
             with self._lock.get():
-                self._answers = self._answers - covered | {token.strip() for token in text.split(",")}
-                self._watches = OrderedDict((watch, token) for watch, token in self._watches.items() if token not in covered)
+                self._answers = self._answers - covered | tokens
+                self._watches = {watch: token for watch, token in self._watches.items() if token not in covered}
 
     def watched(self, watch: object, token: str) -> None:
         with self._lock.get():
             self._watches[watch] = token
-            self._watches.move_to_end(watch)
+
+
+def tokens_in(header: str) -> set[str]:
+    """Returns the tokens of an answer. It omits limits, because the session knows to which keys they apply."""
+    return {token for token in _split(header) if not _AFTER.fullmatch(token)}
+
+
+def _split(text: str) -> set[str]:
+    return {token.strip() for token in text.split(",")} - {""}

@@ -1,12 +1,13 @@
 """The guarantees that a handle has chosen for its requests, and the age of its answers."""
 
 import math
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from typing import Literal
 
 import httpx
 
-from ._values import span
+from ._arguments import exclusive, integer, positive_seconds, span
 
 Freshness = float | Literal["default", "quorum", "if-possible"]
 """A number is the greatest age of an answer."""
@@ -14,14 +15,31 @@ Freshness = float | Literal["default", "quorum", "if-possible"]
 
 @dataclass
 class Tuning:
-    freshness: Freshness | None = None
+    timeout: float
+    freshness: str | None = None
     copies: int | None = None
     age: float = 0
 
-    def query(self, method: str, path: str) -> dict[str, object]:
-        """Returns the parameters for a route."""
-        reads = path == "batch" or (method == "GET" and path.startswith(("keys", "elements", "counters", "sets", "maps")))
-        return {"freshness": span(self.freshness) if reads else None, "copies": None if method == "GET" else self.copies}
+    def changed(self, freshness: Freshness | None = None, copies: int | None = None, timeout: float | None = None) -> "Tuning":
+        """Returns a copy with these choices, and with an age of its own."""
+        tuning = replace(self, age=0)
+        if freshness == "default":
+            tuning.freshness = None
+        elif freshness == 0 and freshness is not False:
+            tuning.freshness = "0ms"
+        elif freshness is not None:
+            tuning.freshness = span(freshness, "freshness", "default", "quorum", "if-possible")
+        if copies is not None:
+            tuning.copies = integer(copies, "copies", 0, 255)
+        if timeout is not None:
+            tuning.timeout = positive_seconds(timeout, "timeout")
+        return tuning
+
+    def for_read(self, query: Mapping[str, object]) -> dict[str, object]:
+        """Adds the freshness to the parameters of a read."""
+        exclusive(freshness=self.freshness, local=query.get("local"))
+        exclusive(freshness=self.freshness, deferred=query.get("deferred"))
+        return {**query, "freshness": self.freshness}
 
     def note(self, response: httpx.Response) -> None:
         text = response.headers.get("duet-age-ms", "0")

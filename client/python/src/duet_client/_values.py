@@ -2,26 +2,25 @@
 
 import base64
 import json
-import math
 from dataclasses import dataclass
 from typing import Any, Literal, TypedDict
 
 import httpx
 
-Data = str | bytes
-"""A key or a value. A string stands for its UTF-8."""
+from ._arguments import Data, Text, to_bytes, to_text
+
 Mode = Literal["strong", "eventual"]
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A plain key, a counter, a member of a set, or a field of a map."""
+    """A plain key, a counter, a member of a set, a field of a map, or a folder in a list."""
 
     key: bytes
     value: bytes
     version: str
     """The text for `if_version`."""
-    type: Literal["counter", "set", "map"] | None = None
+    type: Literal["counter", "set", "map", "folder"] | None = None
     name: bytes = b""
     """The member, or the name of the field."""
     previous: bytes | None = None
@@ -33,6 +32,10 @@ class Entry:
     @property
     def text(self) -> str:
         return self.value.decode()
+
+    def json(self) -> Any:
+        """Decodes the value as JSON."""
+        return json.loads(self.value)
 
 
 @dataclass(frozen=True)
@@ -118,20 +121,12 @@ class NamespaceInfo(TypedDict):
     leader: int | None
 
 
-def to_bytes(data: Data) -> bytes:
-    return data.encode() if isinstance(data, str) else memoryview(data).tobytes()
-
-
-def from_text(text: str | dict[str, str]) -> bytes:
-    return text.encode() if isinstance(text, str) else base64.b64decode(text["base64"])
+def from_text(text: Text | Data) -> bytes:
+    return base64.b64decode(text["base64"]) if isinstance(text, dict) else to_bytes(text)
 
 
 def to_json(document: object) -> bytes:
-    return json.dumps(document, ensure_ascii=False, default=lambda data: {"base64": base64.b64encode(data).decode()}).encode()
-
-
-def span(time: float | str | None) -> str | None:
-    return time if time is None or isinstance(time, str) else f"{math.ceil(time * 1000)}ms"
+    return json.dumps(document, ensure_ascii=False, allow_nan=False, default=to_text).encode()
 
 
 def from_row(row: dict[str, Any]) -> Entry:

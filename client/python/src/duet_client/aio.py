@@ -3,49 +3,27 @@
 import asyncio
 import functools
 import math
-import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, Self, Unpack
 
 import httpx
 
-from . import _admin, _data, _deferred
-from ._errors import DuetError
-from ._exchange import IN_FLIGHT, Nodes, Operation, T, is_stream
-from ._forks import Owner, PerProcess, note_socket
-from ._leases import LeaseState
+from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _typed
+from ._arguments import Data
+from ._asyncio_runner import Runner, close_connections, join_stopped_tasks, start_thread
+from ._effects import Operation, T
+from ._handles import ClientBase, NamespaceBase
+from ._leases import LeaseBase, LeaseState
+from ._mirrors import MirrorBase
+from ._nodes import Nodes
+from ._options import Watching
 from ._pools import Pools
-from ._session import Session
-from ._tuning import Freshness, Tuning
-from ._values import Data, Event
-from ._watches import Watching, WatchState
+from ._target import Target
+from ._values import Event
+from ._watches import WatchBase
 
 P = ParamSpec("P")
-
-
-async def _run(http: httpx.AsyncClient, operation: Operation[T]) -> T:
-    owner = Owner()
-    with closing(operation):
-        answer: object = None
-        while True:
-            owner.check("this request", "the parent completes it")
-            try:
-                wanted = operation.send(answer)
-            except StopIteration as end:
-                result: T = end.value
-                return result
-            if isinstance(wanted, httpx.Request):
-                try:
-                    answer = response = await http.send(wanted, stream=True)
-                    note_socket(response)
-                    if not is_stream(response):
-                        await response.aread()
-                except httpx.RequestError as error:
-                    answer = error
-            else:
-                await asyncio.sleep(wanted)
 
 
 def _on_cluster(
@@ -53,62 +31,46 @@ def _on_cluster(
 ) -> Callable[Concatenate["Client", P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: "Client", /, *args: P.args, **options: P.kwargs) -> T:
-        return await _run(self._http, operation(self._nodes, *args, **options))
+        return await Runner(self._pools).run(operation(self._nodes, *args, **options))
 
     return method
 
 
 def _on_data(
-    operation: Callable[Concatenate[_data.Target, P], Operation[T]],
+    operation: Callable[Concatenate[Target, P], Operation[T]],
 ) -> Callable[Concatenate["Namespace", P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> T:
-        return await self._client._in_turn(operation(self._target, *args, **options))
+        return await Runner(self._pools).run(operation(self._target, *args, **options))
 
     return method
 
 
 def _in_pages(
-    operation: Callable[Concatenate[_data.Target, P], _data.Pages[T]],
+    operation: Callable[Concatenate[Target, P], _lists.Pages[T]],
 ) -> Callable[Concatenate["Namespace", P], AsyncIterator[T]]:
-    @functools.wraps(operation)
-    async def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> AsyncIterator[T]:
-        page, cursor = operation(self._target, *args, **options), None
+    async def iterate(pools: Pools[httpx.AsyncClient], page: _lists.Pages[T]) -> AsyncIterator[T]:
+        cursor = None
         while True:
-            items, cursor = await self._client._in_turn(page(cursor))
+            items, cursor = await Runner(pools).run(page(cursor))
             for item in items:
                 yield item
             if cursor is None:
                 return
 
+    @functools.wraps(operation)
+    def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> AsyncIterator[T]:
+        return iterate(self._pools, operation(self._target, *args, **options))
+
     return method
 
 
-class Client:
-    """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections.
-
-    `addresses` are the URLs of some nodes. A string can have several, with commas between them. With a password, the client
-    logs in, and does so again when its token ends. `timeout` is the time for a request with all retries; each attempt gets a
-    third. Other options, such as `verify`, go to httpx.
-    """
-
-    def __init__(
-        self,
-        addresses: str | Sequence[str],
-        *,
-        user: str | None = None,
-        password: str | None = None,
-        token: str | None = None,
-        timeout: float = 15,
-        **options: Any,
-    ) -> None:
-        self._nodes = Nodes(addresses, user, password, token, timeout)
-        self._pools = Pools(httpx.AsyncClient, options)
-        self._turns = PerProcess(lambda: asyncio.Semaphore(IN_FLIGHT))
+class Client(ClientBase[httpx.AsyncClient]):
+    """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections."""
 
     def namespace(self, name: str) -> "Namespace":
-        """Returns a namespace, without a request."""
-        return Namespace(self, _data.Target(self._nodes, _admin.path_of(name), self._nodes.session(name), Tuning()))
+        """Returns a namespace, without a request. All handles with this name share one session."""
+        return Namespace(self._pools, self._target(name))
 
     status = _on_cluster(_admin.status)
     namespaces = _on_cluster(_admin.namespaces)
@@ -121,8 +83,10 @@ class Client:
     request = _on_cluster(_admin.request)
 
     async def close(self) -> None:
-        if pool := self._pools.close():
-            await pool.aclose()
+        """Closes the connections of this process, with its watches and mirrors. Its leases and locks end after their TTL."""
+        self._pools.close()
+        await join_stopped_tasks()
+        await close_connections(self._pools)
 
     async def __aenter__(self) -> Self:
         return self
@@ -130,135 +94,146 @@ class Client:
     async def __aexit__(self, *error: object) -> None:
         await self.close()
 
-    @property
-    def _http(self) -> httpx.AsyncClient:
-        return self._pools.get()
-
-    async def _in_turn(self, operation: Operation[T]) -> T:
-        async with self._turns.get():
-            return await _run(self._http, operation)
+    @staticmethod
+    def _connection(**options: Any) -> httpx.AsyncClient:
+        return httpx.AsyncClient(**options)
 
 
-class Namespace:
+class Namespace(NamespaceBase[httpx.AsyncClient]):
     """The data of a namespace. It reads its own writes, through every node and in both modes."""
 
-    def __init__(self, client: Client, target: _data.Target) -> None:
-        self._client, self._target = client, target
+    get = _on_data(_keys.get)
+    get_json = _on_data(_keys.get_json)
+    put = _on_data(_keys.put)
+    put_json = _on_data(_keys.put_json)
+    update = _on_data(_keys.update)
+    update_json = _on_data(_keys.update_json)
+    delete = _on_data(_keys.delete)
+    expire = _on_data(_keys.expire)
+    revision = _on_data(_keys.revision)
 
-    get = _on_data(_data.get)
-    put = _on_data(_data.put)
-    delete = _on_data(_data.delete)
-    expire = _on_data(_data.expire)
-    revision = _on_data(_data.revision)
-    add = _on_data(_data.add)
-    add_in_window = _on_data(_data.add_in_window)
-    counter = _on_data(_data.counter)
-    set_counter = _on_data(_data.set_counter)
-    add_member = _on_data(_data.add_member)
-    remove_member = _on_data(_data.remove_member)
-    has_member = _on_data(_data.has_member)
-    count_members = _on_data(_data.count_members)
-    set_field = _on_data(_data.set_field)
-    field = _on_data(_data.field)
-    remove_field = _on_data(_data.remove_field)
-    count_fields = _on_data(_data.count_fields)
-    batch = _on_data(_data.batch)
-    transaction = _on_data(_data.transaction)
-    lock_holder = _on_data(_data.lock_holder)
-    conflicts = _on_data(_data.conflicts)
-    put_back = _on_data(_data.put_back)
-    dismiss = _on_data(_data.dismiss)
+    add = _on_data(_typed.add)
+    add_in_window = _on_data(_typed.add_in_window)
+    counter = _on_data(_typed.counter)
+    set_counter = _on_data(_typed.set_counter)
+    add_member = _on_data(_typed.add_member)
+    remove_member = _on_data(_typed.remove_member)
+    has_member = _on_data(_typed.has_member)
+    count_members = _on_data(_typed.count_members)
+    set_field = _on_data(_typed.set_field)
+    field = _on_data(_typed.field)
+    remove_field = _on_data(_typed.remove_field)
+    count_fields = _on_data(_typed.count_fields)
+
+    count = _on_data(_lists.count)
+    scan = _in_pages(_lists.scan)
+    elements = _in_pages(_lists.elements)
+    history = _in_pages(_lists.history)
+    members = _in_pages(_lists.members)
+    fields = _in_pages(_lists.fields)
+
+    batch = _on_data(_batches.batch)
+    transaction = _on_data(_batches.transaction)
+
+    lock_holder = _on_data(_locks.lock_holder)
+
+    conflicts = _on_data(_conflicts.conflicts)
+    follow_conflicts = _in_pages(_conflicts.follow_conflicts)
+    put_back = _on_data(_conflicts.put_back)
+    dismiss = _on_data(_conflicts.dismiss)
+
     run_or_defer = _on_data(_deferred.run_or_defer)
     deferred_writes = _on_data(_deferred.deferred_writes)
     deferred_write = _on_data(_deferred.deferred_write)
     run_again = _on_data(_deferred.run_again)
     dismiss_deferred = _on_data(_deferred.dismiss_deferred)
-    follow_conflicts = _in_pages(_data.follow_conflicts)
-    scan = _in_pages(_data.scan)
-    elements = _in_pages(_data.elements)
-    history = _in_pages(_data.history)
-    members = _in_pages(_data.members)
-    fields = _in_pages(_data.fields)
-
-    @property
-    def session(self) -> str:
-        """The session as text, for a cookie or another process."""
-        return ",".join(self._target.session.tokens())
-
-    def resume(self, session: str) -> "Namespace":
-        """Returns a handle that continues the session of a text. This handle keeps its own."""
-        return Namespace(self._client, replace(self._target, session=Session(self._target.session.writes, session)))
-
-    def tuned(self, *, freshness: Freshness | None = None, copies: int | None = None) -> "Namespace":
-        """Returns a handle in the same session whose reads are so fresh, and whose eventual writes wait for so many members."""
-        return Namespace(self._client, replace(self._target, tuning=Tuning(freshness, copies)))
-
-    @property
-    def age(self) -> float:
-        """The greatest age of this handle's answers so far: 0 if all were current, and infinite if one age was unknown."""
-        return self._target.tuning.age
 
     async def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> "Watch":
         """Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch."""
-        return await Watch(self._target, after, options)._start(self._client._http)
+        watch = Watch(self._pools, self._target, after, options)
+        try:
+            await watch._receive(self._target.ends())
+            self._pools.check_open()
+        except BaseException:
+            await watch.close()
+            raise
+        return watch
+
+    async def mirror(self, prefix: Data) -> "Mirror":
+        """Returns a complete local copy of the plain keys with a prefix. A watch keeps it current until it is closed."""
+        mirror = Mirror(self._target, prefix, self._pools, functools.partial(start_thread, self._pools))
+        await Runner(self._pools).run(mirror._open())
+        return mirror
 
     async def lease(self, ttl: float) -> "Lease":
         """Creates a lease that is renewed until it is revoked. It needs a strong namespace."""
-        return await self._lease(ttl, -math.inf)
+        state = await Runner(self._pools).run(LeaseState(self._target, ttl).grant())
+        return Lease(self._pools, state)
 
     async def lock(self, name: Data, *, value: Data = b"", ttl: float = 10, wait: float = math.inf) -> "Lock":
         """Waits for a lock. After `wait`, it raises `locked`. If this process dies, the lock is free after `ttl`."""
-        deadline, lease = time.monotonic() + wait, await self.lease(ttl)
-        try:
-            while (token := await _run(self._client._http, lease._queue(name, value, deadline))) is None:
-                # After an outage, the client waits at the end of the queue.
-                lease = await self._lease(ttl, deadline)
-        except BaseException:
-            with suppress(DuetError):
-                await lease.revoke()
-            raise
-        return Lock(lease, token)
-
-    async def _lease(self, ttl: float, deadline: float) -> "Lease":
-        return await Lease(self._target.nodes, self._target.path, ttl)._start(self._client._http, deadline)
+        place = await Runner(self._pools).run(_locks.Waiter(self._target, name, value, ttl, wait).acquire())
+        return Lock(Lease(self._pools, place.lease), place.token, place.key, place.version)
 
 
-class Watch(WatchState):
-    """An iterator of changes. It continues through outages and switches."""
+class Watch(WatchBase):
+    """An iterator of changes. It continues through outages and switches. Cancelling a wait for an event loses nothing."""
 
-    async def _start(self, http: httpx.AsyncClient) -> Self:
-        self._http, self._chunks = http, self._follow(http)
-        while not self._ready:
-            self._receive(await anext(self._chunks))
-        return self
-
-    async def _follow(self, http: httpx.AsyncClient) -> AsyncGenerator[bytes]:
-        while True:
-            if response := await _run(http, self._connect()):
-                try:
-                    with suppress(httpx.RequestError):
-                        async for chunk in response.aiter_bytes():
-                            yield chunk
-                finally:
-                    await response.aclose()
+    def __init__(self, pools: Pools[httpx.AsyncClient], target: Target, after: str | None, options: Watching) -> None:
+        super().__init__(target, after, options)
+        self._runner = Runner(pools, self._closed)
+        self._reading: asyncio.Task[None] | None = None
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event:
-        while (event := self._take()) is None:
-            try:
-                self._receive(await anext(self._chunks))
-            except asyncio.CancelledError:
-                # A timeout around this call ends only the connection.
-                self._chunks = self._follow(self._http)
-                raise
-        return event
+        self._check_owner()
+        while not self._closed.is_set:
+            if self._events:
+                return self._take()
+            await self._receive()
+        raise StopAsyncIteration
 
     async def close(self) -> None:
+        """Ends the watch, and every loop over it. Any task can call this."""
         if self._owner.is_this_process:
-            self._ready.clear()
-            await self._chunks.aclose()
+            self._closed.set()
+            await join_stopped_tasks()
+            await self._runner.disconnect()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+    async def _receive(self, deadline: float = math.inf) -> None:
+        # The task outlives a cancelled caller, and the next caller continues to wait for it.
+        reading = self._reading = self._reading or self._runner.start(self._fetch(deadline), keeps_stream=True)
+        if not reading.done():
+            await asyncio.wait([reading])
+
+        if self._reading is reading:
+            self._reading = None
+        if not reading.cancelled():
+            reading.result()
+
+
+class Mirror(MirrorBase):
+    """A read-only mapping from whole keys to entries. Reading it sends no request. It stays current in a forked child, too."""
+
+    async def changed(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+        """Waits until the copy has changed since this method last returned.
+
+        Returns false after the timeout, or if the mirror is closed. Raises the mirror's final error.
+        """
+        return await Runner(self._pools).run(self._changed(timeout))
+
+    async def close(self) -> None:
+        """Ends the updates in this process. The copy keeps its last entries."""
+        self._close()
+        await join_stopped_tasks()
 
     async def __aenter__(self) -> Self:
         return self
@@ -267,50 +242,47 @@ class Watch(WatchState):
         await self.close()
 
 
-class Lease(LeaseState):
-    """A period that this client renews in the background."""
+class Lease(LeaseBase):
+    """A period that this client renews in the background. Keys that were written with it are deleted at its end."""
 
-    async def _start(self, http: httpx.AsyncClient, deadline: float) -> Self:
-        await _run(http, self._grant_until(deadline))
-        self._http = http
-        self._keeper = asyncio.create_task(self._renew())
-        return self
+    def __init__(self, pools: Pools[httpx.AsyncClient], state: LeaseState) -> None:
+        super().__init__(state)
+        self._pools = pools
 
-    async def _renew(self) -> None:
-        # httpx raises this after the client was closed. The lease then ends after its time.
-        with suppress(RuntimeError):
-            await _run(self._http, self._keep())
+    async def wait_lost(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+        """Waits until the lease is lost or revoked. Returns false after the timeout."""
+        return await Runner(self._pools).run(self._state.wait_lost(timeout))
 
     async def revoke(self) -> None:
         """Ends the lease, and deletes its keys."""
-        self._check_owner()
-        self._keeper.cancel()
-        await _run(self._http, self._revoke())
+        await Runner(self._pools).run(self._state.revoke())
 
     async def __aenter__(self) -> Self:
-        self._check_owner()
+        self._state.check_owner()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self._owner.is_this_process:
+        if self._state.owner.is_this_process:
             await self.revoke()
 
 
 @dataclass(frozen=True)
-class Lock:
-    """A lock that this client holds, until its lease is lost."""
+class Lock(_locks.LockBase):
+    """A lock that this client holds, until it is released or `lost`."""
 
     lease: Lease
-    token: int
-    """A number that is higher than those of all earlier holders."""
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+        """Waits until the lock is lost or released. Returns false after the timeout."""
+        return await self.lease.wait_lost(timeout)
 
     async def release(self) -> None:
+        """Releases the lock, and revokes its lease."""
         await self.lease.revoke()
 
     async def __aenter__(self) -> Self:
-        self.lease._check_owner()
+        await self.lease.__aenter__()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self.lease._owner.is_this_process:
-            await self.release()
+        await self.lease.__aexit__(*error)

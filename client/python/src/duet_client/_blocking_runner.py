@@ -1,0 +1,126 @@
+"""Performs the effects of operations in the calling thread."""
+
+import inspect
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+import httpx
+
+from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, T, Wait, time_until
+from ._forks import Owner, note_socket, protect
+from ._pools import Pool, Pools, is_reusable
+from ._sockets import bounded, wait_for_any
+
+
+class Runner:
+    """Runs operations, one at a time. A stream stays open until the next request, or until `disconnect`."""
+
+    def __init__(self, pools: Pools[httpx.Client], stop: Signal | None = None) -> None:
+        self._pools = pools
+        self._stop = stop
+        self._owner = Owner()
+        self._borrowed: tuple[Pool[httpx.Client], httpx.URL, httpx.Client] | None = None
+        self._response: httpx.Response | None = None
+        self._chunks: Iterator[bytes] | None = None
+        if stop:
+            pools.stop_at_close(stop)
+            protect(self)
+
+    def run(self, operation: Operation[T]) -> T:
+        """Returns the result of an operation. Raises `Stopped` once the runner's signal is set."""
+        resume: Callable[[Any], Effect] = operation.send
+        outcome: object = None
+        with closing(operation):
+            while True:
+                try:
+                    effect = resume(outcome)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+
+                self._check()
+                try:
+                    outcome = self._perform(effect)
+                    resume = operation.send
+                except BaseException as error:
+                    outcome = error
+                    resume = operation.throw
+                self._check()
+
+    def disconnect(self) -> None:
+        if self._borrowed is None or not self._owner.is_this_process:
+            return
+
+        pool, url, connection = self._borrowed
+        response = self._response
+        self._borrowed = self._response = self._chunks = None
+        if response:
+            response.close()
+        if not pool.keep(url, connection, is_reusable(response) and not self._is_stopped):
+            connection.close()
+
+    @property
+    def _is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set
+
+    def _check(self) -> None:
+        self._owner.check("this request", "the parent completes it")
+        if self._is_stopped or (self._stop and self._pools.is_closed):
+            raise Stopped
+
+    def _perform(self, effect: Effect) -> object:
+        match effect:
+            case Send():
+                return self._send(effect)
+            case Receive(deadline):
+                return self._receive(deadline)
+            case Wait(signal, deadline):
+                wait_for_any(time_until(deadline), signal, self._stop)
+            case Spawn():
+                start_thread(self._pools, effect)
+            case Await(awaitable):
+                if inspect.iscoroutine(awaitable):
+                    awaitable.close()
+                raise TypeError("the blocking client cannot await; pass a plain function, or use `aio.Client`")
+        return None
+
+    def _send(self, send: Send) -> httpx.Response | httpx.RequestError:
+        self.disconnect()
+        pool = self._pools.get()
+        connection = pool.take(send.request.url)
+        self._borrowed = (pool, send.request.url, connection)
+        try:
+            with bounded(send.deadline, self._stop):
+                response = self._response = connection.send(send.request, stream=True)
+                note_socket(response.extensions.get("network_stream"))
+                if send.stream and response.is_success:
+                    self._chunks = response.iter_bytes()
+                else:
+                    response.read()
+            return response
+        except httpx.RequestError as error:
+            return error
+        finally:
+            if self._chunks is None:
+                self.disconnect()
+
+    def _receive(self, deadline: float) -> bytes:
+        with suppress(httpx.RequestError), bounded(deadline, self._stop):
+            return next(self._chunks, b"") if self._chunks else b""
+        return b""
+
+
+def start_thread(pools: Pools[httpx.Client], spawn: Spawn) -> None:
+    runner = Runner(pools, spawn.stop)
+
+    def work() -> None:
+        try:
+            with suppress(Stopped):
+                runner.run(spawn.operation)
+        finally:
+            spawn.stop.set()
+            runner.disconnect()
+
+    threading.Thread(target=work, name="duet-background", daemon=True).start()

@@ -1,0 +1,222 @@
+"""A call for data. It waits for a slot, carries the session, and protects a write against its own late copies."""
+
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+
+import httpx
+
+from ._effects import Operation, Wait, pause
+from ._errors import DuetError, timed_out
+from ._exchange import Attempt, Call, Request
+from ._nodes import Nodes, Queue, Route, SharedNamespace
+from ._session import Session, tokens_in
+from ._tuning import Tuning
+from ._writes import NO_POSITION, Outbox
+
+_HEADER_BYTES = 7000
+"""The longest `Duet-Session`. By default, nginx refuses a line of 8 kB."""
+_HEADER_TOKENS = 250
+_LONGEST_WINDOW_MS = 30_000
+
+
+class SessionCall(Call):
+    def __init__(
+        self,
+        nodes: Nodes,
+        namespace: SharedNamespace,
+        session: Session,
+        tuning: Tuning,
+        request: Request,
+        route: Route,
+        deadline: float | None,
+    ) -> None:
+        super().__init__(nodes, request, route, tuning.timeout, deadline)
+        self._namespace = namespace
+        self._writes = namespace.writes
+        self._session = session
+        self._tuning = tuning
+        self._may_defer = bool(request.query.get("defer"))
+        self._uses_outbox = self._may_defer or bool(request.query.get("deferred"))
+        self._outbox: Outbox | None = None
+        self._cleanup = ExitStack()
+        self._number = 0
+        self._position: str | None = None
+        self._window_ms = 1000 + len(request.body or b"") // 1000
+        """The time that an unnumbered write may take to get its stamp."""
+
+    def run(self) -> Operation[httpx.Response]:
+        with self._cleanup:
+            return (yield from super().run())
+
+    def _attempt(self) -> Operation[Attempt]:
+        yield from self._await_earlier_writes()
+
+        with self._namespace.slots.get()[self._queue()].claim() as granted:
+            if not granted.is_set:
+                yield Wait(granted, self._last_start)
+            if not granted.is_set:
+                raise timed_out("too many other requests for this namespace are under way")
+
+            yield from self._prepare_write()
+            covered = self._session.tokens()
+            tokens = yield from self._shorten(covered)
+            token = yield from self._log_in()
+            self._choose_node()
+
+            attempt = yield from self._send_in_session(tokens, token)
+            self._learn(attempt, covered)
+            return attempt
+
+    def _queue(self) -> Queue:
+        if self._uses_outbox or self._request.query.get("local"):
+            return "local"
+        return "retry" if self.sent else "first"
+
+    def _await_earlier_writes(self) -> Operation[None]:
+        """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""
+        now = self._nodes.clock.now()
+        if self._request.footprint is None or now is None:
+            return
+
+        wait = (self._session.unsettled.limit(self._request.footprint) - now) / 1000
+        if wait > 0:
+            if time.monotonic() + wait >= self._last_start:
+                raise timed_out("an earlier write of this session may still run")
+            yield pause(wait)
+
+    def _prepare_write(self) -> Operation[None]:
+        """Numbers the write, and makes sure that it cannot run before the client knows the cluster's time."""
+        clock = self._nodes.clock
+        footprint = self._request.footprint
+        if footprint is None or self.sent:
+            return
+
+        needs_time = clock.is_stale and (not footprint.commutes or self._session.unsettled.limit(footprint))
+        if self._request.repeat == "numbered":
+            self._number = self._cleanup.enter_context(self._writes.number())
+            self._position = self._writes.position or (NO_POSITION if needs_time else None)
+        elif needs_time:
+            yield from self._empty_batch([])
+
+    def _shorten(self, tokens: set[str]) -> Operation[set[str]]:
+        """Lets a node join tokens until they fit into one header."""
+        while len(part := _fitting(tokens)) < len(tokens):
+            response = yield from self._empty_batch(part)
+            joined = tokens_in(response.headers.get("duet-session", ""))
+            if not 0 < len(joined) < len(part):
+                raise DuetError("too_large", "caller", "the session is too long; keep a separate text for each namespace")
+            tokens = tokens.difference(part) | joined
+        return tokens
+
+    def _empty_batch(self, tokens: list[str]) -> Operation[httpx.Response]:
+        """Sends the one request for data that needs no permission for any key."""
+        request = Request("POST", f"{self._namespace.path}/batch", headers={"duet-session": ",".join(tokens)}, body=b"{}")
+        response = yield from self._aside(request)
+        self._nodes.clock.note(response)
+        return response
+
+    def _send_in_session(self, tokens: set[str], token: str | None) -> Operation[Attempt]:
+        request, limit = self._complete(tokens)
+        is_settled = False
+        try:
+            attempt = yield from self._send(request, token)
+            is_settled = attempt.error is None or attempt.error.kind != "unknown"
+            return attempt
+        except DuetError:
+            is_settled = True
+            raise
+        finally:
+            if request.footprint and limit and not is_settled:
+                self._session.unsettled.remember(request.footprint, limit)
+
+    def _complete(self, tokens: set[str]) -> tuple[Request, int | None]:
+        """Returns the request for this attempt, and the time before which the node must stamp it."""
+        request = self._request
+        method = request.method
+        query = dict(request.query)
+        headers = dict(request.headers)
+        limit = None
+
+        if self._position:
+            headers |= self._writes.headers(self._number, self._position)
+        if self._is_tied_to_node:
+            query["defer"] = "repeated"
+
+        now = self._nodes.clock.now()
+        if request.footprint and now is not None:
+            # nginx repeats a PUT or a DELETE on another node, and hides that the first copy may have run.
+            if method in ("PUT", "DELETE"):
+                query["_method"] = method
+                method = "POST"
+            if after := self._session.unsettled.limit(request.footprint):
+                tokens = tokens | {f"after.{after}"}
+            if not self._position and not request.footprint.commutes:
+                limit = max(now, after) + self._window_ms
+                headers["duet-before-ms"] = str(limit)
+
+        if tokens:
+            headers["duet-session"] = ",".join(tokens)
+        return replace(request, method=method, query=query, headers=headers), limit
+
+    def _learn(self, attempt: Attempt, covered: set[str]) -> None:
+        response = attempt.response
+        self._nodes.clock.note(response)
+        self._tuning.note(response)
+        self._session.answered(covered, response.headers.get("duet-session", ""))
+
+        if attempt.error is None:
+            self._writes.position = response.headers.get("duet-position")
+            if self._may_defer:
+                self._writes.submitted(self._node, response.status_code == httpx.codes.ACCEPTED, self._outbox)
+        elif attempt.error.code == "late":
+            self._window_ms = min(2 * self._window_ms, _LONGEST_WINDOW_MS)
+            attempt.is_corrected = True
+        elif self._needs_new_position(attempt.error):
+            self._position = self._writes.position = response.headers.get("duet-position")
+            self._may_have_run = False
+            attempt.is_corrected = True
+
+    def _needs_new_position(self, error: DuetError) -> bool:
+        """Returns whether the position is outdated, and no copy with it can have run."""
+        if not self._position:
+            return False
+        if error.code == "session_expired":
+            return not self._may_have_run or self._position == NO_POSITION
+        return error.code == "epoch_changed"
+
+    @property
+    def _is_tied_to_node(self) -> bool:
+        """Whether the node may have deferred an earlier copy. No other node would know that."""
+        return self._may_defer and self._may_have_run
+
+    def _choose_node(self) -> None:
+        super()._choose_node()
+        self._outbox = self._writes.outbox if self._uses_outbox else None
+        if self._outbox and not self._is_tied_to_node:
+            self._node = self._outbox.node
+
+    def _change_node(self) -> None:
+        if not self._is_tied_to_node:
+            super()._change_node()
+
+    def _may_repeat(self, error: DuetError) -> bool:
+        return super()._may_repeat(error) or (self._position is not None and error.code != "session_expired")
+
+    def _give_up(self, error: DuetError) -> None:
+        super()._give_up(error)
+        if self._outbox and self._may_defer and error.code == "unreachable":
+            # A node that is down must not hold the client while the others have a quorum.
+            self._writes.outbox = None
+
+
+def _fitting(tokens: set[str]) -> list[str]:
+    """Returns as many tokens as fit into one header."""
+    part: list[str] = []
+    size = 0
+    for token in tokens:
+        size += len(token) + 1
+        if size > _HEADER_BYTES or len(part) == _HEADER_TOKENS:
+            break
+        part.append(token)
+    return part
