@@ -4,6 +4,7 @@
 
 The namespace `carts` can have either mode. A checkout needs `stock` to be strong, and is refused otherwise.
 Every change has an id and can be repeated, so the shop stays exact after an unknown outcome.
+web_shop.py serves this shop over HTTP.
 """
 
 import json
@@ -19,8 +20,11 @@ class TooFast(Exception):
 
 
 class Shop:
-    def __init__(self, duet: Client, requests_per_second: int = 20) -> None:
-        self.carts, self.stock = duet.namespace("carts"), duet.namespace("stock")
+    """The shop as one visitor sees it. `session` is the text of `carts.session` after the visitor's last request."""
+
+    def __init__(self, duet: Client, requests_per_second: int = 20, session: str | None = None) -> None:
+        self.carts = duet.namespace("carts").new_session(session)
+        self.stock = duet.namespace("stock")
         self.requests_per_second = requests_per_second
 
     def admit(self, customer: str) -> None:
@@ -37,7 +41,8 @@ class Shop:
 
     def check_out(self, cart: str) -> Counter[str] | None:
         """Turns a cart into an order, once. Returns its items, or `None` if the stock is too small."""
-        items, order = self.content(cart), f"order/{cart}"
+        items = self.content(cart)
+        order = f"order/{cart}"
         done = self.stock.transaction(
             [when.absent(order), *(when.at_least("stock", count, field=item) for item, count in items.items())],
             [step.put(order, json.dumps(items)), *(step.add("stock", -count, field=item) for item, count in items.items())],
@@ -46,7 +51,7 @@ class Shop:
         if done.held:
             return items
         earlier = done.results[0].entry
-        return Counter(json.loads(earlier.value)) if earlier else None
+        return Counter(earlier.json()) if earlier else None
 
 
 def main() -> None:
@@ -58,7 +63,9 @@ def main() -> None:
         except DuetError as error:
             if error.code != "namespace_exists":
                 raise
-        shop, cart = Shop(duet), uuid.uuid4().hex
+
+        shop = Shop(duet)
+        cart = uuid.uuid4().hex
         for device in ("phone", "laptop"):
             shop.admit("guest")
             shop.pick(cart, f"{device}/1", "coffee")

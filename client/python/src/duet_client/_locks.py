@@ -112,7 +112,7 @@ class Waiter:
 
         # Nodes of release 0.3 do not name the place.
         key = from_text(held.get("key", self._name + b"/" + lease.id.encode()))
-        version = held.get("version") or (yield from _version(self._target, key, deadline))
+        version = held.get("version") or (yield from _version(self._target, key, lease, deadline))
         if version is None or lease.lost:
             raise DuetError("lease_not_found", "caller", "the lease has ended while the client was waiting for the lock")
         return Place(lease, int(held["token"]), key, version)
@@ -156,14 +156,15 @@ def _poll(target: Target, place: Place, interval: float) -> Operation[None]:
     while True:
         yield pause(interval)
         try:
-            if (yield from _version(target, place.key, target.ends())) != place.version:
+            if (yield from _version(target, place.key, place.lease, target.ends())) != place.version:
                 return
         except DuetError as error:
             if error.kind == "caller":
                 return
 
 
-def _version(target: Target, key: bytes, deadline: float) -> Operation[str | None]:
+def _version(target: Target, key: bytes, lease: LeaseState, deadline: float) -> Operation[str | None]:
+    """Returns the version of a key, if the key is a place of this lease."""
     call = target.call(Request("GET", "keys/", {"key": key}), deadline=deadline)
     response = yield from ignoring("not_found", call.run())
-    return from_body(key, response).version if response else None
+    return from_body(key, response).version if response and response.headers.get("duet-lease") == lease.id else None
