@@ -543,8 +543,7 @@ export class Namespace {
    */
   async putBack({ key, id }, options = {}) {
     const args = { ...keyed(key, options, { ...CALL, ...PRECONDITIONS }), conflict: check.string(id, "the conflict's id") };
-    const { copies } = this.#requests.tuning;
-    return entryOf(key, await this.#requests.send("POST", "conflicts/", { ...args, copies })).version;
+    return entryOf(key, await this.#requests.write("POST", "conflicts/", args, { repeat: "never", tellsMode: false })).version;
   }
 
   /**

@@ -1,0 +1,205 @@
+// Calls of the JavaScript package with nodes and proxies that hang, refuse, or lose answers.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+
+import { Client } from "../../client/javascript/src/index.js";
+import { clusterTime, eventual, eventually, mock } from "./mock.mjs";
+
+/** Only the limits of single calls end the waits of such a client. */
+const PATIENT = { timeout: Infinity };
+
+const limitOf = (request) => Number(request.headers["duet-before-ms"]);
+
+describe("waits", () => {
+  test("hanging requests block neither other namespaces, nor other sessions, nor local reads", async (t) => {
+    const node = await mock(t, (request) => request.query.key === "free" && request.answer("v"));
+    const duet = new Client(node.url, PATIENT);
+    const stock = duet.namespace("stock");
+    const hanging = new AbortController();
+    const reads = Array.from({ length: 300 }, () => stock.get("held", { signal: hanging.signal }));
+    await eventually(() => node.requests.length >= 64);
+
+    await duet.namespace("carts").get("free");
+    await stock.newSession().get("free");
+    await stock.get("free", { local: true });
+
+    // A write that never gets a slot has certainly not run.
+    await assert.rejects(stock.put("free", "v", { timeout: 20 }), { code: "timed_out", kind: "retry" });
+
+    // Aborted calls return their slots.
+    hanging.abort();
+    await Promise.allSettled(reads);
+    await stock.get("free");
+  });
+
+  test("the retries of one namespace send no other namespace to a silent node", async (t) => {
+    const alive = await mock(t, (request) => (request.path.includes("stock") ? request.refuse("no_quorum") : request.answer()));
+    const silent = await mock(t, () => {});
+    const duet = new Client([alive.url, silent.url], PATIENT);
+
+    const strong = duet.namespace("stock").get("k");
+    const held = await eventually(() => silent.requests[0]);
+    await duet.namespace("carts").get("k");
+    assert.equal(silent.requests.length, 1);
+
+    held.answer();
+    await strong;
+  });
+
+  test("a call gives up on a login, which still serves the other calls", async (t) => {
+    const node = await mock(t, (request) => request.headers.authorization === "Bearer one" && request.answer());
+    const shop = new Client(node.url, { ...PATIENT, user: "ops", password: "secret" }).namespace("shop");
+
+    await assert.rejects(shop.put("k", "v", { timeout: 20 }), { code: "timed_out", kind: "retry" });
+    const reading = shop.get("k");
+    (await eventually(() => node.requests[0])).answer({ token: "one" });
+    await reading;
+  });
+
+  test("a trickling answer ends, even if fetch loses the signal", async (t) => {
+    const node = await mock(t, (request) => {
+      const timer = setInterval(() => request.response.write("x"), 5);
+      request.closed.then(() => clearInterval(timer));
+    });
+    const deaf = (url, options) => fetch(url, { ...options, signal: null });
+    const shop = new Client(node.url, { timeout: 300, fetch: deaf }).namespace("shop");
+
+    await assert.rejects(shop.get("k"), { kind: "retry" });
+    await assert.rejects(shop.watch(), { kind: "retry" });
+  });
+
+  test("an abort closes the connection after a garbage collection", async (t) => {
+    const node = await mock(t, (request) => request.response.write("x"));
+    let hasHeaders = false;
+    const observed = (url, options) => fetch(url, options).finally(() => (hasHeaders = true));
+    const shop = new Client(node.url, { ...PATIENT, fetch: observed }).namespace("shop");
+    const call = new AbortController();
+    const reading = shop.get("k", { signal: call.signal });
+
+    await eventually(() => hasHeaders);
+    globalThis.gc();
+    call.abort();
+    await assert.rejects(reading, { name: "AbortError" });
+    await node.requests[0].closed;
+  });
+});
+
+describe("proxies", () => {
+  test("a redirect is not followed, and a refusal for now is retried", async (t) => {
+    const statuses = [307, 408, 429, 200];
+    const proxy = await mock(t, (request) => request.answer("", { location: "/elsewhere" }, statuses.shift()));
+    const shop = new Client(proxy.url, PATIENT).namespace("shop");
+
+    await assert.rejects(shop.put("k", "v"), { code: "http_error", kind: "caller" });
+    await shop.put("k", "v");
+  });
+
+  test("a first write whose refusal is lost still succeeds", async (t) => {
+    const node = eventual((request) => request.answer());
+    const proxy = await mock(t, (request, count) => (count === 1 ? request.answer("", {}, 502) : node(request)));
+    await new Client(proxy.url, PATIENT).namespace("carts").put("k", "v");
+  });
+
+  test("a long session is joined in headers that nginx accepts", async (t) => {
+    const node = await mock(t, (request, count) => request.answer("", { "duet-session": `joined${count}` }));
+    const tokens = Array.from({ length: 200 }, (_, index) => String(index).padStart(70, "A"));
+    const carts = new Client(node.url, PATIENT).namespace("carts").newSession(tokens.join());
+    await carts.get("k");
+
+    const headers = node.requests.map((request) => request.headers["duet-session"]);
+    assert(headers.every((header) => header.length < 8000));
+    assert(tokens.every((token) => headers.join().includes(token)));
+    assert.equal(carts.session, `joined${headers.length}`);
+  });
+});
+
+describe("writes with an unknown outcome", { concurrency: true }, () => {
+  /** Returns an eventual namespace whose first write has a fault. */
+  async function withFault(t, fault, options) {
+    const writes = [];
+    const handle = (request) => {
+      if (request.body === "{}") return request.answer();
+      writes.push(request);
+      if (writes.length === 1) return fault(request);
+
+      const steps = request.path.endsWith("batch") && JSON.parse(request.body).then;
+      request.answer(steps ? { results: steps.map(() => ({ deleted: 1 })) } : "1");
+    };
+    const node = await mock(t, eventual(handle), options);
+    const connect = () => new Client(node.url, PATIENT).namespace("carts");
+    return { carts: connect(), connect, writes };
+  }
+
+  const badGateway = (request) => request.answer("<html>", {}, 502);
+
+  function assertFollows(later, earlier) {
+    assert.equal(later.headers["duet-session"], `after.${limitOf(earlier)}`);
+    assert(limitOf(later) >= limitOf(earlier) + 1000);
+  }
+
+  for (const write of [
+    (carts) => carts.put("cart/1", "v"),
+    (carts) => carts.delete("cart/1"),
+    (carts) => carts.expire("cart/1", 1000),
+    (carts) => carts.setCounter("cart/1", 1),
+    (carts) => carts.add("cart/1", 1, { ttl: 1000 }),
+    (carts) => carts.addMember("cart/1", "m"),
+    (carts) => carts.removeField(Buffer.from("cart/1"), "f"),
+    (carts) => carts.batch([{ delete_prefix: { prefix: "cart/" } }]),
+  ]) {
+    test(`only the session's next write of the key follows ${write}`, async (t) => {
+      const { carts, writes } = await withFault(t, badGateway);
+      const began = clusterTime();
+      await assert.rejects(write(carts), { code: "outcome_unknown" });
+      assert(limitOf(writes[0]) > began);
+      assert.match(writes[0].method, /POST|PATCH/);
+
+      await carts.put("other", "v");
+      await carts.newSession().put("cart/1", "v");
+      assert(writes.every((request) => !request.headers["duet-session"]));
+
+      await carts.put("cart/1", "v");
+      assertFollows(writes.at(-1), writes[0]);
+    });
+  }
+
+  test("an aborted write is in the session's text at once, for another process", async (t) => {
+    const { carts, connect, writes } = await withFault(t, () => {});
+    const call = new AbortController();
+    const aborted = assert.rejects(carts.put("cart/1", "open", { signal: call.signal }), { name: "AbortError" });
+    await eventually(() => writes[0]);
+
+    call.abort();
+    await connect().resume(carts.session).put("cart/1", "paid");
+    assertFollows(writes[1], writes[0]);
+    await aborted;
+  });
+
+  test("the delete of a prefix names the key", async (t) => {
+    const { carts, writes } = await withFault(t, (request) => request.response.destroy());
+    await assert.rejects(carts.put("cart/1", "v"), { code: "outcome_unknown" });
+
+    const step = { delete_prefix: { prefix: "cart/" } };
+    assert.deepEqual((await carts.batch([step])).results, [{ deleted: 2 }]);
+    assert.deepEqual(JSON.parse(writes[1].body).then, [{ delete: { key: { base64: btoa("cart/1") } } }, step]);
+    assertFollows(writes[1], writes[0]);
+  });
+
+  test("a late write gets more time, and an old limit is forgotten", async (t) => {
+    const { carts, writes } = await withFault(t, (request) => request.refuse("late"));
+    await carts.put("k", "v");
+
+    assert(limitOf(writes[1]) >= writes[0].response.getHeader("duet-time-ms") + 1999);
+    assert.equal(carts.session, "");
+    assert.equal(carts.resume(`after.${clusterTime() - 3_600_000}`).session, "");
+  });
+
+  test("a released node gets nothing that it does not know", async (t) => {
+    const { carts, writes } = await withFault(t, (request) => request.answer(), { isReleased: true });
+    await carts.resume(`after.${clusterTime()}`).put("k", "v");
+
+    const [{ method, headers }] = writes;
+    assert.deepEqual([method, headers["duet-session"], headers["duet-before-ms"]], ["PUT", undefined, undefined]);
+  });
+});

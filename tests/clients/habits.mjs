@@ -1,0 +1,101 @@
+// Lists, JSON, updates, sessions, mirrors and locks of the JavaScript package, with the real node in DUET_URLS.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Client } from "../../client/javascript/src/index.js";
+import { all, eventually } from "./mock.mjs";
+
+const HOUR = 3_600_000;
+
+const connect = (fetch) => new Client(process.env.DUET_URLS, { user: "ops", password: "secret", timeout: 60_000, fetch });
+const duet = connect();
+await duet.createNamespace("stock");
+await duet.createNamespace("carts", { mode: "eventual" });
+await duet.createNamespace("likes", { mode: "eventual" });
+const stock = duet.namespace("stock");
+const carts = duet.namespace("carts");
+const likes = duet.namespace("likes");
+
+for (const [mode, shop] of Object.entries({ strong: stock, eventual: carts })) {
+  test(`the options of a list combine in ${mode} mode`, async () => {
+    await shop.batch(["a/1", "a/2/x", "a/2/y", "a/3", "b"].map((key) => ({ put: { key, value: "v" } })));
+    assert.equal(await shop.count({ prefix: "a/" }), 4);
+
+    for (const page of [1, 2, undefined]) {
+      const keys = async (options) => (await all(shop.scan({ prefix: "a/", page, ...options }))).map(({ key }) => key);
+      assert.deepEqual(await keys({ limit: 0 }), []);
+      assert.deepEqual(await keys({ limit: 3 }), ["a/1", "a/2/x", "a/2/y"]);
+      assert.deepEqual(await keys({ limit: 2, reverse: true, after: "a/3" }), ["a/2/y", "a/2/x"]);
+      assert.deepEqual(await keys({ folders: true, reverse: true }), ["a/3", "a/2/", "a/1"]);
+      assert.deepEqual(await keys({ folders: true, after: "a/2/" }), ["a/3"]);
+    }
+  });
+
+  test(`a mirror follows its prefix in ${mode} mode`, async (t) => {
+    await shop.putJson("flags/größe", { ttl: 5 });
+    const mirror = await shop.mirror("flags/", { signal: t.signal });
+    assert.deepEqual(mirror.get(Buffer.from("flags/größe")).json(), { ttl: 5 });
+
+    await shop.batch([{ delete_prefix: { prefix: "flags/" } }, { put: { key: "flags/dark", value: "on" } }]);
+    while (mirror.keys().join() !== "flags/dark") await mirror.changed();
+
+    mirror.close();
+  });
+}
+
+test("concurrent updates all count, and keep the TTL", async () => {
+  await stock.updateJson("visits", () => 0, { ttl: HOUR });
+  const { expiresMs } = await stock.get("visits");
+  await Promise.all(Array.from({ length: 8 }, () => stock.updateJson("visits", async (count) => count + 1)));
+  assert.equal(await stock.getJson("visits"), 8);
+  assert.equal((await stock.get("visits")).expiresMs, expiresMs);
+
+  // A forgotten `return` deletes nothing.
+  await assert.rejects(stock.update("visits", () => {}), TypeError);
+  assert.equal(await stock.update("visits", () => null), null);
+  assert.equal(await stock.getJson("visits"), null);
+  await assert.rejects(carts.update("visits", () => "1"), { code: "unsupported" });
+});
+
+test("one text carries the sessions of two namespaces", async () => {
+  await carts.put("k", "cart");
+  await likes.put("k", "like");
+
+  const visitor = carts.newSession(likes.session);
+  assert.equal((await visitor.get("k")).text, "cart");
+  assert(visitor.session.split(",").includes(likes.session));
+});
+
+test("a write that arrives after the session's next write is refused", async () => {
+  let heldBack;
+  const holdOnce = (url, options) => {
+    if (heldBack || !options.headers.has("duet-before-ms")) return fetch(url, options);
+    heldBack = () => fetch(url, { ...options, signal: null });
+    throw new Error("the proxy hangs");
+  };
+  const visitor = connect(holdOnce).namespace("carts");
+  await assert.rejects(visitor.expire("cart", 1), { code: "outcome_unknown" });
+  await visitor.put("cart", "paid");
+
+  assert.equal((await (await heldBack()).json()).code, "late");
+  assert.equal((await visitor.get("cart")).expiresMs, undefined);
+});
+
+test("a holder notices each write of its place, and its transactions then fail", async () => {
+  for (const disturb of [
+    () => stock.batch([{ delete_prefix: { prefix: "import/" } }]),
+    (lock) => stock.put(lock.key, "edited", { ttl: "keep" }),
+  ]) {
+    const lock = await stock.lock("import", { ttl: HOUR });
+    const write = (shop) => shop.transaction([{ holds: lock }], [{ put: { key: "import/row", value: "v" } }]);
+    assert((await write(stock)).held);
+    await assert.rejects(write(carts), TypeError);
+    assert(!lock.lost);
+
+    await disturb(lock);
+    await eventually(() => lock.signal.aborted);
+    assert(!(await write(stock)).held);
+    await lock.release();
+  }
+});
