@@ -19,6 +19,12 @@ use crate::{
 
 pub(crate) static TEXT: LazyLock<String> = LazyLock::new(|| format!("{}\n", document()));
 
+const ABOUT_VALUES: &str = "The value, which is stored byte for byte with any Content-Type. A client that encodes \
+    each body as JSON would store the quotes of a string: give openapi-fetch `bodySerializer: (body) => body`, and \
+    read with `parseAs: \"text\"`. A batch takes and returns values within JSON.";
+const ABOUT_ELEMENTS: &str = "With `member` or `field`, the value of that element; otherwise JSON. A client that \
+    expects only JSON can use `has_member` or `get_field` in a batch instead.";
+
 /// The schemas to which the document refers, by name.
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
@@ -43,7 +49,11 @@ pub(crate) const fn json<T: ToSchema>() -> Shape {
 fn reference<T: ToSchema>(schemas: &mut Schemas) -> Value {
     T::schemas(schemas);
     schemas.push((T::name().into(), T::schema()));
-    json!({ "$ref": format!("#/components/schemas/{}", T::name()) })
+    reference_to(&T::name())
+}
+
+fn reference_to(name: &str) -> Value {
+    json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
 fn document() -> Value {
@@ -63,7 +73,7 @@ fn document() -> Value {
         "paths": paths,
         "security": [{ "token": [] }, { "password": [] }, { "certificate": [] }, {}],
         "components": {
-            "schemas": Map::from_iter(schemas.into_iter().map(|(name, schema)| (name, json!(schema)))),
+            "schemas": Map::from_iter(with_named_variants(schemas)),
             "responses": { "Problem": problem },
             "securitySchemes": {
                 "token": { "type": "http", "scheme": "bearer" },
@@ -72,6 +82,38 @@ fn document() -> Value {
             },
         },
     })
+}
+
+/// Gives each variant of an enum a schema of its own.
+///
+/// A generated client then has `PutStep(Put(…))` in place of `StepType1(StepType1Put(…))`, and a new variant renames
+/// no other.
+fn with_named_variants(schemas: Schemas) -> Vec<(String, Value)> {
+    let mut named = Vec::new();
+    for (enum_name, schema) in schemas {
+        let mut schema = json!(schema);
+        let mut extract = |name: String, part: &mut Value| {
+            let extracted = std::mem::replace(part, reference_to(&name));
+            named.push((name, extracted));
+        };
+
+        for variant in schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten() {
+            let Some(tag) = variant["required"][0].as_str().map(str::to_owned) else { continue };
+            let name = pascal_case(&tag);
+            let fields = &mut variant["properties"][&tag];
+            if fields["type"] == "object" {
+                extract(name.clone(), fields);
+            }
+            extract(format!("{name}{enum_name}"), variant);
+        }
+        named.push((enum_name, schema));
+    }
+    named
+}
+
+fn pascal_case(name: &str) -> String {
+    let words = name.split('_').filter_map(|word| word.split_at_checked(1));
+    words.map(|(initial, rest)| initial.to_uppercase() + rest).collect()
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
@@ -90,8 +132,12 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         "parameters": Vec::from_iter(in_path.map(|name| parameter(name, "path", true)).chain(others)),
         "responses": { "4XX": problem, "5XX": problem },
     });
+    let description = match route.answers {
+        [Shape::Json(_), Shape::Bytes] => Some(ABOUT_ELEMENTS),
+        _ => route.status.canonical_reason(),
+    };
     operation["responses"][route.status.as_str()] = json!({
-        "description": route.status.canonical_reason(),
+        "description": description,
         "headers": Map::from_iter(headers.map(|(name, description)| (name.to_string(), header(description)))),
         "content": content(route.answers, schemas),
     });
@@ -105,12 +151,23 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         operation["responses"]["304"] = json!({ "description": "The answer still has this ETag." });
     }
     if let Some(body) = route.body {
-        operation["requestBody"] = json!({ "content": content(&[body], schemas) });
+        operation["requestBody"] = request_body(body, schemas);
     }
     if !route.needs_user() {
         operation["security"] = json!([]);
     }
     operation
+}
+
+fn request_body(shape: Shape, schemas: &mut Schemas) -> Value {
+    match shape {
+        // Digits are also JSON, which every generator can send. A node ignores the Content-Type.
+        Shape::Number => {
+            json!({ "content": { "application/json": { "schema": { "type": "integer", "format": "int64" } } } })
+        }
+        Shape::Bytes => json!({ "description": ABOUT_VALUES, "content": content(&[shape], schemas) }),
+        _ => json!({ "content": content(&[shape], schemas) }),
+    }
 }
 
 /// Returns a name such as `get_keys_by_key`.
@@ -165,7 +222,7 @@ mod tests {
                 id(route)
             );
         }
-        for (name, schema) in schemas {
+        for (name, schema) in with_named_variants(schemas) {
             assert!(*known.entry(name.clone()).or_insert(schema.clone()) == schema, "{name}");
         }
         assert_eq!(BTreeSet::from_iter(ROUTES.iter().map(id)).len(), ROUTES.len());

@@ -12,7 +12,7 @@ use serde::{
 };
 use utoipa::{
     PartialSchema, ToSchema,
-    openapi::{OneOfBuilder, RefOr, Schema},
+    openapi::{OneOfBuilder, Ref, RefOr, Schema},
 };
 
 use crate::problem::Problem;
@@ -105,11 +105,16 @@ impl<'de> Deserialize<'de> for Text {
 
 impl PartialSchema for Text {
     fn schema() -> RefOr<Schema> {
-        OneOfBuilder::new().item(String::schema()).item(Base64::schema()).into()
+        OneOfBuilder::new().item(String::schema()).item(Ref::from_schema_name(Base64::name())).into()
     }
 }
 
-impl ToSchema for Text {}
+/// `Base64` needs a name. A generator would otherwise make a class for each use of `Text`, and their names would collide.
+impl ToSchema for Text {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        schemas.push((Base64::name().into(), Base64::schema()));
+    }
+}
 
 impl<'de> Deserialize<'de> for Number {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Number, D::Error> {
