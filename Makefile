@@ -53,7 +53,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 .DEFAULT_GOAL := help
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
 .PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
-.PHONY: man static dist image manifests deb deb-test
+.PHONY: man static packages dist image manifests deb deb-test
 .PHONY: bench bench-builds bench-kubernetes
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
@@ -202,7 +202,10 @@ static: deps $(PROFDATA)
 	packaging/dist/libraries $(DIST)/libraries
 	DUET_STATIC=$(DIST)/libraries $(RELEASE) -p duet-node -p duet-cli
 
-dist: static man ## writes an archive with both programs and install.sh, for any Linux, to dist/ in the target folder
+packages: ## writes the wheel for Python and the archive for npm to dist/ in the target folder; needs pip and npm
+	packaging/dist/packages "$(DIST)"
+
+dist: packages static man ## also writes an archive with both programs and install.sh, for any Linux
 	packaging/dist/archive $(CARGO_TARGET_DIR)/release $(CARGO_TARGET_DIR)/pages $(DIST)
 
 image: static ## writes an OCI image to dist/ in the target folder; needs no container engine

@@ -2,12 +2,19 @@
 
 mod conventions;
 mod deferred;
+mod forwarded;
+mod generated;
+mod installs;
+mod javascript;
 mod library;
+mod lists;
 mod programs;
 mod proxy;
+mod python;
 mod released;
 mod safety;
 mod scenarios;
+mod shop;
 
 use std::{
     fs,
