@@ -3,6 +3,7 @@
 import asyncio
 import enum
 import faulthandler
+import itertools
 import json
 import math
 import os
@@ -13,7 +14,7 @@ import unittest
 from unittest import mock
 
 import httpx
-from duet_client import InvalidArgument, step, when
+from duet_client import DuetError, InvalidArgument, step, when
 from mock_node import PATIENCE, Awaited, ClientTest, Exchange, MockNode, also_with_asyncio, until
 
 SHORT = 0.3
@@ -283,6 +284,36 @@ class Sessions(MockTest):
         self.assertLess(max(len(request.headers["duet-session"]) for request in self.node.requests), 8000)
         self.assertLessEqual(tokens, set().union(*(request.tokens for request in self.node.requests)))
         self.assertNotIn(",", visitor.session)
+
+
+@also_with_asyncio
+class DeferredWrites(MockTest):
+    def test_they_stay_with_one_node_behind_a_balancer(self):
+        def balance(exchange):
+            node = next(nodes)
+            if exchange.headers.get("duet-node", node) != node:
+                return exchange.answer({"code": "not_here", "class": "retry", "detail": ""}, 503, duet_node=node)
+            arrived.append((node, exchange.query.get("defer")))
+            # The first answer is lost.
+            if len(arrived) > 1:
+                exchange.answer({"deferred": f"{node}-1"}, 202, duet_node=node, duet_position="1.1.1")
+
+        nodes = itertools.cycle("123")
+        arrived = []
+        self.node.is_eventual = False
+        self.node.usual = balance
+        sale = [step.add("tea", -1)]
+
+        self.data.run_or_defer(sale)
+        self.data.get("k")
+        self.data.run_or_defer(sale)
+        self.data.get("k", deferred=True)
+        self.assertEqual(arrived, [("1", "true"), ("1", "repeated"), ("2", None), ("1", "true"), ("1", None)])
+
+        # After one write has failed to reach the node, the next write takes another node.
+        nodes = itertools.cycle("23")
+        self.assertRaises(DuetError, self.data.tuned(timeout=1).run_or_defer, sale)
+        self.assertIn(self.data.run_or_defer(sale).ticket, ["2-1", "3-1"])
 
 
 @also_with_asyncio

@@ -88,6 +88,8 @@ class Call:
             try:
                 attempt = yield from self._attempt()
             except DuetError as unsent:
+                if self.sent:
+                    self._give_up(unsent)
                 raise self._final(reported if reported and unsent.is_passing else unsent) from None
 
             error = attempt.error
@@ -182,10 +184,11 @@ class Call:
         return token
 
     def _send(self, request: Request, token: str | None) -> Operation[Attempt]:
-        self.sent = time.monotonic()
-        if self.sent >= self._last_start:
+        now = time.monotonic()
+        if now >= self._last_start:
             raise timed_out("no time was left to send the request")
 
+        self.sent = now
         patience = min(self._patience, self._deadline - self.sent)
         message = self._build(request, token, patience)
         try:

@@ -56,6 +56,8 @@ class Nodes:
         self.timeout = positive_seconds(timeout, "timeout")
         self.headers = headers
         self.clock = Clock()
+        self.ids: dict[int, str] = {}
+        """The id of the node that has last answered at each address."""
         self.route = Route(self)
         """The route of the requests that concern no namespace's data."""
         self._max_connections = None if max_connections is None else integer(max_connections, "max_connections", 1)

@@ -12,7 +12,7 @@ from ._exchange import Attempt, Call, Request
 from ._nodes import Nodes, Queue, Route, SharedNamespace
 from ._session import Session, tokens_in
 from ._tuning import Tuning
-from ._writes import NO_POSITION, Outbox
+from ._writes import NO_POSITION
 
 _HEADER_BYTES = 7000
 """The longest `Duet-Session`. By default, nginx refuses a line of 8 kB."""
@@ -36,9 +36,6 @@ class SessionCall(Call):
         self._writes = namespace.writes
         self._session = session
         self._tuning = tuning
-        self._may_defer = bool(request.query.get("defer"))
-        self._uses_outbox = self._may_defer or bool(request.query.get("deferred"))
-        self._outbox: Outbox | None = None
         self._cleanup = ExitStack()
         self._number = 0
         self._position: str | None = None
@@ -69,7 +66,7 @@ class SessionCall(Call):
             return attempt
 
     def _queue(self) -> Queue:
-        if self._uses_outbox or self._request.query.get("local"):
+        if self._request.query.get("local"):
             return "local"
         return "retry" if self.sent else "first"
 
@@ -140,8 +137,6 @@ class SessionCall(Call):
 
         if self._position:
             headers |= self._writes.headers(self._number, self._position)
-        if self._is_tied_to_node:
-            query["defer"] = "repeated"
 
         now = self._nodes.clock.now()
         if request.footprint and now is not None:
@@ -162,13 +157,13 @@ class SessionCall(Call):
     def _learn(self, attempt: Attempt, covered: set[str]) -> None:
         response = attempt.response
         self._nodes.clock.note(response)
+        if "duet-node" in response.headers:
+            self._nodes.ids[self._node] = response.headers["duet-node"]
         self._tuning.note(response)
         self._session.answered(covered, response.headers.get("duet-session", ""))
 
         if attempt.error is None:
             self._writes.position = response.headers.get("duet-position")
-            if self._may_defer:
-                self._writes.submitted(self._node, response.status_code == httpx.codes.ACCEPTED, self._outbox)
         elif attempt.error.code == "late":
             self._window_ms = min(2 * self._window_ms, _LONGEST_WINDOW_MS)
             attempt.is_corrected = True
@@ -185,29 +180,8 @@ class SessionCall(Call):
             return not self._may_have_run or self._position == NO_POSITION
         return error.code == "epoch_changed"
 
-    @property
-    def _is_tied_to_node(self) -> bool:
-        """Whether the node may have deferred an earlier copy. No other node would know that."""
-        return self._may_defer and self._may_have_run
-
-    def _choose_node(self) -> None:
-        super()._choose_node()
-        self._outbox = self._writes.outbox if self._uses_outbox else None
-        if self._outbox and not self._is_tied_to_node:
-            self._node = self._outbox.node
-
-    def _change_node(self) -> None:
-        if not self._is_tied_to_node:
-            super()._change_node()
-
     def _may_repeat(self, error: DuetError) -> bool:
         return super()._may_repeat(error) or (self._position is not None and error.code != "session_expired")
-
-    def _give_up(self, error: DuetError) -> None:
-        super()._give_up(error)
-        if self._outbox and self._may_defer and error.code == "unreachable":
-            # A node that is down must not hold the client while the others have a quorum.
-            self._writes.outbox = None
 
 
 def _fitting(tokens: set[str]) -> list[str]:

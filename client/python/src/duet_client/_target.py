@@ -9,6 +9,7 @@ from ._arguments import Data, to_bytes, to_key
 from ._effects import Operation
 from ._exchange import Call, Query, Repeat, Request, ignoring
 from ._nodes import Nodes, Route, SharedNamespace
+from ._outbox_call import OutboxCall
 from ._session import Session
 from ._session_call import SessionCall
 from ._tuning import Tuning
@@ -38,7 +39,8 @@ class Target:
 
     def send(self, request: Request) -> Operation[httpx.Response]:
         request = self._absolute(request)
-        return SessionCall(self.nodes, self.namespace, self.session, self.tuning, request, self.route, self.deadline).run()
+        kind = OutboxCall if request.query.get("defer") or request.query.get("deferred") else SessionCall
+        return kind(self.nodes, self.namespace, self.session, self.tuning, request, self.route, self.deadline).run()
 
     def call(self, request: Request, *, timeout: float | None = None, deadline: float | None = None) -> Call:
         """Returns a call without a session. It needs no slot, so a busy namespace does not lose its leases."""

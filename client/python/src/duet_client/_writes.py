@@ -24,9 +24,10 @@ class _Numbers:
 
 @dataclass(eq=False)
 class Outbox:
-    """The node that has deferred a write, as an index into the client's addresses. Each deferral makes a new object."""
+    """The node that has deferred a write: the index of its address, and its id. Each deferral makes a new object."""
 
     node: int
+    node_id: str
 
 
 class Writes:
@@ -39,11 +40,11 @@ class Writes:
         """The place where writes of this client may still wait."""
         self._numbers = PerProcess(_Numbers)
 
-    def submitted(self, node: int, is_deferred: bool, before: Outbox | None) -> None:
+    def submitted(self, answering: Outbox, is_deferred: bool, before: Outbox | None) -> None:
         """Notes the answer to a write that may be deferred. `before` was the outbox when the write was sent."""
         if is_deferred:
-            self.outbox = Outbox(node)
-        elif before and before is self.outbox and before.node == node:
+            self.outbox = answering
+        elif before and before is self.outbox and before.node == answering.node and before.node_id == answering.node_id:
             # A node runs such a write at once only if no earlier write waits.
             self.outbox = None
 
