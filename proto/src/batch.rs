@@ -323,6 +323,11 @@ impl Action {
         match self {
             Action::Abort { .. } => 4,
             Action::Typed(action) => action.version(),
+            Action::If { conditions, .. }
+                if conditions.iter().any(|it| matches!(it.test, Test::Element(_, _, Check::Version(_)))) =>
+            {
+                5
+            }
             Action::If { conditions, .. } if conditions.iter().any(|it| matches!(it.test, Test::Element(..))) => 3,
             Action::Read { .. }
             | Action::Put { .. }

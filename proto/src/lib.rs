@@ -30,6 +30,7 @@ mod into_bytes;
 mod level;
 pub mod limits;
 mod link;
+mod list;
 mod local;
 mod op;
 pub mod origin;
@@ -79,6 +80,7 @@ pub use ids::{
 pub use into_bytes::IntoBytes;
 pub use level::{Build, Level, NodeBuild, UpgradeInfo};
 pub use link::{Flow, FlowMeter, FrameSink, RoundTrips};
+pub use list::{KeyPage, KeyScan, Listed};
 pub use local::{LocalNamespace, LocalTerm};
 pub use op::{Change, Compare, Cursor, Expect, KeyRange, LeaseChange, Mutation, Op, ScanLimit};
 pub use placement::{Balance, BlockedMove, Move, NodeFacts, NodePhase, NodeShare, Placement, Site};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Action, ConflictId, ConflictScan, Epoch, Error, IntoBytes, ItemScan, LeaseId, Lifetime, Resource, Stamp,
+    Action, ConflictId, ConflictScan, Epoch, Error, IntoBytes, ItemScan, KeyScan, LeaseId, Lifetime, Resource, Stamp,
     TypedAction, Watch, batch, bounded::list, deferred::Replay, limits, next_key, row,
 };
 
@@ -116,6 +116,8 @@ pub enum Op {
     },
     /// Runs deferred writes, and returns the value of their mark. Only nodes may send it. From protocol version 5 on.
     Replay(Box<Replay>),
+    /// Returns a page of a list of keys, or its count. From protocol version 5 on.
+    List(Box<KeyScan>),
 }
 
 /// The change of a lease.
@@ -305,6 +307,7 @@ impl Op {
             | Op::RevisionAt { .. }
             | Op::Batch { .. }
             | Op::Items(_)
+            | Op::List(_)
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Lease { .. }
@@ -369,6 +372,7 @@ impl Op {
             | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
+            | Op::List(_)
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Conflicts(_) => false,
@@ -410,7 +414,7 @@ impl Op {
             Op::Items(_) | Op::WatchAll(_) => 3,
             Op::Conflicts(_) | Op::Dismiss { .. } => 4,
             Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
-            Op::RevisionAt { .. } | Op::Replay(_) => 5,
+            Op::RevisionAt { .. } | Op::Replay(_) | Op::List(_) => 5,
         }
     }
 
@@ -452,6 +456,7 @@ impl Op {
             | Op::RevisionAt { .. }
             | Op::Write { .. }
             | Op::Items(_)
+            | Op::List(_)
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Lease { .. }
@@ -478,6 +483,7 @@ impl Op {
                 limit.validate()
             }
             Op::Items(scan) => scan.validate(),
+            Op::List(scan) => scan.validate(),
             Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => mutation.validate(value_max),
             Op::Transaction { compares, then, otherwise, reads } => {
                 let ops = compares.len() + then.len() + otherwise.len() + reads.len();

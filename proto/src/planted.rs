@@ -36,6 +36,12 @@ pub enum WayInBug {
     HttpForgetsSessions,
     /// Runs an HTTP request again although its `Idempotency-Key` is known.
     HttpRepeatsWrites,
+    /// Ignores the time before which an HTTP client wants its write to be stamped.
+    HttpStampsLate,
+    /// Lets the holder of a lock not watch its key.
+    LocksUnwatched,
+    /// Ends a list or a count after its first page.
+    ListsHaveOnePage,
 }
 
 impl WayInBug {

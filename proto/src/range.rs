@@ -70,8 +70,21 @@ impl KeyRange {
         } else {
             KeyRange::prefix(Bytes::copy_from_slice(key)).end?
         };
-        let rest = KeyRange { start: next.max(self.start.clone()), end: self.end.clone() };
+        self.starting_at(next)
+    }
+
+    /// Returns the keys of the range from `key` on. `None` if there cannot be any.
+    #[must_use]
+    pub fn starting_at(&self, key: Bytes) -> Option<KeyRange> {
+        let rest = KeyRange { start: key.max(self.start.clone()), end: self.end.clone() };
         rest.end.as_ref().is_none_or(|end| rest.start < *end).then_some(rest)
+    }
+
+    /// Returns the keys of the range that precede `key`. `None` if there cannot be any.
+    #[must_use]
+    pub fn before(&self, key: &Bytes) -> Option<KeyRange> {
+        let end = self.end.as_ref().map_or(key, |end| end.min(key));
+        (self.start < *end).then(|| KeyRange { start: self.start.clone(), end: Some(end.clone()) })
     }
 }
 

@@ -298,12 +298,27 @@ pub struct Token {
 impl Token {
     /// Adds the times of another token of the same epoch.
     pub fn join(&mut self, other: &Token) {
-        for &(node, hlc) in &other.seen {
-            match self.seen.binary_search_by_key(&node, |(known, _)| *known) {
-                Ok(at) => self.seen[at].1 = self.seen[at].1.max(hlc),
-                Err(at) => self.seen.insert(at, (node, hlc)),
-            }
+        other.seen.iter().for_each(|(node, hlc)| self.raise(*node, *hlc));
+    }
+
+    /// Adds the writes of a node up to a time.
+    pub fn raise(&mut self, node: NodeId, hlc: Hlc) {
+        match self.seen.binary_search_by_key(&node, |(known, _)| *known) {
+            Ok(at) => self.seen[at].1 = self.seen[at].1.max(hlc),
+            Err(at) => self.seen.insert(at, (node, hlc)),
         }
+    }
+
+    /// Returns the time up to which it has the writes of a node.
+    #[must_use]
+    pub fn time_of(&self, node: NodeId) -> Hlc {
+        self.seen.iter().find(|(known, _)| *known == node).map_or(Hlc::ZERO, |(_, hlc)| *hlc)
+    }
+
+    /// Returns whether it has all writes of another token of the same epoch.
+    #[must_use]
+    pub fn covers(&self, other: &Token) -> bool {
+        other.seen.iter().all(|(node, hlc)| *hlc <= self.time_of(*node))
     }
 }
 

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Age, Amount, Balance, BatchResult, Boot, CertificateEnd, ClusterName, Conflict, Cursor, DefaultQuota, Epoch,
-    Error, ItemPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName, NamespacePolicy,
-    NamespaceSettings, NodeFacts, NodeId, NodeReport, NodeStatus, PeerStatus, Placement, Problem, RecentClient,
-    RecentRequests, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo, Usage,
-    WatchPage, Whoami,
+    Error, ItemPage, KeyPage, LateWrite, LeaseInfo, Mode, NamedRightsTable, NamespaceId, NamespaceName,
+    NamespacePolicy, NamespaceSettings, NodeFacts, NodeId, NodeReport, NodeStatus, PeerStatus, Placement, Problem,
+    RecentClient, RecentRequests, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo,
+    Usage, WatchPage, Whoami,
     deferred::{OutboxPage, Ticket},
     recovery::Inventory,
     snapshot::SnapshotAnswer,
@@ -187,6 +187,8 @@ pub enum Outcome {
     },
     /// The write has not run: a node has stored it for later. Only a request that allows this gets it.
     Deferred(Ticket),
+    /// A page of a list of keys.
+    Listed(Box<KeyPage>),
 }
 
 /// The result of a transaction.

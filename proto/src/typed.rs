@@ -125,6 +125,8 @@ pub enum Check {
     AtLeast(i64),
     /// The element is a number of at most this. An absent element counts as 0.
     AtMost(i64),
+    /// The element has this version. From feature level 5 on.
+    Version(Stamp),
 }
 
 /// An element with its value.
@@ -322,7 +324,14 @@ impl Check {
             Check::Is(expected) => value == Some(expected),
             Check::AtLeast(least) => amount().is_some_and(|amount| amount >= i128::from(*least)),
             Check::AtMost(most) => amount().is_some_and(|amount| amount <= i128::from(*most)),
+            Check::Version(_) => false,
         }
+    }
+
+    /// Returns whether an element passes, if its version is known as well.
+    #[must_use]
+    pub fn holds_for(&self, value: Option<&Bytes>, version: Option<Stamp>) -> bool {
+        if let Check::Version(expected) = self { version == Some(*expected) } else { self.holds(value) }
     }
 }
 

@@ -58,6 +58,7 @@ pub fn only_deletes(op: &Op) -> bool {
         | Op::RevisionAt { .. }
         | Op::Leases { .. }
         | Op::Items(_)
+        | Op::List(_)
         | Op::Conflicts(_) => false,
         Op::Dismiss { .. } => true,
         Op::Replay(replay) => replay.changes().all(|change| matches!(change, Action::Delete { .. })),

@@ -74,6 +74,6 @@ pub use latencies::DiskLatencies;
 pub use page::scan_page;
 pub use pause::{Pause, pausable};
 pub use prefetch::{prefetch, prefetch_soon};
-pub use records::{Found, Overlay, Records, plain_records, records};
+pub use records::{Found, Overlay, Records, plain_records, records, records_reverse};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View};
 pub use table::{ReadError, SideCache, Table, read_record, recount, stored_size};

@@ -13,7 +13,8 @@ pub type Overlay = BTreeMap<Bytes, Option<Record>>;
 /// An iterator over the records of a range, in order of key.
 pub struct Records<'a> {
     stored: Peekable<Scan<'a>>,
-    over: Peekable<std::collections::btree_map::IntoIter<Bytes, Option<Record>>>,
+    over: Overlay,
+    reverse: bool,
 }
 
 /// Returns the records of a range. `over` contains the changes in this range.
@@ -26,14 +27,20 @@ pub fn records<'a>(
     range: &KeyRange,
     over: Overlay,
 ) -> Result<Records<'a>, StoreError> {
-    let from = layout::data_key(namespace, &range.start);
-    let to = match &range.end {
-        Some(end) => layout::data_key(namespace, end),
-        None => layout::after_prefix(&layout::namespace_prefix(namespace)),
-    };
-    let stored: Scan<'a> =
-        if from < to { view.scan(Family::Data, &from, Some(&to))? } else { Box::new(std::iter::empty()) };
-    Ok(Records { stored: stored.peekable(), over: over.into_iter().peekable() })
+    Records::new(view, namespace, range, over, false)
+}
+
+/// Returns the same records as [`records`], the last key first.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn records_reverse<'a>(
+    view: &'a dyn View,
+    namespace: NamespaceId,
+    range: &KeyRange,
+    over: Overlay,
+) -> Result<Records<'a>, StoreError> {
+    Records::new(view, namespace, range, over, true)
 }
 
 /// Returns the records of a range without the rows of typed values. `over` contains the changes in this range.
@@ -56,7 +63,27 @@ pub fn plain_records<'a>(
 /// A key and its record. The inner error means that the record is damaged.
 pub type Found = (Bytes, Result<Record, RecordError>);
 
-impl Records<'_> {
+impl<'a> Records<'a> {
+    fn new(
+        view: &'a dyn View,
+        namespace: NamespaceId,
+        range: &KeyRange,
+        over: Overlay,
+        reverse: bool,
+    ) -> Result<Records<'a>, StoreError> {
+        let from = layout::data_key(namespace, &range.start);
+        let to = match &range.end {
+            Some(end) => layout::data_key(namespace, end),
+            None => layout::after_prefix(&layout::namespace_prefix(namespace)),
+        };
+        let stored: Scan<'a> = match reverse {
+            _ if from >= to => Box::new(std::iter::empty()),
+            true => view.scan_reverse(Family::Data, &from, Some(&to))?,
+            false => view.scan(Family::Data, &from, Some(&to))?,
+        };
+        Ok(Records { stored: stored.peekable(), over, reverse })
+    }
+
     fn find(&mut self) -> Result<Option<Found>, StoreError> {
         loop {
             let stored = match self.stored.peek() {
@@ -64,11 +91,13 @@ impl Records<'_> {
                 Some(Err(error)) => return Err(error.clone()),
                 None => None,
             };
-            let order = match (&stored, self.over.peek()) {
+            let changed = if self.reverse { self.over.last_entry() } else { self.over.first_entry() };
+            let order = match (&stored, &changed) {
                 (None, None) => return Ok(None),
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
-                (Some(stored), Some((changed, _))) => stored.cmp(changed),
+                (Some(stored), Some(changed)) if self.reverse => changed.key().cmp(stored),
+                (Some(stored), Some(changed)) => stored.cmp(changed.key()),
             };
             if order == Ordering::Less {
                 if let (Some(key), Some((_, value))) = (stored, self.stored.next().transpose()?) {
@@ -80,7 +109,7 @@ impl Records<'_> {
             if order == Ordering::Equal {
                 self.stored.next();
             }
-            if let Some((key, Some(record))) = self.over.next() {
+            if let Some((key, Some(record))) = changed.map(|changed| changed.remove_entry()) {
                 return Ok(Some((key, Ok(record))));
             }
         }

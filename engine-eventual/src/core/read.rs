@@ -4,8 +4,8 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, Hlc, LeaseId, LeaseInfo,
-    Meta as AnswerMeta, Mode, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
+    Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, LeaseId, LeaseInfo, Meta as AnswerMeta,
+    Mode, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
 use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record, scan_page};
 use duet_typed::{Fault, Observed, Rows, Stored};
@@ -15,14 +15,6 @@ use super::{
     batch::{complete, live_records, room, unsupported},
 };
 use crate::{Frontier, Planted, rows::CopyState};
-
-/// Adds a write to the writes that a token names.
-pub(super) fn note_seen(token: &mut Token, origin: NodeId, hlc: Hlc) {
-    match token.seen.binary_search_by_key(&origin, |(node, _)| *node) {
-        Ok(at) => token.seen[at].1 = token.seen[at].1.max(hlc),
-        Err(at) => token.seen.insert(at, (origin, hlc)),
-    }
-}
 
 /// The durable state of a replica at one point in time. With a view of the store from the same
 /// time, it can answer reads in any thread.
@@ -103,16 +95,16 @@ impl Reader {
         let mut seen = Token { epoch, seen: self.frontier.iter().collect() };
         if let Some(token) = token {
             self.check_token(token)?;
-            token.seen.iter().for_each(|(origin, hlc)| note_seen(&mut seen, *origin, *hlc));
+            token.seen.iter().for_each(|(origin, hlc)| seen.raise(*origin, *hlc));
         }
         // The client may also have seen records beyond the frontier. Records of earlier epochs are
         // part of every frontier.
         let mut returned = |stamp: Stamp| {
             if stamp.epoch == epoch && !self.forgets_stamps {
-                note_seen(&mut seen, stamp.node, stamp.hlc);
+                seen.raise(stamp.node, stamp.hlc);
             } else if stamp.epoch < epoch {
                 // It may be a late write.
-                self.markers.iter().for_each(|(origin, hlc)| note_seen(&mut seen, origin, hlc));
+                self.markers.iter().for_each(|(origin, hlc)| seen.raise(origin, hlc));
             }
         };
         let outcome = match op {
@@ -131,8 +123,8 @@ impl Reader {
                 self.of_this_epoch(latest)?;
                 page.map_err(|(key, error)| self.unreadable(&key, &error, damaged))?
             }
-            Op::Items(scan) => {
-                Outcome::Items(self.read_typed(view, &mut returned, damaged, |rows| duet_typed::page(rows, scan))?)
+            Op::Items(_) | Op::List(_) => {
+                self.read_typed(view, &mut returned, damaged, |rows| duet_typed::list(rows, op))?
             }
             Op::Batch { actions } if !op.is_write() && !op.is_conditional() => {
                 self.read_batch(view, actions, &mut returned, damaged)?

@@ -17,7 +17,6 @@ use super::{
     late::{self, LateWrites},
     leases::{self, Leased},
     prolong,
-    read::note_seen,
     typed::Clearing,
 };
 use crate::{
@@ -151,7 +150,7 @@ impl<'w, 's> Writer<'w, 's> {
                 let mut names_write = true;
                 planted_bug!(self.step.state.config, TokenWithoutStamps, names_write = false);
                 if names_write {
-                    repeated.iter().chain([&stamp]).for_each(|stamp| note_seen(&mut token, stamp.node, stamp.hlc));
+                    repeated.iter().chain([&stamp]).for_each(|stamp| token.raise(stamp.node, stamp.hlc));
                 }
                 let answer = Answer {
                     outcome,
@@ -244,6 +243,7 @@ impl<'w, 's> Writer<'w, 's> {
             | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
+            | Op::List(_)
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Conflicts(_)

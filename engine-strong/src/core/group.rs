@@ -271,7 +271,7 @@ impl Group {
     /// Answers a read from the applied state.
     pub(crate) fn serve(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<(), Fault> {
         self.take_back(cx)?;
-        if matches!(read.op, Op::Scan { .. }) {
+        if matches!(read.op, Op::Scan { .. } | Op::List(_)) {
             self.write_applied(cx)?;
         }
         let result = match self.applier.machine() {

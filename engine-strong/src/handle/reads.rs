@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
-    Cursor, Epoch, EpochId, Error, ItemPage, ItemScan, KeyRange, NamespaceId, Outcome, Record, ScanLimit, WriteId,
+    Cursor, Epoch, EpochId, Error, ItemScan, KeyRange, NamespaceId, Op, Outcome, Record, ScanLimit, WriteId,
 };
 use duet_store::{Family, ReadError, StoreError, View, layout, scan_page};
 use duet_typed::{Fault, Stored};
@@ -97,18 +97,13 @@ impl Handle {
         })
     }
 
-    /// Returns a page of elements as of a revision, or the refusal of the scan. Does not wait for the driver.
+    /// Returns a page of keys or of elements as of a revision, or the refusal of the scan. Does not wait for the driver.
     ///
     /// # Errors
     /// If the store cannot be read, or a record is damaged.
-    pub fn items_at(
-        &self,
-        id: EpochId,
-        scan: &ItemScan,
-        revision: u64,
-    ) -> Result<Past<Result<ItemPage, Error>>, StoreError> {
+    pub fn list_at(&self, id: EpochId, op: &Op, revision: u64) -> Result<Past<Result<Outcome, Error>>, StoreError> {
         self.past(id.namespace, id.epoch, revision, revision, |view, _| {
-            match duet_typed::page(&AsOf { view, namespace: id.namespace, revision }, scan) {
+            match duet_typed::list(&AsOf { view, namespace: id.namespace, revision }, op) {
                 Err(Fault::Refused(error)) => Ok(Err(error)),
                 page => Ok(Ok(page?)),
             }

@@ -481,6 +481,7 @@ impl ApplyRun<'_> {
             | Op::RevisionAt { .. }
             | Op::Leases { .. }
             | Op::Items(_)
+            | Op::List(_)
             | Op::Watch(_)
             | Op::WatchAll(_)
             | Op::Conflicts(_)

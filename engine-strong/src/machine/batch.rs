@@ -296,7 +296,7 @@ impl<'a> BatchRun<'a> {
         let Condition { range, test } = condition;
         if let (Some(key), Test::Element(kind, name, check)) = (range.only_key(), test) {
             let item = duet_typed::get(&self.rows(), &Element { key: key.clone(), kind: *kind, name: name.clone() })?;
-            return Ok(check.holds(item.as_ref().map(|item| &item.value)));
+            return Ok(check.holds_for(item.as_ref().map(|item| &item.value), item.as_ref().map(|item| item.stamp)));
         }
         if let Some(key) = range.only_key() {
             return Ok(self.test(test, self.get(key)?.as_ref())?);

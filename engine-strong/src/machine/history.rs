@@ -20,7 +20,7 @@ use duet_proto::{
     row,
     snapshot::Row,
 };
-use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records};
+use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records, records_reverse};
 use duet_typed::{Fault, RowIter, Rows};
 
 use super::{
@@ -216,6 +216,14 @@ fn old_record(row: &Bytes, key: &Bytes, value: &Bytes) -> Result<Option<Record>,
     Record::decode(key, value).map(Some).map_err(|error| StoreError::corrupt(error.to_string()))
 }
 
+/// Returns the first row after the earlier records of a range.
+fn history_end(namespace: NamespaceId, range: &KeyRange) -> Bytes {
+    match &range.end {
+        Some(end) => history_key(namespace, end, 0),
+        None => layout::after_prefix(&history_prefix(namespace)),
+    }
+}
+
 /// Returns the records of the keys in a range that were replaced after a revision, as they were then.
 fn replaced_after<'a>(
     view: &'a dyn View,
@@ -223,10 +231,7 @@ fn replaced_after<'a>(
     range: &KeyRange,
     revision: u64,
 ) -> Result<impl Iterator<Item = Result<(Bytes, Option<Record>), StoreError>> + use<'a>, StoreError> {
-    let to = match &range.end {
-        Some(end) => history_key(namespace, end, 0),
-        None => layout::after_prefix(&history_prefix(namespace)),
-    };
+    let to = history_end(namespace, range);
     let from =
         move |key: &[u8], revision| view.scan(Family::Namespace, &history_key(namespace, key, revision), Some(&to));
     let mut rows = from(&range.start, revision + 1)?;
@@ -322,7 +327,7 @@ fn records_at<'a>(
     })))
 }
 
-/// The rows of typed values as of a revision.
+/// The records of a namespace as of a revision.
 pub(crate) struct AsOf<'a> {
     pub(crate) view: &'a dyn View,
     pub(crate) namespace: NamespaceId,
@@ -336,6 +341,33 @@ impl Rows for AsOf<'_> {
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
         Ok(Box::new(records_at(self.view, self.namespace, range, self.revision, false)?.map(|row| Ok(row?))))
+    }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        let mut rest = Some(range.clone());
+        let mut next = move || {
+            let Some(range) = rest.take() else { return Ok(None) };
+            let Some(key) = self.last_key(&range)? else { return Ok(None) };
+            rest = range.before(&key);
+            // A key that did not exist then counts as deleted, so that a page can end among millions of them.
+            let record = self.get(&key)?.unwrap_or_else(|| Record::tombstone(Stamp::default()));
+            Ok(Some((key, record)))
+        };
+        Ok(Box::new(std::iter::from_fn(move || next().transpose())))
+    }
+}
+
+impl AsOf<'_> {
+    /// Returns the last key of a range that has a present or an earlier record.
+    fn last_key(&self, range: &KeyRange) -> Result<Option<Bytes>, StoreError> {
+        let present = records_reverse(self.view, self.namespace, range, Overlay::new())?.next().transpose()?;
+
+        let from = history_key(self.namespace, &range.start, 0);
+        let to = history_end(self.namespace, range);
+        let earlier = self.view.scan_reverse(Family::Namespace, &from, Some(&to))?.next().transpose()?;
+        let earlier = earlier.map(|(row, _)| split_history_key(&row)).transpose()?;
+
+        Ok(present.map(|(key, _)| key).max(earlier.map(|(key, _)| key)))
     }
 }
 

@@ -31,9 +31,9 @@ impl Machine {
                 scan_page(view, id, (range, *limit, cursor.as_ref()), |_| ())
                     .map_err(|(key, error)| unreadable(key, error))
             }
-            Op::Items(scan) => match duet_typed::page(&Stored::of(view, &self.table), scan) {
+            Op::Items(_) | Op::List(_) => match duet_typed::list(&Stored::of(view, &self.table), op) {
                 Err(Fault::Refused(error)) => return Err(error),
-                page => page.map(Outcome::Items).map_err(MachineError::from),
+                page => page.map_err(MachineError::from),
             },
             Op::Batch { actions } if !op.is_write() => return self.read_batch(view, actions),
             Op::Leases { id } => self.list_leases(view, *id),

@@ -69,7 +69,7 @@ impl Kind {
             Request::Data(data) if data.options.stamp_window != StampWindow::ANY => Kind::Write,
             Request::Data(data) => match data.op {
                 Op::Get { .. } => Kind::Get,
-                Op::Scan { .. } | Op::Past { .. } | Op::RevisionAt { .. } | Op::Items(_) => Kind::Scan,
+                Op::Scan { .. } | Op::Past { .. } | Op::RevisionAt { .. } | Op::Items(_) | Op::List(_) => Kind::Scan,
                 Op::Write { .. } => Kind::Write,
                 Op::CompareAndSet { .. } => Kind::Cas,
                 Op::Transaction { .. } => Kind::Txn,

@@ -68,7 +68,7 @@ pub(crate) fn with_keys(mut event: AuditEvent, op: &Op) -> AuditEvent {
 pub(crate) fn action(op: &Op) -> &'static str {
     match op {
         Op::Get { .. } => "get",
-        Op::Scan { .. } | Op::Past { .. } | Op::RevisionAt { .. } | Op::Items(_) => "scan",
+        Op::Scan { .. } | Op::Past { .. } | Op::RevisionAt { .. } | Op::Items(_) | Op::List(_) => "scan",
         Op::Write { mutation } if mutation.change == Change::Delete => "delete",
         Op::Write { .. } => "put",
         Op::CompareAndSet { .. } | Op::Transaction { .. } => "txn",

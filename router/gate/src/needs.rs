@@ -29,6 +29,7 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
         Op::Scan { range, .. } | Op::Past { range, .. } => need(Read, Keys::Range(range)),
         Op::Conflicts(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Dismiss { key, .. } => need(Write, Keys::One(key)),
+        Op::List(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Items(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Watch(watch) | Op::WatchAll(watch) => need(Read, Keys::Range(&watch.range)),
         Op::Write { mutation } => need(Write, Keys::One(&mutation.key)),

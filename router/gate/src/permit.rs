@@ -190,7 +190,7 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
     let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
     // A team that is at its quota must not keep the cluster's administrator from a backup.
     let is_exempt = access.client.requester.rules_cluster()
-        && matches!(op, Op::Batch { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Items(_))
+        && matches!(op, Op::Batch { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::List(_))
         && !op.is_write();
     if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues && !is_exempt)
         && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
@@ -215,7 +215,9 @@ fn weight(op: &Op) -> u32 {
         _ => false,
     };
     let base = match op {
-        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::Conflicts(_) | Op::RevisionAt { .. } => SCAN_WEIGHT,
+        Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::List(_) | Op::Conflicts(_) | Op::RevisionAt { .. } => {
+            SCAN_WEIGHT
+        }
         Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,
         Op::Batch { actions } => 1 + actions.len() as u32 / 8,
         Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,

@@ -30,6 +30,7 @@ impl Recent {
             Op::Watch(_) | Op::WatchAll(_) | Op::Leases { .. } | Op::Conflicts(_) | Op::Dismiss { .. } => return,
             Op::Batch { actions } if actions.is_empty() => return,
             Op::Past { .. } | Op::RevisionAt { .. } => &self.historical,
+            Op::List(scan) if scan.revision.is_some() => &self.historical,
             Op::Items(scan) if scan.revision.is_some() => &self.historical,
             _ if op.is_conditional() => &self.conditional,
             _ if !keeps_leases && (matches!(op, Op::Lease { .. }) || op.actions().iter().any(is_leased)) => {

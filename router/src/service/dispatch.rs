@@ -120,10 +120,8 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if let Op::RevisionAt { time_ms } = request.op {
         return Box::pin(past::revision_at(router, &record, request, time_ms, deadline)).await;
     }
-    if let Op::Items(scan) = &request.op
-        && let Some(revision) = scan.revision
-    {
-        return Box::pin(past::items(router, &record, scan, revision, deadline)).await;
+    if let Some(revision) = past::revision_of(&request.op) {
+        return Box::pin(past::page(router, &record, &request.op, revision, deadline)).await;
     }
     if matches!(request.op, Op::Conflicts(_) | Op::Dismiss { .. }) {
         return Box::pin(conflicts::answer(router, &record, &request.op)).await;

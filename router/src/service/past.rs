@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use duet_engine_strong::{Handle as Strong, Past, PastPage};
 use duet_proto::{
-    ActionResult, Answer, BatchResult, DataRequest, EpochId, Error, ItemScan, KeyRange, Meta, Mode, Op, Outcome,
-    ScanLimit, Stamp, readable::moment,
+    ActionResult, Answer, BatchResult, DataRequest, EpochId, Error, KeyRange, Meta, Mode, Op, Outcome, ScanLimit,
+    Stamp, readable::moment,
 };
 use duet_store::StoreError;
 use tokio::time::{Instant, sleep};
@@ -45,18 +45,28 @@ pub(super) async fn entries(
     .await
 }
 
-/// Returns a page of the elements of typed values as of a revision.
-pub(super) async fn items(
+/// Returns the revision as of which a list of keys or of elements is to be read.
+pub(super) fn revision_of(op: &Op) -> Option<u64> {
+    match op {
+        Op::Items(scan) => scan.revision,
+        Op::List(scan) => scan.revision,
+        _ => None,
+    }
+}
+
+/// Returns a page of such a list.
+pub(super) async fn page(
     router: &RouterState,
     record: &NamespaceRecord,
-    scan: &ItemScan,
+    op: &Op,
     revision: u64,
     deadline: Instant,
 ) -> Result<Answer, Error> {
     let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let scan = scan.clone();
-    let read = move |strong: &Strong| strong.items_at(id, &scan, revision);
-    as_of(router, record, revision, deadline, false, read, |page| page.map(Outcome::Items)).await
+    let is_long = matches!(op, Op::List(_));
+    let op = op.clone();
+    let read = move |strong: &Strong| strong.list_at(id, &op, revision);
+    as_of(router, record, revision, deadline, is_long, read, |page| page).await
 }
 
 /// Returns the revision that was the latest one at a time.

@@ -92,8 +92,14 @@ impl Router {
         if let Some(feature) = request.feature_of_level_4() {
             Box::pin(self.state.catalog.needs(Level::ABORTS, feature, deadline)).await?;
         }
-        if request.op.version() > 4 {
-            Box::pin(self.state.catalog.needs(Level::TAGGED, "reads as of a time", deadline)).await?;
+        // A list needs nothing of other nodes.
+        if request.op.version() > 4 && !matches!(request.op, duet_proto::Op::List(_)) {
+            Box::pin(self.state.catalog.needs(
+                Level::TAGGED,
+                "reads as of a time, and versions of elements",
+                deadline,
+            ))
+            .await?;
         }
         if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
             let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);

@@ -12,12 +12,17 @@
 //! and those of ranges.
 
 use duet_proto::{
-    Action, ActionResult, Age, Answer, Change, DataRequest, Freshness, Kind, Mode, Op, Outcome, Token, TypedAction,
+    Action, ActionResult, Age, Answer, Change, DataRequest, Freshness, Kind, Listed, Mode, Op, Outcome, Token,
+    TypedAction,
 };
 
 /// Returns whether an operation has written or found typed values in an eventual namespace.
 pub(super) fn uses_types(op: &Op, answer: &Answer) -> bool {
-    let has_found = matches!(&answer.outcome, Outcome::Items(page) if !page.items.is_empty());
+    let has_found = match &answer.outcome {
+        Outcome::Items(page) => !page.items.is_empty(),
+        Outcome::Listed(page) => page.lines.iter().any(|line| matches!(line, Listed::Typed(_))),
+        _ => false,
+    };
     answer.meta.mode == Mode::Eventual && (has_found || op.typed_actions().next().is_some())
 }
 

@@ -32,6 +32,7 @@
 //! | `sweep.rs` | removes the rows that no reader needs |
 //! | `hidden.rs` | counts those rows until then |
 //! | `events.rs` | turns changes of rows into events for watchers |
+//! | `list.rs` | lists of plain and typed keys, in either direction |
 //! | `ledger.rs` | for tests: a workload, and the checks of its results |
 //!
 //! Everything here is pure. The engines choose stamps, store the changes, and decide when to sweep. Results depend only
@@ -47,6 +48,7 @@ mod hidden;
 mod late;
 #[cfg(feature = "ledger")]
 pub mod ledger;
+mod list;
 mod once;
 mod parts;
 mod planted;
@@ -61,6 +63,7 @@ pub use ends::kept_end;
 pub use events::{events, notice};
 pub use hidden::hidden;
 pub use late::{LateVerdict, judge_late};
+pub use list::list;
 pub use once::reversals;
 pub use planted::Planted;
 pub use ranges::range_tombstone;

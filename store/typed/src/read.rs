@@ -185,6 +185,12 @@ pub(crate) fn first_item(rows: &dyn Rows, range: KeyRange) -> Result<Option<Item
     Ok(items(rows, range, ScanLimit { entries: 1, ..ScanLimit::default() }, PAGE_PASSED.get())?.items.pop())
 }
 
+/// Returns the first element of each type that a key has.
+pub(crate) fn first_items(rows: &dyn Rows, key: &Bytes) -> Result<Vec<Item>, Fault> {
+    let limit = ScanLimit { keys_only: true, bytes: u32::MAX, ..ScanLimit::default() };
+    Ok(items(rows, row::rows_of(&KeyRange::key(key.clone())), limit, usize::MAX)?.items)
+}
+
 fn item(parts: Parts, life: &Life) -> Option<Item> {
     let (stamp, value) = parts.fold(life.cut)?;
     Some(Item::new(parts.element, value, stamp, life.deadline_ms))

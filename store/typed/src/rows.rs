@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_proto::{Error, KeyRange, NamespaceId, Record, RecordError};
-use duet_store::{Overlay, ReadError, StoreError, Table, View, read_record, records};
+use duet_store::{Overlay, ReadError, Records, StoreError, Table, View, read_record, records, records_reverse};
 
 /// The reason why an operation has ended without changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +43,12 @@ pub trait Rows {
     /// # Errors
     /// If the store cannot be read.
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault>;
+
+    /// Returns the records of a range, the last key first.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault>;
 
     /// Returns `true` if a range certainly has no record. It is cheap for a range that is asked for again.
     ///
@@ -98,6 +104,19 @@ impl<'a> Stored<'a> {
         let changes = self.transaction.into_iter().flat_map(|changes| changes.range(range.start.clone()..));
         changes.take_while(|(key, _)| range.contains(key))
     }
+
+    fn unwritten(&self, range: &KeyRange) -> Overlay {
+        let mut over = self.table.map(|table| table.changes(range)).unwrap_or_default();
+        over.extend(self.own(range).map(|(key, record)| (key.clone(), record.clone())));
+        over
+    }
+}
+
+fn readable(records: Records<'_>) -> RowIter<'_> {
+    Box::new(records.map(|found| match found? {
+        (key, Ok(record)) => Ok((key, record)),
+        (key, Err(error)) => Err(Fault::Damaged(key, error)),
+    }))
 }
 
 impl Rows for Stored<'_> {
@@ -114,12 +133,11 @@ impl Rows for Stored<'_> {
     }
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        let mut over = self.table.map(|table| table.changes(range)).unwrap_or_default();
-        over.extend(self.own(range).map(|(key, record)| (key.clone(), record.clone())));
-        Ok(Box::new(records(self.view, self.namespace, range, over)?.map(|found| match found? {
-            (key, Ok(record)) => Ok((key, record)),
-            (key, Err(error)) => Err(Fault::Damaged(key, error)),
-        })))
+        Ok(readable(records(self.view, self.namespace, range, self.unwritten(range))?))
+    }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(readable(records_reverse(self.view, self.namespace, range, self.unwritten(range))?))
     }
 
     fn is_gap(&self, range: &KeyRange) -> Result<bool, Fault> {
@@ -141,6 +159,16 @@ impl Rows for Stored<'_> {
 /// Rows that show each record to a function before a reader gets it.
 pub struct Observed<R, F>(pub R, pub F);
 
+impl<R, F: Fn(&Record) -> Result<(), Error>> Observed<R, F> {
+    fn observed<'a>(&'a self, rows: RowIter<'a>) -> RowIter<'a> {
+        Box::new(rows.map(|row| {
+            let (key, record) = row?;
+            self.1(&record)?;
+            Ok((key, record))
+        }))
+    }
+}
+
 impl<R: Rows, F: Fn(&Record) -> Result<(), Error>> Rows for Observed<R, F> {
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
         let record = self.0.get(key)?;
@@ -149,11 +177,11 @@ impl<R: Rows, F: Fn(&Record) -> Result<(), Error>> Rows for Observed<R, F> {
     }
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(Box::new(self.0.range(range)?.map(|row| {
-            let (key, record) = row?;
-            self.1(&record)?;
-            Ok((key, record))
-        })))
+        Ok(self.observed(self.0.range(range)?))
+    }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(self.observed(self.0.range_reverse(range)?))
     }
 
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {

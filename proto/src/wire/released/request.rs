@@ -181,6 +181,8 @@ impl OldRequest {
 fn data_needs(data: &DataRequest) -> (u32, &'static str) {
     match data.op {
         Op::RevisionAt { .. } => return (5, "reads as of a time"),
+        Op::List(_) => return (5, "reverse lists, folders and counts"),
+        Op::Batch { .. } if data.op.version() == 5 => return (5, "versions of elements"),
         Op::Replay(_) => return (5, "deferred writes"),
         _ => {}
     }

@@ -285,7 +285,9 @@ fn holds(test: &Test, shown: &Shown) -> bool {
         Test::State(Expect::Present) => shown.value.is_some(),
         Test::State(Expect::Stamp(stamp)) => shown.effect.is_none() && shown.stamp == Some(*stamp),
         Test::Value(comparison, other) => shown.value.as_ref().is_some_and(|value| comparison.holds(value, other)),
-        Test::Element(_, _, check) => check.holds(shown.value.as_ref()),
+        Test::Element(_, _, check) => {
+            check.holds_for(shown.value.as_ref(), shown.stamp.filter(|_| shown.effect.is_none()))
+        }
         _ => false,
     }
 }

@@ -34,6 +34,10 @@ impl Rows for Replica {
                 .map(|(key, record)| Ok((key.clone(), record.clone()))),
         ))
     }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(Box::new(Vec::from_iter(self.range(range)?).into_iter().rev()))
+    }
 }
 
 impl Replica {

@@ -1,0 +1,144 @@
+//! Lists of keys. Plain and typed values lie in two parts of the store, and a list merges them.
+
+use bytes::Bytes;
+use duet_proto::{
+    Entry, Error, KeyPage, KeyRange, KeyScan, Listed, Op, Outcome, Record, limits,
+    portion::{PAGE_BYTES, PAGE_PASSED},
+    row,
+};
+
+use crate::{Fault, RowIter, Rows, page, read::first_items};
+
+/// A folder or a typed value needs seeks, which cost as much as passing this many deleted keys.
+const SEEK_COST: usize = 4;
+
+/// Answers a request for a page of keys or of elements.
+///
+/// # Errors
+/// [`Fault`], also for any other operation.
+pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
+    match op {
+        Op::Items(scan) => page(rows, scan).map(Outcome::Items),
+        Op::List(scan) => key_page(rows, scan).map(|page| Outcome::Listed(page.into())),
+        _ => Err(Error::InvalidRequest { why: "the operation is no list".into() }.into()),
+    }
+}
+
+fn key_page(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
+    let room = PAGE_BYTES.get().min(scan.limit.bytes as usize);
+    let mut walk = Walk::new(rows, scan)?;
+    let mut page = KeyPage::default();
+    let mut size = 0;
+
+    while let Some(key) = walk.next_key() {
+        let mut lines = walk.take(&key)?;
+        let mut rest = scan.after(&key);
+        // A deleted key makes no folder.
+        if let Some(folder) = scan.folder_of(&key).filter(|_| !lines.is_empty()) {
+            rest = scan.after_line(&key);
+            walk.seek(rest.as_ref())?;
+            lines = vec![Listed::Folder(folder)];
+        }
+
+        page.count += lines.len() as u64;
+        if !scan.count_only {
+            size += lines.iter().map(size_of_line).sum::<usize>();
+            page.lines.append(&mut lines);
+        }
+        if page.count >= scan.limit.entries.into() || size >= room || walk.is_exhausted() {
+            page.rest = rest.filter(|_| walk.next_key().is_some());
+            break;
+        }
+    }
+    Ok(page)
+}
+
+fn size_of_line(line: &Listed) -> usize {
+    let content = match line {
+        Listed::Entry(entry) => entry.value.len(),
+        Listed::Typed(item) => item.element.name.len() + item.value.len(),
+        _ => 0,
+    };
+    line.key().len() + content
+}
+
+/// The keys that have records, in the direction of a list.
+struct Walk<'a> {
+    rows: &'a dyn Rows,
+    scan: &'a KeyScan,
+    plain: RowIter<'a>,
+    next_plain: Option<(Bytes, Record)>,
+    next_typed: Option<Bytes>,
+    /// The work so far, in deleted keys that could have been passed instead.
+    cost: usize,
+    /// The size of the values that were read, whether they are returned or not.
+    loaded: usize,
+}
+
+impl<'a> Walk<'a> {
+    fn new(rows: &'a dyn Rows, scan: &'a KeyScan) -> Result<Walk<'a>, Fault> {
+        let plain = Box::new(std::iter::empty());
+        let mut walk = Walk { rows, scan, plain, next_plain: None, next_typed: None, cost: 0, loaded: 0 };
+        walk.seek(Some(&scan.range))?;
+        Ok(walk)
+    }
+
+    /// Continues with a range, or ends without one.
+    fn seek(&mut self, range: Option<&KeyRange>) -> Result<(), Fault> {
+        let parts = range.into_iter().flat_map(row::plain_parts);
+        let mut parts = parts.map(|part| self.read(&part)).collect::<Result<Vec<_>, _>>()?;
+        if self.scan.reverse {
+            parts.reverse();
+        }
+        self.plain = Box::new(parts.into_iter().flatten());
+        self.next_plain = self.plain.next().transpose()?;
+        self.seek_typed(range)
+    }
+
+    fn seek_typed(&mut self, range: Option<&KeyRange>) -> Result<(), Fault> {
+        let first = match range.filter(|_| self.scan.with_types) {
+            Some(range) => self.read(&row::rows_of(range))?.next().transpose()?,
+            None => None,
+        };
+        self.next_typed = first.map(|(key, _)| row::owner(&key).into_owned().into());
+        self.cost += SEEK_COST;
+        Ok(())
+    }
+
+    fn read(&self, range: &KeyRange) -> Result<RowIter<'a>, Fault> {
+        if self.scan.reverse { self.rows.range_reverse(range) } else { self.rows.range(range) }
+    }
+
+    fn next_key(&self) -> Option<Bytes> {
+        let keys = self.next_plain.iter().map(|(key, _)| key).chain(&self.next_typed);
+        if self.scan.reverse { keys.max() } else { keys.min() }.cloned()
+    }
+
+    /// Passes the next key, and returns its values. It has several if two sides of a partition have chosen different types.
+    fn take(&mut self, key: &Bytes) -> Result<Vec<Listed>, Fault> {
+        let mut lines = Vec::new();
+        if let Some((key, record)) = self.next_plain.take_if(|(next, _)| next == key) {
+            self.next_plain = self.plain.next().transpose()?;
+            if let Some(value) = record.live() {
+                self.loaded += value.len();
+                let value = if self.scan.limit.keys_only { Bytes::new() } else { value.clone() };
+                lines.push(Listed::Entry(Entry { key, stamp: record.stamp, value }));
+            } else {
+                self.cost += 1;
+            }
+        }
+        if self.next_typed.as_ref() == Some(key) {
+            lines.extend(first_items(self.rows, key)?.into_iter().map(Listed::Typed));
+            self.seek_typed(self.scan.after(key).as_ref())?;
+        }
+        if self.scan.reverse {
+            lines.reverse();
+        }
+        Ok(lines)
+    }
+
+    /// Returns whether other requests should get their turn.
+    fn is_exhausted(&self) -> bool {
+        self.cost >= PAGE_PASSED.get() || self.loaded >= limits::RANGE_BYTES
+    }
+}
