@@ -13,10 +13,10 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, NamespaceId, NamespaceName, NamespaceStatus,
-    NodeId, Op, Stamp, Token,
+    Age, Answer, DataRequest, Epoch, EpochId, Error, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Op,
+    Stamp, Token,
 };
-use duet_store::{Committer, DiskGuard, Drivers, End, NodeClock, Store, StoreError, Update, prefetch};
+use duet_store::{Committer, DiskGuard, Drivers, End, Feed, NodeClock, Store, StoreError, prefetch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -24,7 +24,7 @@ use crate::{
     Base, EngineConfig, Frontier, LateWrites, MachineGossip, Members, Order, Start,
     core::unsupported,
     gossip::{NodeGossip, ReplicaGossip},
-    rows::beyond,
+    missed::{Missed, Watcher, indexed_writes},
     window::{ReadView, Window},
 };
 
@@ -480,23 +480,28 @@ impl Handle {
         }
     }
 
-    /// Returns the latest changes of a range beyond a frontier, and those of `ends`. `None` if the
-    /// index no longer has all of them, or if they are larger than `bytes`.
+    /// Returns the changes that a watcher has missed, with those of `ends`.
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn beyond(
+    pub fn missed(
         &self,
         id: EpochId,
-        known: &Token,
+        feed: &Feed,
+        watcher: Watcher<'_>,
         ends: Vec<End>,
-        range: &KeyRange,
-        bytes: usize,
-    ) -> Result<Option<Vec<Update>>, StoreError> {
-        let Some(window) = self.board.windows().get(&id).cloned() else { return Ok(None) };
-        let Ok(ReadView { view, reader }) = window.read_view(&*self.store) else { return Ok(None) };
-        let known: Frontier = known.seen.iter().copied().collect();
-        beyond(&*view, id, (&known, &reader.written), ends, range, bytes)
+    ) -> Result<Missed, StoreError> {
+        // The view must be at least as new, or a written key would seem deleted.
+        let recent = feed.writes_beyond(watcher.known);
+        let Some(window) = self.board.windows().get(&id).cloned() else { return Ok(Missed::Gone) };
+        let Ok(ReadView { view, reader }) = window.read_view(&*self.store) else { return Ok(Missed::Gone) };
+        if let Some(writes) = recent {
+            return watcher.page(&*view, id, writes, ends);
+        }
+        match indexed_writes(&*view, id, watcher.known, &reader.written)? {
+            Some(writes) => watcher.page(&*view, id, writes, ends),
+            None => Ok(Missed::Gone),
+        }
     }
 
     /// Returns the durable frontier of a replica. Does not wait for the driver.

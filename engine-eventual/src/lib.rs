@@ -66,6 +66,7 @@ pub mod image;
 mod marker;
 mod members;
 pub mod message;
+mod missed;
 mod planted;
 mod rows;
 mod scrub;
@@ -79,6 +80,7 @@ pub use gossip::{GossipConfig, MachineGossip, NodeGossip, ReplicaGossip};
 pub use handle::{EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Handle, Metrics, Standing};
 pub use members::{Change, Members};
 pub use message::{Envelope, Message, MessageError};
+pub use missed::{Missed, Watcher};
 pub use planted::Planted;
 
 pub use self::core::{

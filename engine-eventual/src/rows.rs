@@ -5,14 +5,12 @@
 //! | `namespace` | namespace 8, `0x20`, epoch 4 | guarded postcard of [`Meta`] |
 //! | `origin` | namespace 8, epoch 4, origin 4, hlc 8 | the key of the live record with that stamp, unless every member has it |
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use duet_proto::{Epoch, EpochId, Hlc, KeyRange, NamespaceId, NodeId, Record, Stamp, Summary, row};
-use duet_store::{Batch, End, Family, Scan, StoreError, Update, View, layout, read_record};
+use duet_proto::{Epoch, Hlc, NamespaceId, NodeId, Stamp, Summary};
+use duet_store::{Batch, Family, Scan, StoreError, View, layout};
 use serde::{Deserialize, Serialize};
 
-use crate::{Frontier, Members, marker};
+use crate::{Frontier, Members};
 
 const META: u8 = 0x20;
 
@@ -155,55 +153,6 @@ pub(crate) fn next_beyond(
     at: (NodeId, Hlc),
 ) -> Result<Option<(NodeId, Hlc, Bytes)>, StoreError> {
     Beyond::new(view, id, frontier, at)?.next().transpose()
-}
-
-/// Returns the changes of a range beyond a frontier, and those of `ends`. `None` if the index has lost a record beyond the
-/// frontier, or if they are larger than `bytes`. No record is beyond `written`.
-pub(crate) fn beyond(
-    view: &dyn View,
-    id: EpochId,
-    (known, written): (&Frontier, &Frontier),
-    ends: Vec<End>,
-    range: &KeyRange,
-    bytes: usize,
-) -> Result<Option<Vec<Update>>, StoreError> {
-    let namespace = id.namespace;
-    let epoch = id.epoch;
-    let meta = Meta::read(view, namespace, epoch)?;
-    let is_listed =
-        |trimmed: &Frontier| trimmed.iter().all(|(origin, hlc)| hlc.min(written.get(origin)) <= known.get(origin));
-    if !meta.is_some_and(|meta| is_listed(&meta.trimmed) && known.covers(&meta.floor)) {
-        return Ok(None);
-    }
-    let mut updates = Vec::new();
-    let mut size = 0;
-    let mut keys = BTreeSet::new();
-    for row in Beyond::new(view, (namespace, epoch), known, (NodeId(0), Hlc::ZERO))? {
-        let (.., key) = row?;
-        let key = marker::subject(&key).unwrap_or(key);
-        size += key.len() + 64;
-        if range.contains(&row::owner(&key)) && keys.insert(key.clone()) {
-            let Some(value) = view.get(Family::Data, &layout::data_key(namespace, &key))? else { return Ok(None) };
-            let record = Record::decode(&key, value).map_err(|error| StoreError::corrupt(error.to_string()))?;
-            let stamp = record.stamp;
-            size += record.body.size();
-            let new = Some(record.body).filter(|body| body.value().is_some());
-            let update = Update { key, stamp, old: None, new, expired: false };
-            // The lifetime before is unknown, so elements may have ended or come back.
-            updates.extend(if row::is_life(&update.key) { Some(update) } else { duet_typed::notice(update) });
-        }
-        if size > bytes {
-            return Ok(None);
-        }
-    }
-    for End { key, stamp, .. } in ends.into_iter().rev().filter(|end| keys.insert(end.key.clone())) {
-        let Ok(record) = read_record(view, namespace, &key) else { return Ok(None) };
-        if row::is_life(&key) || record.is_none_or(|record| record == Record::tombstone(stamp)) {
-            size += key.len() + 64;
-            updates.push(Update { key, stamp, old: None, new: None, expired: true });
-        }
-    }
-    Ok((size <= bytes).then_some(updates))
 }
 
 #[cfg(test)]

@@ -148,12 +148,16 @@ impl Window {
         shown.before.get_or_insert_with(|| store.snapshot());
     }
 
-    /// Shows the state after a step that is now durable.
-    pub(crate) fn open(&self, replica: &Replica) {
-        // The state is updated in place unless a reader is using it.
-        self.show(|state| match state.as_mut().ok().and_then(Arc::get_mut) {
-            Some(reader) => replica.refresh(reader),
-            None => *state = Ok(Arc::new(replica.reader())),
+    /// Shows the state after a step that is now durable. `publish` runs at the same moment for all readers. A watcher that found the
+    /// step in the feed, but not in the data, would miss it.
+    pub(crate) fn open(&self, replica: &Replica, publish: impl FnOnce()) {
+        self.show(|state| {
+            publish();
+            // The state is updated in place unless a reader is using it.
+            match state.as_mut().ok().and_then(Arc::get_mut) {
+                Some(reader) => replica.refresh(reader),
+                None => *state = Ok(Arc::new(replica.reader())),
+            }
         });
     }
 
@@ -197,7 +201,7 @@ mod tests {
         let counts =
             |window: Window, meanwhile: &dyn Fn(&Window)| window.between_steps(|_| meanwhile(&window)).is_some();
         let begin = |window: &Window| window.close(store.snapshot());
-        let end = |window: &Window| window.open(&replica);
+        let end = |window: &Window| window.open(&replica, || ());
 
         assert!(counts(window(), &|_| ()));
         assert!(!counts(window(), &begin));

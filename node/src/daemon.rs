@@ -431,6 +431,7 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         let refused = opened.as_ref().map_or(Ok(()), |store| check_refusal(&**store));
         return Err(refused.err().map_or(Failure::Failed(why), Failure::Store));
     }
+    node.dismiss_watchers();
     // The requests of etcd clients and browsers need the engines, so their services stop first.
     stop_fronts.send_replace(true);
     futures::future::join_all(fronts).await;

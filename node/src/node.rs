@@ -23,8 +23,8 @@ use duet_proto::{
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
 use duet_store::{
-    Committer, DiskGuard, DiskLatencies, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node, pausable,
-    stored_size,
+    Committer, DiskGuard, DiskLatencies, Feeds, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node,
+    pausable, stored_size,
 };
 use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
@@ -121,6 +121,7 @@ struct Inner {
     last_contact: LastContact,
     disk: DiskGuard,
     disks: Arc<DiskLatencies>,
+    feeds: Arc<Feeds>,
     endpoint: Endpoint,
     strong: StrongHandle,
     eventual: EventualHandle,
@@ -255,6 +256,8 @@ impl Node {
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let settings = settings.follow(endpoint.peers().round_trips());
         let disks = settings.strong.disks.clone();
+        let feeds = settings.strong.feeds.clone();
+        feeds.load(&*store, boot)?;
         let drivers = drivers.unwrap_or(DRIVERS);
         let (link, strong_pumps) = wiring::strong(endpoint.peers(), drivers);
         let (strong, strong_driver) = StrongEngine::start(
@@ -317,6 +320,7 @@ impl Node {
                     clock,
                     disk,
                     disks,
+                    feeds,
                     endpoint,
                     strong,
                     eventual,
@@ -679,12 +683,14 @@ impl Node {
         let inner = &*self.inner;
         inner.stopping.store(true, Ordering::SeqCst);
         inner.endpoint.stop_accepting();
+        self.dismiss_watchers();
         let orderly = async {
             tokio::join!(inner.strong.shutdown(), inner.eventual.shutdown());
             inner.engines_drained.clone().await.ok();
             inner.endpoint.shutdown().await;
             self.kill();
             inner.committer.stop().await;
+            self.save_feeds();
         };
         if timeout_at(deadline, orderly).await.is_err() {
             tracing::warn!("the clean stop exceeded its time limit (`timing.stop_ms`) and was aborted");
@@ -694,6 +700,26 @@ impl Node {
         if let Err(error) = inner.store.sync() {
             tracing::error!(%error, "the last sync of the store failed");
         }
+    }
+
+    /// Tells all waiting watchers their present positions, with which other nodes can continue.
+    pub(crate) fn dismiss_watchers(&self) {
+        self.inner.feeds.dismiss_watchers();
+    }
+
+    fn save_feeds(&self) {
+        let inner = &*self.inner;
+        if self.level() >= duet_proto::Level::TAGGED
+            && inner.disk.check().is_ok()
+            && let Err(error) = inner.store.write(inner.feeds.save(inner.boot))
+        {
+            tracing::warn!(%error, "cannot save the latest changes, so watchers may have to read everything again");
+        }
+    }
+
+    /// Returns the feature level of the cluster, as far as this node knows it.
+    pub(crate) fn level(&self) -> duet_proto::Level {
+        self.router().view().cluster_level().level
     }
 
     /// Ends all tasks at once, as in a crash: no leadership is handed over, no request answered and

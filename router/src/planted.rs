@@ -40,6 +40,8 @@ pub enum Planted {
     RevisionsAgain,
     /// Continues an eventual watch of another member although values have ended after its position.
     EndsUnnoticed,
+    /// Gives a watcher from another member only the first page of its missed changes.
+    OnePageOfMissed,
     /// Lets an eventual watch wait for writes that were given up with their member.
     AwaitsLostWrites,
     /// Admits a node whose disk lacks a registered start, until that node has read the catalog itself.

@@ -10,7 +10,9 @@
 
 mod ends;
 mod packed;
+mod saved;
 mod waiting;
+mod writes;
 
 use std::{
     cmp::Ordering,
@@ -27,13 +29,16 @@ use duet_proto::{
     Amount, Body, Epoch, KeyRange, NamespaceId, Record, Stamp, Summary, Token, WatchPosition, portion::Portion, row,
 };
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 pub use self::ends::End;
 use self::{
     ends::Ends,
     packed::{Packed, Packer},
+    saved::SavedFeed,
     waiting::Waiting,
+    writes::Writes,
 };
 
 /// The memory of all feeds together, in bytes, unless the node has little.
@@ -48,7 +53,7 @@ const UPDATE_BYTES: usize = 256;
 const LOOKED_AT: Portion = Portion::new("updates of a feed", 4096, 1);
 
 /// The change of one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
     /// The key.
     pub key: Bytes,
@@ -145,6 +150,11 @@ impl Feeds {
         feed
     }
 
+    /// Answers all waiting watchers with their present positions, with which they can continue on another node.
+    pub fn dismiss_watchers(&self) {
+        self.feeds.lock().feeds.values().for_each(|feed| feed.lock().dismiss_watchers());
+    }
+
     /// Ends the feed of a namespace that this node no longer has. Its watchers find a gap.
     pub fn remove(&self, namespace: NamespaceId) {
         let mut map = self.feeds.lock();
@@ -177,6 +187,13 @@ struct FeedState {
     waiting: Waiting,
     amount: Amount,
     ends: Ends,
+    writes: Writes,
+    /// Whether commits were dropped for lack of room, since the feed has begun.
+    has_overflowed: bool,
+    /// The last commit and its position when all waiting watchers were last sent away.
+    dismissal: Option<(u64, WatchPosition)>,
+    /// The feed of the start before, until the replica is opened.
+    saved: Option<Box<SavedFeed>>,
 }
 
 /// Changes that [`Feed::prepare`] has copied, and their size. The default has none.
@@ -232,6 +249,10 @@ impl Feed {
             waiting: Waiting::default(),
             amount: Amount::default(),
             ends: Ends::default(),
+            writes: Writes::default(),
+            has_overflowed: false,
+            dismissal: None,
+            saved: None,
         };
         Feed { state: state.into(), room }
     }
@@ -251,14 +272,25 @@ impl Feed {
         self.lock().amount
     }
 
-    /// Notes the ends of values in an eventual epoch. An engine calls this before it publishes them.
-    pub fn note_ends(&self, ends: &[End]) {
-        ends.iter().for_each(|end| self.lock().ends.add(end, self.room.load(Relaxed) / 8));
+    /// Notes the writes of an eventual step, and the ends of values. An engine calls this before it publishes them.
+    pub fn note_step(&self, writes: &[(Stamp, Bytes)], ends: &[End]) {
+        let room = self.room.load(Relaxed) / 8;
+        let mut state = self.lock();
+        writes.iter().for_each(|(stamp, key)| state.writes.add(*stamp, key, room));
+        ends.iter().for_each(|end| state.ends.add(end, room));
     }
 
-    /// Notes that any value may have ended up to a time.
-    pub fn note_unknown_ends(&self, time_ms: u64) {
-        self.lock().ends.forget(time_ms);
+    /// Notes that the feed lacks the writes up to `held`, and the ends up to a time.
+    pub fn note_unknown_steps(&self, held: Token, time_ms: u64) {
+        let mut state = self.lock();
+        state.writes = Writes::after(held);
+        state.ends.forget(time_ms);
+    }
+
+    /// Returns the stamps and keys of the writes beyond a frontier, unless the feed has forgotten some.
+    #[must_use]
+    pub fn writes_beyond<'a>(&self, frontier: &'a Token) -> Option<impl Iterator<Item = (Stamp, Bytes)> + use<'a>> {
+        self.lock().writes.beyond(frontier)
     }
 
     /// Returns the values of a range that may have ended after the time of a frontier, unless the feed has forgotten some.
@@ -321,11 +353,14 @@ impl Feed {
     }
 
     /// Begins at the position of a replica that was opened from the disk. The feed lacks what the replica has got
-    /// before, even if it knows the end of the epoch before.
+    /// before, even if it knows the end of the epoch before, unless a clean stop has saved that.
     pub fn begin(&self, place: WatchPosition) {
         let mut state = self.lock();
         if state.place.as_ref().is_none_or(|last| last.epoch() <= place.epoch()) {
-            state.clear(Some(place));
+            state.clear(Some(place.clone()));
+            if let Some(saved) = state.saved.take_if(|saved| saved.end().epoch() <= place.epoch()) {
+                saved.restore(&mut state, &place);
+            }
         }
     }
 
@@ -360,6 +395,25 @@ impl Feed {
         }
         let after = state.commits.partition_point(|commit| precedes(&commit.place, known));
         Some(state.first - 1 + after as u64)
+    }
+
+    /// Returns whether the feed has dropped changes for lack of room. Otherwise it has all since its replica was opened or copied.
+    #[must_use]
+    pub fn has_overflowed(&self) -> bool {
+        self.lock().has_overflowed
+    }
+
+    /// Returns whether a commit is half way to leaving the feed, and so those of the other members.
+    #[must_use]
+    pub fn is_fading(&self, commit: u64) -> bool {
+        let state = self.lock();
+        state.bytes > self.room.load(Relaxed) / 2 && commit < state.first + state.commits.len() as u64 / 2
+    }
+
+    /// Returns the position after the commit `known`, if all waiting watchers were sent away there.
+    #[must_use]
+    pub fn dismissed_at(&self, known: u64) -> Option<WatchPosition> {
+        self.lock().dismissal.as_ref().filter(|(end, _)| *end == known).map(|(_, place)| place.clone())
     }
 
     /// Waits until the feed has every change up to a position in a strong epoch.
@@ -453,7 +507,14 @@ impl FeedState {
         self.first - 1 + self.commits.len() as u64
     }
 
+    fn dismiss_watchers(&mut self) {
+        let end = self.end();
+        self.dismissal = self.place.clone().map(|place| (end, place));
+        self.waiting.wake_all(end);
+    }
+
     fn clear(&mut self, place: Option<WatchPosition>) {
+        self.dismiss_watchers();
         self.first = self.end() + 2;
         self.commits.clear();
         self.latest.clear();
@@ -461,7 +522,7 @@ impl FeedState {
         self.packer = Packer::default();
         self.from = place.clone();
         self.place = place;
-        self.waiting.wake_all();
+        self.has_overflowed = false;
     }
 
     /// Extends `latest` to all commits.
@@ -490,6 +551,7 @@ impl FeedState {
             }
         }
         self.bytes -= commit.bytes;
+        self.has_overflowed = true;
         self.first += 1;
         self.from = Some(commit.place);
     }

@@ -44,6 +44,8 @@ pub const FALLBACK: &[u8] = b"fallback/";
 pub const TIME: &[u8] = b"time";
 /// In `node`, before the rows of deferred writes.
 pub const OUTBOX: &[u8] = b"outbox/";
+/// The prefix of the feeds that a clean stop has saved.
+pub const FEED: &[u8] = b"feed/";
 
 /// A key that is greater than every key of every family.
 static TOP: [u8; limits::KEY_MAX + 64] = [0xff; limits::KEY_MAX + 64];

@@ -176,6 +176,8 @@ pub struct Effects {
     pub changed: Vec<Update>,
     /// The values that the step has found ended.
     pub ends: Vec<End>,
+    /// The stamps and keys of the records that the step has stored.
+    pub indexed: Vec<(Stamp, Bytes)>,
     /// The conflicts that the step has stored.
     pub conflicts: Vec<Conflict>,
 }
@@ -334,7 +336,7 @@ impl Replica {
         }
         self.roles.finish(&mut step)?;
 
-        let Step { registers: Registers { mut batch, indexed_to, updates, ends, .. }, effects, .. } = step;
+        let Step { registers: Registers { mut batch, indexed, indexed_to, updates, ends, .. }, effects, .. } = step;
         table.write(&state.meta.summary, &mut batch);
         conflicts::put_found(&mut batch, state.namespace, &effects.conflicts);
         self.written.all.join(&indexed_to);
@@ -348,7 +350,7 @@ impl Replica {
         let converged = self.roles.convergence.finished().filter(|_| certain);
         Ok(Unpersisted {
             batch,
-            effects: Effects { changed: updates, ends, ..effects },
+            effects: Effects { changed: updates, indexed, ends, ..effects },
             meta: state.meta.clone(),
             converged,
         })

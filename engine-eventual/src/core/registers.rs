@@ -19,8 +19,8 @@ pub(crate) struct Registers<'a> {
     pub(crate) table: &'a mut Table,
     /// The rows of the step beside those of the table.
     pub(crate) batch: Batch,
-    /// The number of rows that the step has added to the index.
-    pub(crate) indexed: usize,
+    /// The rows that the step has added to the index.
+    pub(crate) indexed: Vec<(Stamp, Bytes)>,
     /// The last such row of each origin.
     pub(crate) indexed_to: Frontier,
     /// The changes of values, for watchers.
@@ -67,7 +67,7 @@ impl<'a> Registers<'a> {
             epoch,
             batch: Batch::new(),
             table,
-            indexed: 0,
+            indexed: Vec::new(),
             indexed_to: Frontier::default(),
             updates: Vec::new(),
             ends: Vec::new(),
@@ -149,7 +149,7 @@ impl<'a> Registers<'a> {
             self.batch.delete(Family::Origin, self.index_key(old.stamp));
         }
         if let Some(stamp) = new.as_ref().map(|new| new.stamp).filter(|stamp| self.indexes(meta, *stamp)) {
-            self.indexed += 1;
+            self.indexed.push((stamp, key.clone()));
             self.indexed_to.raise(stamp.node, stamp.hlc);
             if row::is_reserved(key) {
                 self.written.typed.raise(stamp.node, stamp.hlc);

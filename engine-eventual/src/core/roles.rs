@@ -92,7 +92,7 @@ impl Roles {
         if step.state.meta != step.state.synced {
             self.index.trim(step);
         }
-        self.index.added += step.registers.indexed;
+        self.index.added += step.registers.indexed.len();
         self.writes.leased.follow(&step.registers.updates);
         Ok(())
     }

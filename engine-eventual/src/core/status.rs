@@ -128,6 +128,13 @@ impl Replica {
         self.table.as_ref().is_some_and(|table| expire::are_left(table, &self.state.synced))
     }
 
+    /// Tells the feed that it lacks all steps so far. No step may be under way.
+    pub(crate) fn publish_unknown_steps(&self, feed: &duet_store::Feed) {
+        let mut held = self.state.synced.frontier.clone();
+        held.join(&self.written.all);
+        feed.note_unknown_steps(Token { epoch: self.state.epoch, seen: held.iter().collect() }, self.time_ms());
+    }
+
     /// Tells the feed how much data there is. No step may be under way.
     pub fn publish_amount(&self, feed: &duet_store::Feed) {
         feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));

@@ -118,7 +118,7 @@ impl Running {
     pub(crate) fn new(replica: Replica, window: Arc<Window>, feed: Arc<Feed>, now: Instant) -> Running {
         let lag = Lag::new(replica.written());
         replica.publish_amount(&feed);
-        feed.note_unknown_ends(replica.time_ms());
+        replica.publish_unknown_steps(&feed);
         if let Some(place) = replica.place() {
             feed.reach(place);
         }
@@ -336,13 +336,14 @@ impl Running {
         self.in_flight = false;
         self.replica.publish_amount(&self.feed);
         if news {
-            if was_whole {
-                self.feed.note_ends(&effects.ends);
-            } else {
-                self.feed.note_unknown_ends(self.replica.time_ms());
-            }
-            self.publish(was_whole, changes);
-            self.window.open(&self.replica);
+            self.window.open(&self.replica, || {
+                if was_whole {
+                    self.feed.note_step(&effects.indexed, &effects.ends);
+                } else {
+                    self.replica.publish_unknown_steps(&self.feed);
+                }
+                self.publish(was_whole, changes);
+            });
         }
         self.window.complete_ms.store(self.replica.complete_ms().unwrap_or(0), Ordering::Release);
         for (_, envelope) in &effects.messages {

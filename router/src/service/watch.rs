@@ -4,13 +4,14 @@
 //!   strong epoch    ──► Feed ──┬──► a request that waits for one of its keys
 //!   eventual epoch  ──► Feed ──┘       │ known here: continue in the feed
 //!                                      │ from another node: find the revision in the feed or the history,
-//!                                      │ or read the writes beyond the frontier from the index
+//!                                      │ or read the writes beyond the frontier (`missed.rs`)
 //!                                      └ else: Compacted, and the watcher asks another member, or begins again
 //! ```
 //!
 //! `present.rs` returns the entries with which a watch begins, and `events.rs` turns changes into events.
 
 mod events;
+mod missed;
 mod present;
 
 use std::{sync::Arc, time::Duration};
@@ -18,8 +19,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_engine_strong::{Past, machine::Changeset};
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NodeId, Op,
-    Outcome, Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchPosition, WatchStart, limits, planted_bug,
+    Answer, Consistency, DataRequest, Epoch, Error, Hlc, KeyRange, LocalPlace, Meta, Mode, NodeId, Op, Outcome,
+    Token, Watch, WatchCursor, WatchEvent, WatchPage, WatchPosition, WatchStart, limits, planted_bug,
     portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
@@ -95,6 +96,7 @@ impl Run<'_> {
         // A watcher must have a position before anything that it wants to see is written.
         let hold = if self.watch.start == WatchStart::Now { Duration::ZERO } else { hold };
         let until = Instant::now() + hold;
+        let told = known;
         loop {
             let part = known.and_then(|known| self.feed.read(known, &self.watch.range, self.bytes()).ok());
             let Some(part) = part else {
@@ -122,15 +124,20 @@ impl Run<'_> {
             }
             let Some(mut wait) = self.feed.wait(position, &self.watch.range) else { continue };
             match timeout_at(until.min(Instant::now() + CHECK), wait.woken()).await {
+                // The node stops, or loses its replica. Other members may not have the changes since the older cursor.
+                Ok(before) if let Some(place) = self.feed.dismissed_at(before) => {
+                    self.advance(&mut cursor, Some(before), place, &[]);
+                    return Ok(WatchPage { events: Vec::new(), next: cursor });
+                }
                 Ok(before) => known = Some(position.max(before)),
                 Err(_) => {
                     if let Some((end, place)) = wait.give_up() {
                         known = Some(end);
                         self.advance(&mut cursor, known, place, &[]);
-                        self.check_contact()?;
-                        if self.has_moved() {
+                        if self.has_moved() || told.is_none_or(|told| told < end && self.feed.is_fading(told)) {
                             return Ok(WatchPage { events: Vec::new(), next: cursor });
                         }
+                        self.check_contact()?;
                     }
                 }
             }
@@ -163,6 +170,14 @@ impl Run<'_> {
         // The replica has not started, or it does not count revisions yet.
         let end = self.feed.end().filter(|(_, place)| place.epoch() >= self.record.epoch);
         end.ok_or_else(|| self.unavailable("its replica of the namespace is not ready for watches yet"))
+    }
+
+    /// Returns the error for a position before the feed.
+    fn gone(&self) -> Error {
+        compacted(match self.feed.has_overflowed() {
+            true => "the watcher was too slow for the number of changes",
+            false => "this replica was restarted or copied since then, and has only later changes",
+        })
     }
 
     fn unavailable(&self, why: &str) -> Error {
@@ -234,36 +249,8 @@ impl Run<'_> {
                 self.check_compacted(*epoch, *revision)?;
                 Ok(Resumed::At(self.feed.find(&cursor.place)))
             }
-            WatchPosition::Frontier(token) if token.epoch == record.epoch && cursor.scanned.is_none() => {
-                // The watcher may have seen writes that this member lacks. Without them, a key could
-                // go back to an earlier version.
-                let mut seen = token.clone();
-                cursor.seen.iter().for_each(|(node, hlc)| note(&mut seen.seen, *node, *hlc));
-                let mut departed = Vec::from_iter(seen.seen.extract_if(.., |(node, _)| record.has_departed(*node)));
-                planted_bug!(self.router, AwaitsLostWrites, {
-                    seen.seen.append(&mut departed);
-                    seen.seen.sort_unstable();
-                });
-                self.catch_up(Some(seen), Consistency::Local, deadline).await?;
-                let (known, place) = self.end()?;
-                if !matches!(&place, WatchPosition::Frontier(here) if departed.iter().all(|seen| covers(here, *seen)))
-                {
-                    return Err(compacted("the watcher may know writes that were given up with their member"));
-                }
-                let id = EpochId { namespace: record.id, epoch: record.epoch };
-                let mut ends = self.feed.ends_after(token, &self.watch.range);
-                planted_bug!(self.router, EndsUnnoticed, ends = Some(Vec::new()));
-                let ends = ends.ok_or_else(|| compacted("values may have ended after it"))?;
-                let found = self.router.eventual.beyond(id, token, ends, &self.watch.range, self.bytes());
-                let found = found.map_err(|error| error.at(config.me))?;
-                let updates = found.ok_or_else(|| compacted("every member has the writes after it"))?;
-                let mut next = cursor.clone();
-                let events = self.events(vec![Commit { place: place.clone(), updates }], &mut next, deadline).await?;
-                if events.is_empty() {
-                    return Ok(Resumed::At(Some(known)));
-                }
-                self.advance(&mut next, Some(known), place, &events);
-                Ok(Resumed::With(WatchPage { events, next }))
+            WatchPosition::Frontier(token) if token.epoch == record.epoch => {
+                self.missed(cursor, token, deadline).await
             }
             WatchPosition::Frontier(_) => {
                 Err(compacted("the namespace was switched, and this member has only later changes"))
@@ -291,7 +278,7 @@ impl Run<'_> {
 
     /// Returns some changes of a range that are no longer in memory, from the history, and the position after them.
     async fn earlier(&self, known: &WatchPosition, range: &KeyRange) -> Result<(Vec<Commit>, WatchPosition), Error> {
-        let WatchPosition::Revision { epoch, revision } = *known else { return Err(too_slow()) };
+        let WatchPosition::Revision { epoch, revision } = *known else { return Err(self.gone()) };
         if epoch != self.record.epoch || self.record.mode == Mode::Eventual {
             return Err(compacted("the namespace was switched, and this member has only later changes"));
         }
@@ -310,7 +297,7 @@ impl Run<'_> {
                 Past::Found(_) | Past::Later if Instant::now() < until => sleep(DISK_WAIT).await,
                 Past::Found(_) | Past::Later => return Err(self.unavailable("its replica is being replaced")),
                 Past::Compacted(first) => return Err(begins_later(first)),
-                Past::None => return Err(too_slow()),
+                Past::None => return Err(self.gone()),
             }
         }
     }
@@ -365,8 +352,4 @@ fn compacted(why: &str) -> Error {
 
 fn begins_later(first: u64) -> Error {
     Error::Compacted { why: format!("the first revision is {first}"), first: Some(first) }
-}
-
-fn too_slow() -> Error {
-    compacted("the watcher was too slow for the number of changes")
 }

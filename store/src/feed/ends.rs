@@ -7,12 +7,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duet_proto::{KeyRange, Stamp, row};
+use serde::{Deserialize, Serialize};
 
 /// The memory of an end beside its key, in bytes.
 const END_BYTES: usize = 64;
 
 /// A record that may be the end of a value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     /// The key.
     pub key: Bytes,
@@ -22,7 +23,7 @@ pub struct End {
     pub time_ms: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Ends {
     latest: VecDeque<End>,
     bytes: usize,
@@ -31,6 +32,10 @@ pub(super) struct Ends {
 }
 
 impl Ends {
+    pub(super) fn is_empty(&self) -> bool {
+        self.latest.is_empty()
+    }
+
     pub(super) fn forget(&mut self, time_ms: u64) {
         self.forgotten_ms = self.forgotten_ms.max(time_ms);
     }

@@ -92,13 +92,13 @@ impl Waiting {
         }
     }
 
-    pub(super) fn wake_all(&mut self) {
+    pub(super) fn wake_all(&mut self, known: u64) {
         // In the order of their arrival: that of the map differs between two runs of a simulation.
         let mut ids: Vec<u64> = self.watchers.keys().copied().collect();
         ids.sort_unstable();
         for id in ids {
             if let Some(tell) = self.take(id) {
-                let _ = tell.send(0);
+                let _ = tell.send(known);
             }
         }
     }

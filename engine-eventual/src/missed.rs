@@ -1,0 +1,171 @@
+//! The changes that a watcher has missed, if it has no position in this member's feed.
+//!
+//! The keys come from the feed's list of writes, or else from the index. Each key is returned with its present record. Pages
+//! follow the times of the writes, so the end of a page is a frontier, with which any member can continue.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use duet_proto::{EpochId, Hlc, KeyRange, NodeId, Record, Stamp, Token, limits, row};
+use duet_store::{End, ReadError, StoreError, Update, View, read_record};
+
+use crate::{
+    Frontier, marker,
+    rows::{Beyond, Meta},
+};
+
+/// The size of an event beside its key and value, in bytes.
+const EVENT_BYTES: usize = 64;
+
+/// A watcher that asks for its missed changes.
+#[derive(Clone, Copy, Debug)]
+pub struct Watcher<'a> {
+    /// The writes that it knows.
+    pub known: &'a Token,
+    /// The position at the end of this member's feed.
+    pub goal: &'a Token,
+    /// Its keys.
+    pub range: &'a KeyRange,
+    /// The size of a page.
+    pub bytes: usize,
+}
+
+/// The changes that a watcher has missed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Missed {
+    /// With these, it has reached its goal.
+    All(Vec<Update>),
+    /// With these, it knows the writes up to a frontier, and more follow.
+    Page(Vec<Update>, Token),
+    /// Too many of them are beyond this member's own frontier, where no page can end.
+    Later,
+    /// This member no longer knows all of them.
+    Gone,
+}
+
+/// A key that may have changed.
+struct Candidate {
+    time: Hlc,
+    key: Bytes,
+    stamp: Stamp,
+    /// Whether the value with this stamp may have ended. Otherwise it was written.
+    is_end: bool,
+}
+
+/// Returns the writes beyond a frontier, unless the index has lost one, or they are too many. No record is beyond `written`.
+pub(crate) fn indexed_writes(
+    view: &dyn View,
+    EpochId { namespace, epoch }: EpochId,
+    known: &Token,
+    written: &Frontier,
+) -> Result<Option<Vec<(Stamp, Bytes)>>, StoreError> {
+    let known: Frontier = known.seen.iter().copied().collect();
+    let is_listed =
+        |trimmed: &Frontier| trimmed.iter().all(|(origin, hlc)| hlc.min(written.get(origin)) <= known.get(origin));
+    if !Meta::read(view, namespace, epoch)?.is_some_and(|meta| is_listed(&meta.trimmed) && known.covers(&meta.floor))
+    {
+        return Ok(None);
+    }
+
+    let mut writes = Vec::new();
+    let mut size = 0;
+    for row in Beyond::new(view, (namespace, epoch), &known, (NodeId(0), Hlc::ZERO))? {
+        let (node, hlc, key) = row?;
+        size += key.len() + EVENT_BYTES;
+        if size > limits::TXN_BYTES {
+            return Ok(None);
+        }
+        writes.push((Stamp { epoch, hlc, node }, key));
+    }
+    Ok(Some(writes))
+}
+
+impl Watcher<'_> {
+    /// Returns the first changes among some writes and ends. The view must have all of those.
+    pub(crate) fn page(
+        &self,
+        view: &dyn View,
+        id: EpochId,
+        writes: impl IntoIterator<Item = (Stamp, Bytes)>,
+        ends: Vec<End>,
+    ) -> Result<Missed, StoreError> {
+        let mut candidates = self.candidates(writes, ends);
+        candidates.sort_by_key(|candidate| (self.is_beyond_goal(candidate), candidate.time));
+
+        let mut updates = Vec::new();
+        let mut size = 0;
+        let mut reached = None;
+        for candidate in candidates {
+            let is_beyond = self.is_beyond_goal(&candidate);
+            match reached {
+                Some(time) if size >= self.bytes && (is_beyond || time < candidate.time) => {
+                    return Ok(Missed::Page(updates, self.up_to(time)));
+                }
+                None if size > limits::TXN_BYTES => return Ok(Missed::Later),
+                _ if !is_beyond => reached = Some(candidate.time),
+                _ => {}
+            }
+
+            let record = match read_record(view, id.namespace, &candidate.key) {
+                Ok(record) => record,
+                Err(ReadError::Store(error)) => return Err(error),
+                Err(ReadError::Record(_)) => return Ok(Missed::Gone),
+            };
+            size += EVENT_BYTES + candidate.key.len() + record.as_ref().map_or(0, |record| record.body.size());
+            updates.extend(candidate.update(record));
+        }
+        Ok(Missed::All(updates))
+    }
+
+    fn candidates(&self, writes: impl IntoIterator<Item = (Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
+        let writes = writes.into_iter().map(|(stamp, key)| Candidate {
+            time: stamp.hlc,
+            key: marker::subject(&key).unwrap_or(key),
+            stamp,
+            is_end: false,
+        });
+        let ends = ends.into_iter().map(|End { key, stamp, time_ms }| Candidate {
+            time: Hlc::from_millis(time_ms),
+            key,
+            stamp,
+            is_end: true,
+        });
+        let mut candidates =
+            Vec::from_iter(writes.chain(ends).filter(|it| self.range.contains(&row::owner(&it.key))));
+
+        // One candidate stands for a key: its last write, which also shows an end, or else its last end.
+        candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
+        candidates.dedup_by(|next, kept| next.key == kept.key);
+        candidates
+    }
+
+    fn is_beyond_goal(&self, candidate: &Candidate) -> bool {
+        match candidate.is_end {
+            true => self.goal.seen.iter().all(|(_, hlc)| *hlc < candidate.time),
+            false => self.goal.time_of(candidate.stamp.node) < candidate.time,
+        }
+    }
+
+    /// Returns the frontier after all candidates up to a time.
+    fn up_to(&self, time: Hlc) -> Token {
+        let reached = |&(node, goal): &(NodeId, Hlc)| (node, self.known.time_of(node).max(time).min(goal));
+        Token { epoch: self.goal.epoch, seen: self.goal.seen.iter().map(reached).collect() }
+    }
+}
+
+impl Candidate {
+    /// Returns the change for a watcher, given the present record of the key.
+    fn update(self, record: Option<Record>) -> Option<Update> {
+        let Candidate { key, stamp, is_end, .. } = self;
+        // All members had the tombstone, so it was forgotten.
+        let record = record.unwrap_or_else(|| Record::tombstone(stamp));
+        if is_end {
+            let has_ended = row::is_life(&key) || record == Record::tombstone(stamp);
+            return has_ended.then_some(Update { key, stamp, old: None, new: None, expired: true });
+        }
+        let new = Some(record.body).filter(|body| body.value().is_some());
+        let update = Update { key, stamp: record.stamp, old: None, new, expired: false };
+        // The lifetime before is unknown, so elements may have ended or come back.
+        if row::is_life(&update.key) { Some(update) } else { duet_typed::notice(update) }
+    }
+}
