@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Change, Check, Compare, Condition, Element, Error, Expect, IntoBytes,
-    KeyRange, Lifetime, Op, Outcome, Stamp, TypedAction, limits,
+    Action, ActionResult, BatchResult, Check, Compare, Condition, Element, Error, Expect, IntoBytes, KeyRange,
+    Lifetime, Op, Outcome, Stamp, TypedAction, limits,
 };
 
-use crate::{ClientError, Lease, Namespace, Value, typed::first_value};
+use crate::{ClientError, Lease, Lock, Namespace, Value, typed::first_value};
 
 /// Several reads and changes in one request. Each action sees what the actions before it have done.
 ///
@@ -151,6 +151,16 @@ impl Batch {
         )
     }
 
+    /// Runs the first part if a lock of this namespace is still held, and the second one if it is lost.
+    pub fn when_held(
+        self,
+        lock: &Lock,
+        then: impl FnOnce(Batch) -> Batch,
+        otherwise: impl FnOnce(Batch) -> Batch,
+    ) -> Batch {
+        self.branch(vec![lock.is_held().into()], then, otherwise)
+    }
+
     fn branch(
         mut self,
         conditions: Vec<Condition>,
@@ -276,41 +286,6 @@ impl Namespace {
             deleted += u64::from(*keys);
             if !more {
                 return Ok(deleted);
-            }
-        }
-    }
-
-    /// Changes a value that others change, too: reads it, computes the next one, and writes that if
-    /// the key has not changed meanwhile. Otherwise, it begins again. `next` returns `None` to
-    /// delete the key. For strong namespaces. Returns the value that was written.
-    ///
-    /// ```no_run
-    /// # async fn example(counters: duet_client::Namespace) -> Result<(), duet_client::ClientError> {
-    /// counters
-    ///     .update("visits", |visits| {
-    ///         let visits = visits.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()).unwrap_or(0u64);
-    ///         Some((visits + 1).to_string())
-    ///     })
-    ///     .await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`Namespace::put`].
-    pub async fn update<V: IntoBytes>(
-        &self,
-        key: impl IntoBytes,
-        mut next: impl FnMut(Option<&[u8]>) -> Option<V>,
-    ) -> Result<Option<Bytes>, ClientError> {
-        let key = key.into_bytes();
-        loop {
-            let found = self.get(key.clone()).await?;
-            let value = next(found.as_ref().map(|found| &found.value[..])).map(IntoBytes::into_bytes);
-            let change = value.clone().map_or(Change::Delete, Change::Put);
-            let expect = found.map(|found| found.stamp).into();
-            if self.compare_and_set(key.clone(), expect, change).await?.held {
-                return Ok(value);
             }
         }
     }

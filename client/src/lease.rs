@@ -131,6 +131,19 @@ impl Lease {
         self.ends.borrow().filter(|_| alive).map(Instant::into_std)
     }
 
+    /// Lets the lease count as lost as soon as an event has happened.
+    pub(crate) fn lose_after(&self, event: impl Future<Output = ()> + Send + 'static) {
+        let keeper = self.keeper.clone();
+        let mut ends = self.ends.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = ends.wait_for(Option::is_none) => {}
+                () = event => keeper.abort(),
+            }
+        });
+    }
+
     /// Ends the lease, and deletes its values.
     ///
     /// # Errors

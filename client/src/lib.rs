@@ -96,8 +96,12 @@ mod deferred;
 mod expiry;
 mod freshness;
 mod items;
+#[cfg(feature = "json")]
+mod json;
 mod lease;
+mod list;
 mod lock;
+mod mirror;
 mod namespace;
 mod placement;
 mod safeguards;
@@ -107,6 +111,7 @@ mod storage;
 mod teams;
 mod txn;
 mod typed;
+mod update;
 mod watch;
 
 pub use admin::{Admin, NewNamespace};
@@ -123,7 +128,7 @@ pub use duet_proto::{
     ConflictCause, ConflictId, ConflictWrite, Consistency, Cursor, DefaultQuota, Denial, Digest, Element,
     ElementChange, Entry, Epoch, Error, EventualCounters, EventualStatus, Expect, Expiry, Freshness, Grant, Grantee,
     GroupRole, Hidden, Hlc, IntoBytes, InvalidName, Item, KeyChange, KeyRange, Kind, LateState, LateWrite, LeaseId,
-    Level, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, Move, NamedRightsTable, NamespaceId,
+    Level, Listed, LocalNamespace, LocalTerm, MemberProgress, Missing, Mode, Move, NamedRightsTable, NamespaceId,
     NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceStatus, NodeBuild, NodeFacts, NodeId, NodeInfo,
     NodePhase, NodeShare, NodeStatus, PasswordHash, Pattern, Phase, Placement, QuorumHealth, QuorumView, Quota,
     QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault,
@@ -140,7 +145,9 @@ pub use duet_transport::{
 };
 pub use items::Items;
 pub use lease::Lease;
+pub use list::List;
 pub use lock::{Holder, Lock, NewLock};
+pub use mirror::Mirror;
 pub use namespace::{CasResult, Namespace, Value};
 pub use scan::{Crossed, Scan};
 pub use settings::{Settings, SettingsChange};

@@ -3,18 +3,22 @@
 //! Everyone who wants a lock writes a key with a lease: the lock's name, `/` and the id of the lease.
 //! The oldest key has the lock. Each of the others waits for the end of the key before its own, so a
 //! release wakes only one process, and the lock is given away in the order of the requests.
+//! The holder watches its own key, because the delete of a range can remove it.
+
+mod places;
 
 use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Class, Compare, Entry, Error, Expect, IntoBytes, KeyRange, LeaseId, Lifetime, Mode, Op,
-    Outcome, Stamp, limits,
+    Action, Class, Compare, Consistency, Entry, Error, Expect, Freshness, IntoBytes, LeaseId, Lifetime, Mode, Op,
+    Stamp, WayInBug,
 };
 use duet_routing::deadline;
 use tokio::time::{sleep, timeout_at};
 
-use crate::{ClientError, Event, Lease, Namespace};
+use self::places::{ended, key};
+use crate::{CallOptions, ClientError, Lease, Namespace};
 
 /// The time after which the lock of a process that has died is free.
 const LEASE_TIME: Duration = Duration::from_secs(10);
@@ -22,7 +26,8 @@ const LEASE_TIME: Duration = Duration::from_secs(10);
 /// A lock that is not held yet. [`Namespace::lock`] returns it.
 ///
 /// A process may lose its lock without knowing it yet: it was paused, or the network has failed. So
-/// what the lock protects should refuse requests with a lower [`Lock::token`] than it has seen.
+/// what the lock protects should refuse requests with a lower [`Lock::token`] than it has seen. Writes
+/// to the same namespace can demand the lock with [`Txn::when_held`](crate::Txn::when_held).
 ///
 /// ```no_run
 /// # async fn example(jobs: duet_client::Namespace) -> Result<(), duet_client::ClientError> {
@@ -52,7 +57,7 @@ pub struct NewLock {
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
     lease: Lease,
-    token: u64,
+    place: Entry,
 }
 
 /// The process that holds a lock.
@@ -73,10 +78,13 @@ fn prefix(name: impl IntoBytes) -> Bytes {
 }
 
 impl Namespace {
-    /// Starts to build a lock. The keys that begin with `name` and `/` belong to it. For strong
-    /// namespaces.
+    /// Starts to build a lock. Its keys begin with `name` and `/`. Data may do so, too, but the delete of that prefix
+    /// ends the lock. For strong namespaces.
     pub fn lock(&self, name: impl IntoBytes) -> NewLock {
-        NewLock { namespace: self.clone(), prefix: prefix(name), value: Bytes::new(), lease: LEASE_TIME }
+        // An old answer could lack the holder's own key.
+        let current =
+            CallOptions { consistency: Consistency::Linearizable, freshness: Freshness::Default, ..self.options() };
+        NewLock { namespace: self.with(current), prefix: prefix(name), value: Bytes::new(), lease: LEASE_TIME }
     }
 
     /// Returns who holds a lock.
@@ -84,32 +92,9 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`].
     pub async fn lock_holder(&self, name: impl IntoBytes) -> Result<Option<Holder>, ClientError> {
-        let (waiting, _) = waiting(self, &prefix(name)).await?;
+        let (waiting, _) = places::all(self, &prefix(name), false).await?;
         let first = waiting.into_iter().min_by_key(|entry| entry.stamp);
         Ok(first.map(|entry| Holder { value: entry.value, token: token(entry.stamp) }))
-    }
-}
-
-/// Returns the entries of all processes that hold a lock or wait for it, and the mode of the
-/// namespace that has answered.
-async fn waiting(namespace: &Namespace, prefix: &Bytes) -> Result<(Vec<Entry>, Mode), ClientError> {
-    let mut range = KeyRange::prefix(prefix.clone());
-    let mut all = Vec::new();
-    let mut mode = Mode::Strong;
-    loop {
-        let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
-        let answer = namespace.handle.run(Op::Batch { actions: vec![read] }).await?;
-        if answer.meta.mode == Mode::Eventual {
-            mode = Mode::Eventual;
-        }
-        let Outcome::Batch(result) = answer.outcome else { return Err(namespace.unexpected(&answer.outcome)) };
-        let Some(ActionResult::Read { entries, more, .. }) = result.results.into_iter().next() else {
-            return Ok((all, mode));
-        };
-        all.extend(entries);
-        let rest = all.last().filter(|_| more).and_then(|last| range.after(&last.key));
-        let Some(rest) = rest else { return Ok((all, mode)) };
-        range = rest;
     }
 }
 
@@ -178,13 +163,13 @@ impl NewLock {
     pub async fn try_acquire(self) -> Result<Option<Lock>, ClientError> {
         let mut place = None;
         let lease = self.join(&mut place).await?;
-        let (token, before) = self.position(lease.id()).await?;
+        let (own, before) = self.position(lease.id()).await?;
         let Some(lease) = place else { return Ok(None) };
         if lease.is_lost() {
             return Err(Error::LeaseNotFound { lease: lease.id() }.into());
         }
         if before.is_none() {
-            return Ok(Some(Lock { lease, token }));
+            return Ok(Some(self.held(lease, own)));
         }
         lease.revoke().await?;
         Ok(None)
@@ -197,6 +182,15 @@ impl NewLock {
     /// # Errors
     /// As [`NewLock::acquire`].
     pub async fn queue(&self, lease: LeaseId, wait: Duration) -> Result<Option<u64>, ClientError> {
+        Ok(self.queue_for_place(lease, wait).await?.map(|place| token(place.stamp)))
+    }
+
+    /// Like [`NewLock::queue`], but returns the key of the place and its version. The lease holds the lock as long as the key has
+    /// this version, which a transaction can compare and a watch can follow.
+    ///
+    /// # Errors
+    /// As [`NewLock::acquire`].
+    pub async fn queue_for_place(&self, lease: LeaseId, wait: Duration) -> Result<Option<Entry>, ClientError> {
         let key = key(&self.prefix, lease);
         let until = deadline(wait);
         let conditions = vec![Compare { key: key.clone(), expect: Expect::Absent }.into()];
@@ -205,13 +199,13 @@ impl NewLock {
         self.namespace.handle.run(Op::Batch { actions }).await?;
         let mut first_token = None;
         loop {
-            let (token, before) = self.position(lease).await?;
-            if token < *first_token.get_or_insert(token) {
+            let (own, before) = self.position(lease).await?;
+            if token(own.stamp) < *first_token.get_or_insert(token(own.stamp)) {
                 // A restore has brought back an earlier place of this lease.
                 return Err(Error::LeaseNotFound { lease }.into());
             }
-            let Some(before) = before else { return Ok(Some(token)) };
-            let Ok(waited) = timeout_at(until, ended(&self.namespace, before)).await else { return Ok(None) };
+            let Some(before) = before else { return Ok(Some(own)) };
+            let Ok(waited) = timeout_at(until, ended(&self.namespace, &before)).await else { return Ok(None) };
             waited?;
         }
     }
@@ -255,14 +249,14 @@ impl NewLock {
             self.join(place).await?;
         }
         while let Some(lease) = place.as_ref() {
-            let (token, before) = self.position(lease.id()).await?;
+            let (own, before) = self.position(lease.id()).await?;
             let Some(before) = before else {
                 // During an outage, the answer can come after the end of the lease.
-                return Ok(place.take().filter(|lease| !lease.is_lost()).map(|lease| Lock { lease, token }));
+                return Ok(place.take().filter(|lease| !lease.is_lost()).map(|lease| self.held(lease, own)));
             };
             tokio::select! {
                 biased;
-                ended = ended(&self.namespace, before) => ended?,
+                ended = ended(&self.namespace, &before) => ended?,
                 () = lease.lost() => return Ok(None),
             }
         }
@@ -278,9 +272,16 @@ impl NewLock {
         Ok(lease)
     }
 
-    /// Returns the token of a place, and the key before it. `None` if this process has the lock.
-    async fn position(&self, lease: LeaseId) -> Result<(u64, Option<Bytes>), ClientError> {
-        let (waiting, mode) = waiting(&self.namespace, &self.prefix).await?;
+    fn held(&self, lease: Lease, place: Entry) -> Lock {
+        if !WayInBug::LocksUnwatched.is_planted() {
+            lease.lose_after(places::taken_away(self.namespace.clone(), place.clone()));
+        }
+        Lock { lease, place }
+    }
+
+    /// Returns the place of a lease, and the one before it. `None` if this process has the lock.
+    async fn position(&self, lease: LeaseId) -> Result<(Entry, Option<Entry>), ClientError> {
+        let (waiting, mode) = places::all(&self.namespace, &self.prefix, true).await?;
         if mode == Mode::Eventual {
             // Each member has its own view of the queue, and no member ends the leases.
             let why = "locks need a strong namespace".into();
@@ -291,42 +292,23 @@ impl NewLock {
             return Err(Error::LeaseNotFound { lease }.into());
         };
         let earlier = waiting.iter().filter(|entry| entry.stamp < own.stamp);
-        Ok((token(own.stamp), earlier.max_by_key(|entry| entry.stamp).map(|entry| entry.key.clone())))
+        Ok((own.clone(), earlier.max_by_key(|entry| entry.stamp).cloned()))
     }
-}
-
-fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
-    [&prefix[..], lease.to_string().as_bytes()].concat().into()
-}
-
-/// Waits until a key does not exist.
-async fn ended(namespace: &Namespace, key: Bytes) -> Result<(), ClientError> {
-    let mut changes = namespace.watch(KeyRange::key(key.clone())).with_present().restarting().start().await?;
-    let mut exists = false;
-    let mut complete = false;
-    while let Some(event) = changes.next().await {
-        match event? {
-            Event::Present(_) => exists = true,
-            Event::Complete => complete = true,
-            Event::Changed(change) => exists = change.value.is_some(),
-            Event::Restarted => (exists, complete) = (false, false),
-            Event::Progress | Event::PresentItem(_) | Event::ElementChanged(_) | Event::Cleared(_) => {}
-        }
-        if complete && !exists {
-            break;
-        }
-    }
-    Ok(())
 }
 
 impl Lock {
     /// Returns a number that is higher than those of all earlier holders.
     #[must_use]
     pub fn token(&self) -> u64 {
-        self.token
+        token(self.place.stamp)
     }
 
-    /// Waits until the lock is lost; see [`Lease::lost`]. From then on, another process may hold it.
+    pub(crate) fn is_held(&self) -> Compare {
+        Compare { key: self.place.key.clone(), expect: Expect::Stamp(self.place.stamp) }
+    }
+
+    /// Waits until the lock is lost: its key was changed, or its [lease is lost](Lease::lost). From then on,
+    /// another process may hold it.
     pub async fn lost(&self) {
         self.lease.lost().await;
     }

@@ -211,9 +211,16 @@ impl Namespace {
     }
 
     /// Continues another session: from now on, reads see everything that it has seen, and writes win
-    /// over its earlier ones. A token of a deleted namespace that had the same name has no effect.
+    /// over its earlier ones. A token of another namespace has no effect, even if that had the same name.
     pub fn resume_session(&self, token: &SessionToken) {
         self.handle.resume_session(token);
+    }
+
+    /// Returns a handle with a new, empty session, such as for one visitor of a web server. It shares the connections, and sends
+    /// nothing. If a write is stranded on a dead node, only the reads of its own session wait for it.
+    #[must_use]
+    pub fn new_session(&self) -> Namespace {
+        self.handle.separate_session(&[]).into()
     }
 
     /// Returns the value of a key.

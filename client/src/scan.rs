@@ -8,10 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Cursor, Entry, Epoch, Error, IntoBytes, KeyRange, Mode, NamespaceId, ScanLimit};
+use duet_proto::{Cursor, Entry, Epoch, Error, IntoBytes, KeyRange, KeyScan, Listed, Mode, NamespaceId, ScanLimit};
 use futures::{FutureExt, Stream, future::BoxFuture};
 
-use crate::{ClientError, Namespace};
+use crate::{ClientError, List, Namespace};
 
 type Page = Result<(Vec<Entry>, Option<Cursor>), ClientError>;
 
@@ -42,6 +42,9 @@ pub struct Scan {
     /// The namespace from which the first page came. Its name may belong to another one by now.
     id: Option<NamespaceId>,
     range: KeyRange,
+    /// The key after which the scan continues. Its meaning depends on the direction, which may be set later.
+    after: Option<Bytes>,
+    reverse: bool,
     page: ScanLimit,
     left: u64,
     ready: VecDeque<Entry>,
@@ -64,6 +67,7 @@ pub struct Crossed {
 enum Next {
     Fetch(Option<Cursor>),
     Fetching(Option<Cursor>, BoxFuture<'static, PageOf>),
+    Reversed(Box<List>),
     Done,
 }
 
@@ -71,7 +75,18 @@ impl Scan {
     pub(crate) fn new(namespace: Namespace, range: KeyRange) -> Scan {
         let page = ScanLimit::default();
         let next = Next::Fetch(None);
-        Scan { namespace, id: None, range, page, left: u64::MAX, ready: VecDeque::new(), next, crossed: None }
+        Scan {
+            namespace,
+            id: None,
+            range,
+            after: None,
+            reverse: false,
+            page,
+            left: u64::MAX,
+            ready: VecDeque::new(),
+            next,
+            crossed: None,
+        }
     }
 
     /// Limits the number of entries.
@@ -92,15 +107,23 @@ impl Scan {
         self
     }
 
-    /// Starts after this key.
+    /// Begins with the last key.
+    pub fn reverse(mut self) -> Scan {
+        self.reverse = true;
+        self
+    }
+
+    /// Starts after this key, in the direction of the scan.
     pub fn after(mut self, key: impl IntoBytes) -> Scan {
-        self.skip_to_after(&key.into_bytes());
+        if let Some(earlier) = self.after.replace(key.into_bytes()) {
+            self.skip_to_after(&earlier);
+        }
         self
     }
 
     /// Continues after `key`.
-    fn skip_to_after(&mut self, key: &[u8]) {
-        match self.range.after(key) {
+    fn skip_to_after(&mut self, key: &Bytes) {
+        match if self.reverse { self.range.before(key) } else { self.range.after(key) } {
             Some(rest) => self.range = rest,
             None => self.next = Next::Done,
         }
@@ -114,10 +137,13 @@ impl Scan {
     /// Returns the change of epoch since the last call, if there was one. To read all entries in
     /// one epoch, start the scan again.
     pub fn crossed(&mut self) -> Option<Crossed> {
-        self.crossed.take()
+        if let Next::Reversed(list) = &mut self.next { list.crossed() } else { self.crossed.take() }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Entry, ClientError>>> {
+        if let Some(key) = self.after.take() {
+            self.skip_to_after(&key);
+        }
         loop {
             if self.left == 0 {
                 self.next = Next::Done;
@@ -129,6 +155,15 @@ impl Scan {
             }
             match &mut self.next {
                 Next::Done => return Poll::Ready(None),
+                Next::Fetch(_) if self.reverse => {
+                    let range = self.range.clone();
+                    let scan = KeyScan { range, reverse: true, limit: self.page, ..KeyScan::default() };
+                    self.next = Next::Reversed(List::new(self.namespace.clone(), scan).limit(self.left).into());
+                }
+                Next::Reversed(list) => match ready!(list.poll(cx)?) {
+                    Some(Listed::Entry(entry)) => self.ready.push_back(entry),
+                    _ => return Poll::Ready(None),
+                },
                 Next::Fetch(cursor) => {
                     let cursor = cursor.take();
                     self.next = Next::Fetching(cursor.clone(), self.fetch(cursor));

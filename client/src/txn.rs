@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use duet_proto::{Change, Compare, Expect, IntoBytes, Mutation, Op, Outcome, TxnResult};
 
-use crate::{ClientError, Namespace};
+use crate::{ClientError, Lock, Namespace};
 
 /// A transaction in a strong namespace. It compares any number of keys, and then makes one of two
 /// lists of changes, in one step. Each list may change a key only once.
@@ -45,6 +45,12 @@ impl Txn {
     /// Adds a comparison. The transaction makes its changes only if all comparisons hold.
     pub fn when(mut self, key: impl IntoBytes, expect: Expect) -> Txn {
         self.compares.push(Compare { key: key.into_bytes(), expect });
+        self
+    }
+
+    /// Adds the comparison that a lock of this namespace is still held.
+    pub fn when_held(mut self, lock: &Lock) -> Txn {
+        self.compares.push(lock.is_held());
         self
     }
 

@@ -241,6 +241,14 @@ impl Changes {
         self.confirmed.into_std()
     }
 
+    /// Waits for the next events, and returns all that have arrived together.
+    pub(crate) async fn next_group(&mut self) -> Result<VecDeque<Event>, ClientError> {
+        if let Some(first) = self.next().await.transpose()? {
+            self.ready.push_front(first);
+        }
+        Ok(std::mem::take(&mut self.ready))
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Event, ClientError>>> {
         loop {
             if let Some(event) = self.ready.pop_front() {

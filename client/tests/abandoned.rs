@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Namespace, SessionToken};
+use duet_client::{Batch, KeyRange, Namespace, SessionToken};
 use duet_proto::{Error, Hlc, Mode, Response};
 use tokio::time::timeout;
 
@@ -113,5 +113,20 @@ async fn a_repeatable_write_is_sent_to_another_member() {
         );
         let asked = fake.asked();
         assert!(asked.len() == 2 && asked[0] != asked[1], "{asked:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_field_or_delete_of_a_range_undoes_no_later_write() {
+    let writes: [fn(Batch) -> Batch; 2] =
+        [|batch| batch.set_field("k", "state", "old"), |batch| batch.delete_range(KeyRange::prefix("k"))];
+    for write in writes {
+        let mut fake = members(|| Act::Silence);
+        let orders = fake.orders().await;
+        assert!(timeout(Duration::from_millis(20), write(orders.batch()).run()).await.is_err(), "it was answered");
+
+        orders.delete("k").await.unwrap();
+        let [old, new] = fake.windows()[..] else { panic!("two writes were sent") };
+        assert!(old.before < Hlc::MAX && new.after >= old.before, "{old:?} {new:?}");
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use duet_client::ClientError;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, Entry, Epoch, Error, LeaseChange, Meta, Mode, Op, Outcome, Response,
-    Token,
+    Action, ActionResult, Answer, Attributes, BatchResult, Entry, Epoch, Error, Expiry, LeaseChange, Lifetime, Meta,
+    Mode, Op, Outcome, Response, Token,
 };
 
 use crate::fake::{Act, Fake, data, fails, meta, name, stamp, written};
@@ -15,13 +15,15 @@ use crate::fake::{Act, Fake, data, fails, meta, name, stamp, written};
 /// and until then no lease is renewed.
 fn slow_at_first(delay: Duration) -> impl FnMut(u32, &duet_proto::DataRequest) -> Act + Send + 'static {
     let mut place = Bytes::new();
+    let mut attributes = Attributes::default();
     let mut reads = 0;
     let mut writes = 0;
     move |_, request| match &request.op {
         Op::Lease { change: LeaseChange::Renew, .. } if writes < 2 => Act::Silence,
         Op::Batch { actions } => {
             let result = match &actions[..] {
-                [Action::Put { key, .. }] => {
+                [Action::Put { key, lifetime: Lifetime::Lease(lease), .. }] => {
+                    attributes.expiry = Some(Expiry::Lease(*lease));
                     writes += 1;
                     place = key.clone();
                     ActionResult::Put
@@ -29,7 +31,12 @@ fn slow_at_first(delay: Duration) -> impl FnMut(u32, &duet_proto::DataRequest) -
                 _ => {
                     reads += 1;
                     let entry = Entry { key: place.clone(), stamp: stamp(writes), value: Bytes::new() };
-                    ActionResult::Read { entries: vec![entry], attributes: vec![], more: false, total: None }
+                    ActionResult::Read {
+                        entries: vec![entry],
+                        attributes: vec![(0, attributes)],
+                        more: false,
+                        total: None,
+                    }
                 }
             };
             let result = BatchResult { stamp: stamp(writes), revision: writes, compacted: 0, results: vec![result] };

@@ -9,6 +9,7 @@ mod fake;
 mod faults;
 mod first_hour;
 mod locks;
+mod neighbours;
 mod requests;
 mod switch;
 mod watches;

@@ -116,7 +116,7 @@ async fn what_is_over_a_limit_is_not_sent() {
     assert!(matches!(key, Error::TooLarge { what: Resource::Key, .. }));
     let value = cluster(orders.put("k", vec![0; limits::VALUE_MAX + 1]).await);
     assert!(matches!(value, Error::TooLarge { what: Resource::Value, .. }));
-    assert_eq!(fake.asked(), []);
+    assert!(fake.asked().is_empty());
     fake.script(|_, _| fails(Error::TooLarge { what: Resource::Value, size: 9, limit: 8 }));
     let theirs = cluster(orders.put("k", "v").await);
     assert!(matches!(theirs, Error::TooLarge { limit: 8, .. }), "the cluster's own limit may be lower");

@@ -24,6 +24,9 @@ addEventListener("beforeunload", (event) => unsaved.size > 0 && event.preventDef
 
 const isReadable = ({ text, escaped, bytes }) => !escaped && bytes < INDENTED_BYTES && isJson(text);
 
+/** The key of a lock ends with the id of its own lease. */
+const isLock = (key, lease) => Boolean(lease) && key.includes("/") && key.split("/").at(-1).padStart(16, "0") === lease;
+
 function value(version, label, asStored) {
   const content = isReadable(version) && !asStored ? indented(version.text).map(([kind, text]) => (kind ? h(`span.${kind}`, text) : text)) : version.text;
   return [
@@ -143,6 +146,10 @@ export function entryPane(namespace, key, prefix, changed) {
     const ends = ["Expires", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
     if (now.kind === "absent") return h("p.quiet", "The key has no value.");
     if (now.kind !== "value") return [typedValue.view(about), facts(["Type", now.kind], ends)];
+    if (isLock(key, now.lease)) {
+      const notice = h("p.notice", "This key holds the lock ", h("bdi.mono", key.slice(0, key.lastIndexOf("/"))), ", or waits for it. It ends with its lease.");
+      return [notice, value(now, "The value", asStored), facts(["Written", moment(now.writtenMs)], ["Lease", now.lease])];
+    }
     const { text, escaped, version } = now;
     const toggle = () => ((asStored = !asStored), redraw());
     return [

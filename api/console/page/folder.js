@@ -32,7 +32,7 @@ async function* pages(name, namespace, prefix, form) {
 export async function deleteFolder(namespace, prefix, deleted) {
   let [keys, isCounted, done] = [0, false, 0];
   const body = () =>
-    h("p.notice.bad", { role: "status" }, isCounted ? ["This deletes ", h("strong", counted(keys, "key")), " below ", place(namespace, prefix), ", subfolders included."] : `Counting the keys: ${count(keys)}…`);
+    h("p.notice.bad", { role: "status" }, isCounted ? ["This deletes ", h("strong", counted(keys, "key")), " below ", place(namespace, prefix), ", subfolders included."] : "Counting the keys…");
   const run = async () => {
     for (let more = true; more; ) {
       if (form.isClosed) return `Stopped after deleting ${counted(done, "key")}.`;
@@ -45,10 +45,9 @@ export async function deleteFolder(namespace, prefix, deleted) {
   };
   const form = ask({ title: "Delete the folder?", action: "Delete the folder", danger: true, confirm: prefix, isReady: () => isCounted, body, run });
   try {
-    for await (const page of pages("count", namespace, prefix, form)) {
-      [keys, isCounted] = [keys + page.keys, page.next === null];
-      redraw();
-    }
+    ({ keys } = await call("count", { namespace, prefix }));
+    isCounted = true;
+    redraw();
   } catch (error) {
     form.fail(error);
   }

@@ -1,4 +1,4 @@
-//! All keys with a prefix, page by page: their number before a delete, and their plain values for a download.
+//! All keys with a prefix: their number before a delete, and their plain values for a download.
 
 use duet_client::{ActionResult, Client};
 use duet_proto::{Action, KeyRange, NamespaceName, Op, Outcome, limits, next_key};
@@ -7,7 +7,7 @@ use duet_routing::Routed;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{failure::Failure, listing, session::Escaped};
+use crate::{failure::Failure, session::Escaped};
 
 /// The keys of one answer.
 const PAGE: u32 = limits::SCAN_ENTRIES / 5;
@@ -27,11 +27,10 @@ impl FolderQuery {
     }
 }
 
-/// Counts a page of keys. A counter, a set or a map is one key.
+/// Counts the keys. A counter, a set or a map is one key.
 pub(crate) async fn count(client: &Client, asked: FolderQuery) -> Result<Value, Failure> {
     let namespace = client.namespace(asked.namespace.as_str())?;
-    let (keys, next) = listing::page(&namespace, &asked.range(), PAGE as usize).await?;
-    Ok(json!({ "keys": keys.len(), "next": next.map(Escaped) }))
+    Ok(json!({ "keys": namespace.list(asked.range()).with_types().total().await? }))
 }
 
 /// Returns a page of plain values with their expiry, which the lists of the HTTP API lack.

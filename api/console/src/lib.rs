@@ -4,7 +4,7 @@
 //!   browser ──► server ──► /v1/…    the HTTP API, through the JavaScript package: values, history, switches, login
 //!                 │   └──► /api/…   Session: a client with the user's permissions
 //!               page/                 ├─ state, affected    the cluster, and whose requests fail now
-//!                                     ├─ listing, tail      the folders of the key browser, in both directions
+//!                                     ├─ listing            the folders of the key browser, in both directions
 //!                                     ├─ folder             counts and downloads
 //!                                     ├─ audit, quotas      the pages of these names
 //!                                     ├─ recorder, load     the charts of the last hour
@@ -32,7 +32,6 @@ mod recorder;
 mod server;
 mod session;
 mod state;
-mod tail;
 
 pub use recorder::Recorder;
 pub use server::{Authenticator, serve};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_client::{Client, ClientError, Namespace};
-use duet_proto::{Grant, KeyRange, Kind, NamespaceName, Right, Role, next_key};
+use duet_proto::{Grant, KeyRange, Kind, Listed, NamespaceName, Right, Role, next_key};
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use crate::{
     failure::{Failure, if_supported},
     session::Escaped,
-    tail::TailSearch,
 };
 
 /// The lines of one answer.
@@ -85,37 +84,27 @@ async fn descend(
     prefix: &Bytes,
     before: Option<Bytes>,
 ) -> Result<Lines, ClientError> {
-    // Most folders fit into one answer, and need no search for their end.
-    if before.is_none()
-        && let (mut lines, None) = ascend(namespace, readable, Walk::new(prefix, None, Bytes::new())).await?
-    {
-        lines.reverse();
-        return Ok((lines, None));
-    }
     let mut before = before.or(KeyRange::prefix(prefix.clone()).end);
-    let mut lines = Vec::new();
-    let mut scans = 0;
-    while lines.len() < LINES && scans < 2 * LINES {
-        let Some(range) = readable.iter().rev().find_map(|range| clipped(range, prefix, before.as_ref())) else {
-            return Ok((lines, None));
-        };
-        let mut search = TailSearch::new(range);
-        let keys = loop {
-            let (keys, more) = page(namespace, &search.probe, PAGE).await?;
-            let ends = keys.first().zip(keys.last()).map(|(first, last)| (first.0.clone(), last.0.clone()));
-            scans += 1;
-            if search.take(ends, more.is_some()) {
-                break keys;
+    let mut lines = Vec::<ListedKey>::new();
+    for range in readable.iter().rev() {
+        let Some(range) = clipped(range, prefix, before.as_ref()) else { continue };
+        let list = namespace.list(range).with_types().keys_only().folders_after(depth(prefix.len()));
+        // The lines of one key stay together, and a further line tells that there are more.
+        let mut list = list.reverse().limit(PAGE as u64);
+        while let Some(line) = list.next().await.transpose()? {
+            if lines.len() >= LINES && before.as_ref() != Some(line.key()) {
+                return Ok((lines, before));
             }
-        };
-        lines.extend(keys.into_iter().rev().map(|(key, kind)| match folder_of(&key, prefix.len()) {
-            Some(folder) => ListedKey { key: Escaped(folder), kind: "folder" },
-            None => ListedKey { key: Escaped(key), kind: kind.map_or("value", Kind::name) },
-        }));
-        lines.dedup();
-        before = lines.last().map(|line| line.key.0.clone()).into_iter().chain([search.probe.start]).min();
+            let kind = match &line {
+                Listed::Folder(_) => "folder",
+                Listed::Typed(item) => item.element.kind.name(),
+                _ => "value",
+            };
+            lines.push(ListedKey { key: Escaped(line.key().clone()), kind });
+            before = Some(line.key().clone());
+        }
     }
-    Ok((lines, before))
+    Ok((lines, None))
 }
 
 /// Returns the part of a range from `start` to before `end`, unless it is empty.
@@ -154,11 +143,7 @@ fn shared_prefix(range: &KeyRange) -> Bytes {
 type Keys = Vec<(Bytes, Option<Kind>)>;
 
 /// Returns the first keys of plain and typed values. If more may follow, it also returns the key before which these are all.
-pub(crate) async fn page(
-    namespace: &Namespace,
-    range: &KeyRange,
-    size: usize,
-) -> Result<(Keys, Option<Bytes>), ClientError> {
+async fn page(namespace: &Namespace, range: &KeyRange, size: usize) -> Result<(Keys, Option<Bytes>), ClientError> {
     let plain =
         namespace.scan(range.clone()).keys_only().page(size as u32).take(size).map_ok(|entry| (entry.key, None));
     let typed = namespace.items(range.clone()).first_of_each().page(size as u32).take(size);
@@ -220,9 +205,13 @@ impl Walk {
 
 /// Returns the folder of a key below a prefix of `skipped` bytes.
 fn folder_of(key: &Bytes, skipped: usize) -> Option<Bytes> {
-    // A slash at the very beginning, as in the keys of Kubernetes, makes no folder of its own.
-    let (at, _) = key.iter().enumerate().skip(skipped.max(1)).find(|(_, byte)| **byte == b'/')?;
+    let (at, _) = key.iter().enumerate().skip(depth(skipped)).find(|(_, byte)| **byte == b'/')?;
     Some(key.slice(..=at))
+}
+
+/// Returns the bytes of a key that end no folder. A slash at the very beginning, as in the keys of Kubernetes, ends none.
+fn depth(prefix: usize) -> usize {
+    prefix.max(1)
 }
 
 fn lowercase(bytes: &[u8]) -> Vec<u8> {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use duet_client::{Client, ClientError, Items, Namespace, Scan};
-use duet_proto::{Element, Error, Item, KeyRange, Kind, NamespaceName, Stamp};
+use duet_proto::{Element, Error, Item, KeyRange, Kind, Listed, NamespaceName, Stamp};
 use duet_report::text::{Text, escape};
 use serde::Serialize;
 
@@ -65,6 +65,18 @@ impl Row {
         Row { expires_ms: deadline_ms, ..Row::element(element, Some(value), Some(stamp)) }
     }
 
+    /// Returns the row for a line of a list. Sets and maps have no elements in it.
+    pub fn listed(line: Listed, with_value: bool) -> Row {
+        match line {
+            Listed::Entry(entry) => Row::new(entry.key, with_value.then_some(entry.value), Some(entry.stamp)),
+            Listed::Typed(item) if with_value && item.element.kind == Kind::Counter => Row::item(item),
+            Listed::Typed(Item { element, .. }) => {
+                Row { kind: Some(element.kind), ..Row::new(element.key, None, None) }
+            }
+            other => Row::new(other.key().clone(), None, None),
+        }
+    }
+
     /// Returns the member or the field, and the value, as far as the row has them.
     pub fn cells(&self) -> impl Iterator<Item = String> {
         let cells = [&self.member, &self.field, &self.value, &self.counter, &self.field_value];
@@ -96,13 +108,10 @@ impl Listing {
         let values = !self.keys_only;
         if plain.is_none() {
             let entry = self.plain.next().await.transpose()?;
-            *plain = entry.map(|entry| Row::new(entry.key, values.then_some(entry.value), Some(entry.stamp)));
+            *plain = entry.map(|entry| Row::listed(Listed::Entry(entry), values));
         }
         if typed.is_none() {
-            *typed = next_item(&mut self.typed).await?.map(|item| match item.element.kind {
-                Kind::Counter if values => Row::item(item),
-                kind => Row { kind: Some(kind), ..Row::new(item.element.key, None, None) },
-            });
+            *typed = next_item(&mut self.typed).await?.map(|item| Row::listed(Listed::Typed(item), values));
         }
         let rows = [plain, typed].into_iter().filter(|row| row.is_some());
         Ok(rows.min_by_key(|row| row.as_ref().map(|row| row.key.0.clone())).and_then(Option::take))
@@ -110,7 +119,6 @@ impl Listing {
 }
 
 /// Returns the next element. A cluster below the feature level of typed values has none.
-/// Returns the next row, or `None` at the end.
 pub async fn next_item(items: &mut Items) -> Result<Option<Item>, ClientError> {
     match items.next().await {
         Some(Err(ClientError::Cluster(Error::NeedsUpgrade { .. }))) => Ok(None),

@@ -1,14 +1,12 @@
 //! `duet scan`: lists keys and values.
 
-use std::collections::VecDeque;
-
 use duet_cli_common::{
     entries::{Listing, Row, crossing},
     failure::Failure,
     output::{Printer, say},
     reading::{aged, tell_age},
 };
-use duet_client::Client;
+use duet_client::{Client, List};
 use duet_proto::limits;
 use duet_report::text::escape;
 
@@ -17,30 +15,29 @@ use crate::args::Scan;
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Scan, printer: Printer) -> Result<(), Failure> {
     let namespace = args.reading.open(client, &args.namespace).await?;
-    let wanted = if args.count || args.reverse { u64::MAX } else { args.limit.saturating_add(1) };
-    let page = u32::try_from(wanted).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
-    let mut entries = Listing::new(&namespace, args.range.resolve()?, page, args.keys_only || args.count);
+    let range = args.range.resolve()?;
+    let list = namespace.list(range.clone()).with_types();
     if args.count {
-        let mut count = 0_u64;
-        while next(&mut entries, args).await?.is_some() {
-            count += 1;
-        }
+        let count = list.total().await?;
         tell_age(&namespace, printer);
         return printer.answer(&aged(&namespace, serde_json::json!({ "count": count })), || count.to_string());
     }
-    // Members only scan forwards. One row beyond the limit tells that there are more.
-    let mut last = VecDeque::new();
-    while args.reverse
-        && let Some(row) = next(&mut entries, args).await?
-    {
-        last.truncate(usize::try_from(args.limit).unwrap_or(usize::MAX));
-        last.push_front(row);
-    }
+
+    // One row beyond the limit tells that there are more.
+    let wanted = args.limit.saturating_add(1);
+    let mut source = if args.reverse {
+        let list = if args.keys_only { list.keys_only() } else { list };
+        Source::Backwards(list.reverse().limit(wanted).into())
+    } else {
+        let page = u32::try_from(wanted).unwrap_or(u32::MAX).min(limits::SCAN_ENTRIES);
+        Source::Forwards(Listing::new(&namespace, range, page, args.keys_only).into())
+    };
+
     let mut rows = Vec::new();
     let mut shown = 0;
     let mut more = false;
     let mut lines = String::new();
-    while let Some(row) = if args.reverse { last.pop_front() } else { next(&mut entries, args).await? } {
+    while let Some(row) = source.next(args).await? {
         if shown == args.limit {
             more = true;
             break;
@@ -74,11 +71,24 @@ pub(super) async fn run(client: &Client, args: &Scan, printer: Printer) -> Resul
     Ok(())
 }
 
-/// Returns the next row, and tells the user if the mode has changed before it.
-async fn next(entries: &mut Listing, args: &Scan) -> Result<Option<Row>, Failure> {
-    let row = entries.next().await?;
-    if let Some(crossed) = entries.plain.crossed() {
-        say(crossing(&args.namespace, &crossed));
+enum Source {
+    Forwards(Box<Listing>),
+    Backwards(Box<List>),
+}
+
+impl Source {
+    /// Returns the next row, and tells the user if the mode has changed before it.
+    async fn next(&mut self, args: &Scan) -> Result<Option<Row>, Failure> {
+        let (row, crossed) = match self {
+            Source::Forwards(listing) => (listing.next().await?, listing.plain.crossed()),
+            Source::Backwards(list) => {
+                let line = list.next().await.transpose()?;
+                (line.map(|line| Row::listed(line, !args.keys_only)), list.crossed())
+            }
+        };
+        if let Some(crossed) = crossed {
+            say(crossing(&args.namespace, &crossed));
+        }
+        Ok(row)
     }
-    Ok(row)
 }

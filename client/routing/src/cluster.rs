@@ -28,10 +28,10 @@ use tokio::{
 
 use crate::{
     ClientError, LocalNode, Options, Precondition,
-    large::LargeWrites,
     pool::Pool,
     released,
     retry::{backoff, short_pause},
+    room,
     run::{NodeAnswer, RequestPolicy, RequestRun},
     state::{NamespaceState, SharedNamespace},
     zone::OwnZone,
@@ -102,7 +102,6 @@ pub struct Cluster {
     pub(crate) session: SessionId,
     /// One permit for each request in flight.
     pub(crate) permits: Semaphore,
-    pub(crate) large_writes: LargeWrites,
     namespaces: Mutex<BTreeMap<NamespaceName, Arc<SharedNamespace>>>,
     topology: Mutex<Option<Arc<Topology>>>,
     /// Counts the fetched topologies. If many requests need a new one, only one of them fetches it.
@@ -145,8 +144,7 @@ impl Cluster {
             pool: Arc::new(Pool::new(connector, &endpoints, local)),
             session,
             rotation: random.next_u32() as usize,
-            permits: Semaphore::new(options.in_flight),
-            large_writes: LargeWrites::new(options.write_bytes),
+            permits: room::shared(&options),
             namespaces: Mutex::default(),
             topology: Mutex::default(),
             fetches: AtomicU64::new(0),
@@ -334,7 +332,7 @@ impl Cluster {
         if namespaces.len().is_multiple_of(1024) {
             namespaces.retain(|_, namespace| !namespace.is_unused());
         }
-        let namespace = Arc::new(SharedNamespace::new(name.clone()));
+        let namespace = Arc::new(SharedNamespace::new(name.clone(), &self.options));
         if let Some(topology) = self.last_topology() {
             let entries = topology.namespaces.iter().filter(|info| info.name == *name);
             entries.for_each(|info| namespace.with(|state| state.learn_entry(info)));

@@ -234,14 +234,13 @@ impl NodeConnection {
         Some(Hlc::from_millis(self.stamping_ms()?).max(after).max(seen(data)))
     }
 
-    /// Sets the stamp window of an eventual write. The node must stamp it above `after`, and soon: the returned limit
+    /// Sets the stamp window of an eventual write. The node must stamp it within the given window, and soon: the returned limit
     /// says by when. If an earlier copy may have run, `since` is a time before its stamp.
     pub(crate) fn limit_stamp(
         &self,
         data: &mut DataRequest,
         timeout_ms: u32,
-        after: Hlc,
-        since: Option<Hlc>,
+        StampWindow { after, before, since }: StampWindow,
     ) -> StampLimit {
         let now = Instant::now();
         let Some(node_ms) = self.stamping_ms() else {
@@ -254,7 +253,7 @@ impl NodeConnection {
         let size = data.op.written_bytes() as u64;
         let timeout_ms = (self.clock().stamp_timeout_ms + size / 1000).min(timeout_ms.into());
         let timeout_ms = timeout_ms + 2 * self.rtt().as_millis() as u64 + 1;
-        let before = Hlc::from_millis(node_ms.max(after.max(seen(data)).millis()) + timeout_ms);
+        let before = Hlc::from_millis(node_ms.max(after.max(seen(data)).millis()) + timeout_ms).min(before);
 
         data.options.stamp_window = StampWindow { after, before, since: since.filter(|_| self.has_version_3()) };
         StampLimit { before, passes: now + Duration::from_millis(timeout_ms) }
@@ -272,7 +271,7 @@ impl NodeConnection {
     }
 
     /// Returns the time with which the node would stamp a write now, if it is known.
-    fn stamping_ms(&self) -> Option<u64> {
+    pub(crate) fn stamping_ms(&self) -> Option<u64> {
         let reported = self.clock().reported;
         reported.map(|(then_ms, then)| then_ms + then.elapsed().as_millis() as u64).or_else(|| self.node_ms())
     }

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    ClientError, Cluster, NamespaceHandle, deferring,
+    CallOptions, ClientError, Cluster, NamespaceHandle, deferring,
     large::{large_write, time_for},
     past,
     plan::{RequestPlan, written_keys},
@@ -62,17 +62,17 @@ pub(crate) async fn run(
     let mut policy = RequestPolicy { precondition, ..policy_for(namespace, &op) };
 
     if namespace.options.session && op.actions().iter().any(|action| matches!(action, Action::Delete { .. })) {
-        Box::pin(delete_unsettled(namespace, &op)).await?;
+        Box::pin(delete_unsettled(namespace, &op, &policy)).await?;
     }
 
     // A watch waits most of the time, and must not keep other requests from running.
     let _permit = match op.watch() {
         Some(_) => None,
-        None if let Ok(permit) = cluster.permits.try_acquire() => Some(permit),
-        None => Some(Box::pin(await_permit(cluster, &policy)).await?),
+        None if let Some(permit) = namespace.state.room.try_enter(&cluster.permits) => Some(permit),
+        None => Some(Box::pin(await_permit(namespace, &policy)).await?),
     };
     let _room = match large_write(&op) {
-        Some(size) => Some(Box::pin(await_room(cluster, size, &mut policy)).await?),
+        Some(size) => Some(Box::pin(await_room(namespace, size, &mut policy)).await?),
         None => None,
     };
     if namespace.mode().is_none() {
@@ -97,6 +97,7 @@ pub(crate) async fn run(
         RequestRun::for_data(cluster, policy, plan, request)
     };
     run.stamp_after = stamp_after;
+    run.stamp_before = namespace.stamp_before;
 
     let mut round = 0;
     let answered = loop {
@@ -119,21 +120,47 @@ pub(crate) async fn run(
 }
 
 /// Deletes the keys in the ranges of a batch whose earlier writes may still be under way. The delete of a range could miss those.
-async fn delete_unsettled(namespace: &NamespaceHandle, op: &Op) -> Result<(), ClientError> {
-    for action in op.actions().iter().filter(|_| namespace.mode() == Some(Mode::Eventual) && !op.is_conditional()) {
+async fn delete_unsettled(
+    namespace: &NamespaceHandle,
+    op: &Op,
+    policy: &RequestPolicy<'_>,
+) -> Result<(), ClientError> {
+    let until = policy.deadline;
+    for action in op.actions().iter().filter(|_| namespace.mode() != Some(Mode::Strong) && !op.is_conditional()) {
         let Action::Delete { range, .. } = action else { continue };
-        if range.only_key().is_none() {
-            for key in namespace.state.with(|state| state.unsettled.keys_in(range)) {
-                delete_key(namespace, key).await?;
+        if range.only_key().is_some() {
+            continue;
+        }
+
+        // The keys of these writes are not known, so the session learns all that the members in reach have.
+        if namespace.state.with(|state| state.unsettled.holds(b"")) {
+            await_earlier_writes(namespace, &Bytes::new(), policy).await?;
+            let nothing = Op::Batch { actions: Vec::new() };
+            run_before(namespace, nothing, Freshness::IfPossible, until).await.ok();
+        }
+        for key in namespace.state.with(|state| state.unsettled.keys_in(range)) {
+            match run_before(namespace, Op::Write { mutation: Mutation::delete(key) }, Freshness::Default, until)
+                .await
+            {
+                // A large set or map is left to the delete of the range.
+                Ok(_) | Err(ClientError::Cluster(Error::TooLarge { .. })) => {}
+                Err(error) => return Err(error),
             }
         }
     }
     Ok(())
 }
 
-/// The box ends the recursion of the types.
-fn delete_key(namespace: &NamespaceHandle, key: Bytes) -> BoxFuture<'_, Result<Answer, ClientError>> {
-    Box::pin(run(namespace, Op::Write { mutation: Mutation::delete(key) }, Precondition::NONE, None))
+/// Runs an operation in the time of another one. The box ends the recursion of the types.
+fn run_before(
+    namespace: &NamespaceHandle,
+    op: Op,
+    freshness: Freshness,
+    deadline: Instant,
+) -> BoxFuture<'static, Result<Answer, ClientError>> {
+    let timeout = Some(deadline.saturating_duration_since(Instant::now()));
+    let namespace = namespace.with(CallOptions { timeout, freshness, ..namespace.options });
+    Box::pin(async move { run(&namespace, op, Precondition::NONE, None).await })
 }
 
 /// Runs a write with a number that the caller has chosen.
@@ -151,7 +178,7 @@ pub(crate) async fn run_numbered(
         policy.only_node = deferring::outbox_node(namespace);
     }
     let _room = match large_write(&op) {
-        Some(size) => Some(await_room(cluster, size, &mut policy).await?),
+        Some(size) => Some(await_room(namespace, size, &mut policy).await?),
         None => None,
     };
 
@@ -202,11 +229,12 @@ fn policy_for<'a>(namespace: &'a NamespaceHandle, op: &Op) -> RequestPolicy<'a> 
 }
 
 async fn await_permit<'a>(
-    cluster: &'a Cluster,
+    namespace: &'a NamespaceHandle,
     policy: &RequestPolicy<'_>,
 ) -> Result<SemaphorePermit<'a>, ClientError> {
-    let permit = timeout_at(policy.deadline, cluster.permits.acquire()).await;
-    permit.ok().and_then(Result::ok).ok_or_else(|| {
+    let cluster = &namespace.cluster;
+    let permit = timeout_at(policy.deadline, namespace.state.room.enter(&cluster.permits)).await;
+    permit.ok().flatten().ok_or_else(|| {
         let limit = cluster.options.in_flight;
         let why = format!("this client already has {limit} requests in progress (the limit `in_flight`)");
         ClientError::TimedOut { after: policy.timeout, why }
@@ -215,14 +243,16 @@ async fn await_permit<'a>(
 
 /// Waits until there is room for a large write, and gives the members more time for it.
 async fn await_room<'a>(
-    cluster: &'a Cluster,
+    namespace: &'a NamespaceHandle,
     size: usize,
     policy: &mut RequestPolicy<'_>,
 ) -> Result<SemaphorePermit<'a>, ClientError> {
     policy.hold += time_for(size);
-    cluster.large_writes.enter(size, policy.deadline).await.ok_or_else(|| {
-        let why =
-            format!("this client already writes {} bytes (the limit `write_bytes`)", cluster.options.write_bytes);
+    namespace.state.room.large_writes.enter(size, policy.deadline).await.ok_or_else(|| {
+        let why = format!(
+            "this client already writes {} bytes (the limit `write_bytes`)",
+            namespace.cluster.options.write_bytes
+        );
         ClientError::TimedOut { after: policy.timeout, why }
     })
 }

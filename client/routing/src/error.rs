@@ -47,6 +47,14 @@ pub enum ClientError {
         /// The beginning of the answer.
         what: String,
     },
+    /// A value does not have the form that the caller expects, such as JSON of a type. Nothing was written.
+    #[error("the value of the key {key} is not the expected JSON: {why}")]
+    InvalidValue {
+        /// The key, quoted.
+        key: String,
+        /// The reason.
+        why: String,
+    },
 }
 
 /// Lists the addresses that were tried, grouped by the reason of their failure.
@@ -85,7 +93,9 @@ impl ClientError {
         match self {
             ClientError::Cluster(error) => error.class(),
             ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => Class::Retry,
-            ClientError::Configuration { .. } | ClientError::Refused { .. } => Class::Caller,
+            ClientError::Configuration { .. } | ClientError::Refused { .. } | ClientError::InvalidValue { .. } => {
+                Class::Caller
+            }
             // A write with such an answer may have run.
             ClientError::Unexpected { .. } => Class::Unknown,
         }
@@ -101,6 +111,7 @@ impl ClientError {
             ClientError::TimedOut { .. } => "timed_out",
             ClientError::Configuration { .. } => "configuration",
             ClientError::Unexpected { .. } => "unexpected",
+            ClientError::InvalidValue { .. } => "invalid_value",
         }
     }
 

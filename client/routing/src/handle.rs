@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Age, Answer, Epoch, Error, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Op, Query,
+    Age, Answer, Epoch, Error, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Op, Query,
     RequestOptions, Response, Token, WriteId, content,
     deferred::{OutboxPage, OutboxRequest},
 };
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::{
     CallOptions, ClientError, Cluster, NodeAnswer, Precondition, SessionToken, data, deadline, deferring,
-    run::RequestPolicy, state::SharedNamespace,
+    run::RequestPolicy, state::SharedNamespace, unsettled::UnsettledLimit,
 };
 
 /// One namespace of a cluster. Clones share its session.
@@ -23,6 +23,8 @@ pub struct NamespaceHandle {
     pub options: CallOptions,
     /// Whether reads show the copy of one node, with the deferred writes that wait there.
     pub with_deferred: bool,
+    /// The time from which no write of this handle may begin. The client of a gateway sets it, because it may give a write up.
+    pub stamp_before: Hlc,
     pub(crate) state: Arc<SharedNamespace>,
     /// The age of the oldest answer since [`NamespaceHandle::track_age`].
     oldest: Option<Arc<Mutex<Age>>>,
@@ -50,6 +52,7 @@ impl NamespaceHandle {
             cluster: cluster.clone(),
             options: cluster.options.call,
             with_deferred: false,
+            stamp_before: Hlc::MAX,
             state,
             oldest: None,
         }
@@ -218,7 +221,7 @@ impl NamespaceHandle {
     #[must_use]
     pub fn session_token(&self) -> SessionToken {
         self.state.with(|state| SessionToken {
-            namespace: state.id,
+            namespace: state.resumed.last().map_or(state.id, |resumed| resumed.namespace),
             tokens: state.export(),
             unsettled: state.unsettled.limit(),
         })
@@ -227,6 +230,12 @@ impl NamespaceHandle {
     /// Continues another session of the same namespace.
     pub fn resume_session(&self, token: &SessionToken) {
         self.state.with(|state| state.resume(token));
+    }
+
+    /// Lets the writes of the session wait until a time of the cluster, and get later stamps.
+    pub fn write_after(&self, time_ms: u64, now_ms: u64) {
+        let limit = UnsettledLimit { before: Hlc::from_millis(time_ms), wait_ms: time_ms.saturating_sub(now_ms) };
+        self.state.with(|state| state.unsettled.inherit(Some(limit)));
     }
 
     /// Returns a handle with a session of its own, which continues some tokens. A gateway keeps no state for its
@@ -247,6 +256,7 @@ impl NamespaceHandle {
             state: Arc::new(self.state.separate(tokens)),
             options: self.options,
             with_deferred: self.with_deferred,
+            stamp_before: self.stamp_before,
             oldest: None,
         }
     }

@@ -17,7 +17,7 @@ const LARGE: usize = 16 << 10;
 /// The time that a node may need for each kB of a write, as on a slow network.
 const TIME_PER_KB: Duration = Duration::from_millis(1);
 
-/// The room for large writes of one client.
+/// The room for large writes of one client in one namespace.
 #[derive(Debug)]
 pub(crate) struct LargeWrites {
     room: Semaphore,

@@ -32,6 +32,7 @@ mod plan;
 mod pool;
 mod released;
 mod retry;
+mod room;
 mod run;
 mod seen;
 pub mod settings;

@@ -34,9 +34,10 @@ pub struct Options {
     /// The longest pause between two rounds of retries. Default 500 ms.
     pub backoff_max: Duration,
     /// The number of requests that may wait for their answers. Further requests wait in the client.
-    /// Default and maximum: [`limits::IN_FLIGHT`].
+    /// Each further namespace adds a reserve of an eighth, or at most 256, so one without a quorum blocks no other.
+    /// Default and maximum: [`limits::IN_FLIGHT`], of which one namespace uses about three quarters.
     pub in_flight: usize,
-    /// The size of large writes that may wait for their answers, in bytes. Further ones wait in the
+    /// The size of large writes of one namespace that may wait for their answers, in bytes. Further ones wait in the
     /// client, because many at once can cost a strong namespace its leader. A larger write goes alone.
     /// Default 4 MiB, at least 64 KiB.
     pub write_bytes: usize,

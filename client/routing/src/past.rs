@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, Cursor, Epoch, Error, ItemScan, KeyRange, Op, Outcome, RequestOptions,
-    ScanLimit,
+    Action, ActionResult, Answer, BatchResult, Cursor, Epoch, Error, ItemScan, KeyRange, KeyScan, Op, Outcome,
+    RequestOptions, ScanLimit,
 };
 
 use crate::{CallOptions, ClientError, NamespaceHandle, Precondition, data};
@@ -25,6 +25,7 @@ fn as_of(op: &Op, revision: u64) -> Result<Op, Error> {
     let past = |range, limit| Ok(Op::Past { range, limit, revision, count: false });
     match op {
         Op::Items(scan) => Ok(Op::Items(Box::new(ItemScan { revision: Some(revision), ..ItemScan::clone(scan) }))),
+        Op::List(scan) => Ok(Op::List(Box::new(KeyScan { revision: Some(revision), ..KeyScan::clone(scan) }))),
         Op::Get { key } => past(KeyRange::key(key.clone()), ScanLimit::default()),
         Op::Scan { range, limit, cursor: None } => past(range.clone(), *limit),
         Op::Scan { range, limit, cursor: Some(cursor) } => {

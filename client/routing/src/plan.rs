@@ -1,9 +1,11 @@
 //! The plan of a request: the epoch for which it is meant, and the number of a write in that epoch.
 
 use bytes::Bytes;
-use duet_proto::{Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, WriteId};
+use duet_proto::{
+    Action, Consistency, DataRequest, Epoch, Freshness, Mode, NamespaceId, Op, SessionId, TypedAction, WriteId,
+};
 
-use crate::state::SharedNamespace;
+use crate::{state::SharedNamespace, unsettled::ANY_KEY};
 
 /// The epoch for which a request is meant, and the number of a write in that epoch.
 #[derive(Debug)]
@@ -109,18 +111,27 @@ impl<'a> RequestPlan<'a> {
     }
 }
 
-/// Returns the keys that an unconditional write names.
+/// Returns the keys that an unconditional write changes. No abandoned write may change them afterwards.
 pub(crate) fn written_keys(op: &Op) -> Vec<Bytes> {
+    keys_of(op, TypedAction::is_write)
+}
+
+/// Returns those of them in which it could undo a later write. An addition cannot.
+pub(crate) fn replaced_keys(op: &Op) -> Vec<Bytes> {
+    use TypedAction::{Clear, Expire, Put, Remove};
+    keys_of(op, |action| matches!(action, Put(..) | Remove(_) | Clear { .. } | Expire { renew: true, .. }))
+}
+
+fn keys_of(op: &Op, counts: fn(&TypedAction) -> bool) -> Vec<Bytes> {
+    let key = |action: &Action| match action {
+        Action::Put { key, .. } => Some(key.clone()),
+        Action::Delete { range, .. } => Some(range.only_key().cloned().unwrap_or(ANY_KEY)),
+        Action::Typed(action) if counts(action) => Some(action.key().clone()),
+        _ => None,
+    };
     match op {
         Op::Write { mutation } => vec![mutation.key.clone()],
-        Op::Batch { actions } if !op.is_conditional() => {
-            let key = |action: &Action| match action {
-                Action::Put { key, .. } => Some(key.clone()),
-                Action::Delete { range, .. } => range.only_key().cloned(),
-                _ => None,
-            };
-            actions.iter().filter_map(key).collect()
-        }
+        Op::Batch { actions } if !op.is_conditional() => actions.iter().filter_map(key).collect(),
         _ => Vec::new(),
     }
 }

@@ -33,7 +33,7 @@ use crate::{
     ClientError, Cluster,
     connection::{ConnectionLost, NodeConnection, PendingRequest, Reply},
     data::Precondition,
-    plan::{RequestPlan, written_keys},
+    plan::{RequestPlan, replaced_keys},
     pool::{ConnectFailure, PoolConnection},
     retry::{
         AfterSwitch, ErrorAction, Health, RetryContext, SwitchedWrite, Target, after_switch, choose_target, decide,
@@ -186,6 +186,8 @@ pub(crate) struct RequestRun<'a> {
     plan: Option<RequestPlan<'a>>,
     /// An eventual write must get a stamp above this time.
     pub(crate) stamp_after: Hlc,
+    /// A write must not begin at this time or later, because its client may have given it up.
+    pub(crate) stamp_before: Hlc,
     /// A time before the stamp of the first copy of an eventual write.
     first_copy: Option<Hlc>,
     attempts: Vec<Attempt<'a>>,
@@ -221,6 +223,7 @@ impl<'a> RequestRun<'a> {
             request,
             plan: None,
             stamp_after: Hlc::ZERO,
+            stamp_before: Hlc::MAX,
             first_copy: None,
             attempts: Vec::new(),
             tried: Vec::new(),
@@ -418,6 +421,12 @@ impl<'a> RequestRun<'a> {
             self.next_attempt = Some(now);
             return None;
         }
+        if self.stamp_before < Hlc::MAX
+            && !self.is_uncertain()
+            && let Some(late) = connection.stamping_ms().and_then(|now_ms| self.too_late(now_ms))
+        {
+            return Some(Err(late));
+        }
         // The node's own timeout error says more than ours, so it gets the time to arrive.
         let left = self.give_up.saturating_duration_since(now);
         let margin = (left / 10).min(Duration::from_millis(50));
@@ -471,7 +480,11 @@ impl<'a> RequestRun<'a> {
         if self.policy.repeatable && since.is_none() {
             self.first_copy = connection.before_stamps(data, self.stamp_after);
         }
-        let limit = connection.limit_stamp(data, timeout_ms, self.stamp_after, since);
+        let limit = connection.limit_stamp(
+            data,
+            timeout_ms,
+            StampWindow { after: self.stamp_after, before: self.stamp_before, since },
+        );
         let pending = connection.send(&self.request, timeout_ms, room);
 
         // The next copy may go to a strong epoch, or to a node that knows no windows.
@@ -564,6 +577,9 @@ impl<'a> RequestRun<'a> {
                 None
             }
             Event::Replied(connection, Ok(Response::Error(Error::Late { now_ms })), _) => {
+                if let Some(late) = self.too_late(now_ms) {
+                    return Some(Err(late));
+                }
                 connection.was_late(now_ms);
                 self.tried.retain(|target| *target != Target::Node(connection.node));
                 self.try_next_at_once();
@@ -816,7 +832,7 @@ impl<'a> RequestRun<'a> {
     fn eventual_write(&self) -> Option<(&'a SharedNamespace, Vec<Bytes>)> {
         let plan = self.plan.as_ref().filter(|plan| plan.in_session)?;
         let request = self.data_request().filter(|request| request.attempt.is_none())?;
-        let keys = written_keys(&request.op);
+        let keys = replaced_keys(&request.op);
         (!keys.is_empty()).then_some((plan.namespace, keys))
     }
 
@@ -940,6 +956,12 @@ impl<'a> RequestRun<'a> {
         // An old position ends no request: it is sent again with a new one.
         let ran_before = self.ran_before && !matches!(error, Error::SessionExpired { .. });
         final_error(error, self.is_uncertain() || ran_before)
+    }
+
+    /// Returns the error for a write whose caller allows no stamp at this time.
+    fn too_late(&self, now_ms: u64) -> Option<ClientError> {
+        let is_late = self.policy.write && now_ms >= self.stamp_before.millis();
+        is_late.then(|| self.final_error(Error::Late { now_ms }).into())
     }
 
     fn time_is_up(&mut self) -> ClientError {

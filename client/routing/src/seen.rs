@@ -71,7 +71,7 @@ impl SeenTokens {
     /// that were shown, too.
     pub(crate) fn answered(&mut self, shown: &[Token], meta: &Meta) {
         for shown in shown.iter().filter(|shown| shown.epoch < meta.epoch) {
-            if self.0.get(&shown.epoch).is_some_and(|held| covers(shown, &held.token)) {
+            if self.0.get(&shown.epoch).is_some_and(|held| shown.covers(&held.token)) {
                 self.0.remove(&shown.epoch);
             }
         }
@@ -86,11 +86,6 @@ impl SeenTokens {
         seen.token.join(token);
         seen
     }
-}
-
-/// Returns whether `token` has seen everything that `other`, of the same epoch, has seen.
-fn covers(token: &Token, other: &Token) -> bool {
-    other.seen.iter().all(|(node, hlc)| token.seen.iter().any(|(n, h)| n == node && h >= hlc))
 }
 
 #[cfg(test)]
@@ -143,7 +138,7 @@ mod tests {
             prop_assert_eq!(&joined([&c, &a, &b]), &abc);
             prop_assert_eq!(&joined([&abc, &b, &abc]), &abc);
             prop_assert!(abc.seen.is_sorted_by_key(|(node, _)| *node));
-            prop_assert!([&a, &b, &c].into_iter().all(|token| covers(&abc, token)));
+            prop_assert!([&a, &b, &c].into_iter().all(|token| abc.covers(token)));
         }
     }
 

@@ -6,12 +6,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Token, WriteId};
 use parking_lot::Mutex;
 
-use crate::{seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
+use crate::{Options, room::NamespaceRoom, seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
 
 /// The state of a namespace, shared by all handles of it.
 #[derive(Debug)]
 pub(crate) struct SharedNamespace {
     pub(crate) name: NamespaceName,
+    pub(crate) room: Arc<NamespaceRoom>,
     state: Arc<Mutex<NamespaceState>>,
     /// The session of a handle that does not use the client's.
     separate: Option<Mutex<SeparateSession>>,
@@ -23,30 +24,37 @@ struct SeparateSession {
     id: NamespaceId,
     seen: SeenTokens,
     unsettled: UnsettledWrites,
+    resumed: Vec<SessionToken>,
 }
 
 impl SeparateSession {
     fn exchange(&mut self, state: &mut NamespaceState) {
         std::mem::swap(&mut self.seen, &mut state.seen);
         std::mem::swap(&mut self.unsettled, &mut state.unsettled);
+        std::mem::swap(&mut self.resumed, &mut state.resumed);
     }
 }
 
 impl SharedNamespace {
-    pub(crate) fn new(name: NamespaceName) -> SharedNamespace {
-        SharedNamespace { name, state: Arc::default(), separate: None }
+    pub(crate) fn new(name: NamespaceName, options: &Options) -> SharedNamespace {
+        SharedNamespace { name, room: NamespaceRoom::new(options).into(), state: Arc::default(), separate: None }
     }
 
     /// Returns the same namespace with a separate session, which continues some tokens.
     pub(crate) fn separate(&self, tokens: &[SessionToken]) -> SharedNamespace {
-        // Tokens with a lower id belong to deleted namespaces.
+        // Tokens with a lower id belong to deleted namespaces, and those without one to none.
         let id = tokens.iter().map(|token| token.namespace).max().unwrap_or_default();
         let mut session = SeparateSession { id, ..SeparateSession::default() };
-        for token in tokens.iter().filter(|token| token.namespace == id) {
+        for token in tokens.iter().filter(|token| token.namespace == id && id != NamespaceId::default()) {
             token.tokens.iter().for_each(|token| session.seen.import(token));
             session.unsettled.inherit(token.unsettled);
         }
-        SharedNamespace { name: self.name.clone(), state: self.state.clone(), separate: Some(session.into()) }
+        SharedNamespace {
+            name: self.name.clone(),
+            room: self.room.clone(),
+            state: self.state.clone(),
+            separate: Some(session.into()),
+        }
     }
 
     /// Returns whether no handle uses this state, and it holds nothing but the name.
@@ -63,11 +71,15 @@ impl SharedNamespace {
         let mut separate = self.separate.as_ref().map(Mutex::lock);
         if let Some(session) = &mut separate {
             if state.id > session.id {
-                // The session is new, or belongs to a deleted namespace.
-                **session = SeparateSession { id: state.id, ..SeparateSession::default() };
+                if session.id != NamespaceId::default() {
+                    // The session belongs to a deleted namespace.
+                    session.seen = SeenTokens::default();
+                }
+                session.id = state.id;
             }
             session.exchange(&mut state);
         }
+        state.sort_out_resumed();
         let result = f(&mut state);
         separate.iter_mut().for_each(|session| session.exchange(&mut state));
         result
@@ -125,6 +137,8 @@ pub(crate) struct NamespaceState {
     pub(crate) any_zone_until: Option<tokio::time::Instant>,
     /// The session's view of the namespace in eventual mode.
     pub(crate) seen: SeenTokens,
+    /// The sessions that were resumed before the id was known. Some may belong to other namespaces.
+    pub(crate) resumed: Vec<SessionToken>,
     pub(crate) sequences: SequenceWindow,
     pub(crate) unsettled: UnsettledWrites,
     /// The time that recent writes have taken, on average.
@@ -184,12 +198,24 @@ impl NamespaceState {
     pub(crate) fn resume(&mut self, session: &SessionToken) {
         if self.id == NamespaceId::default() {
             // The catalog will tell whether the name belongs to this namespace.
-            self.id = session.namespace;
+            self.resumed.push(session.clone());
+        } else if session.namespace != self.id {
+            return;
         }
-        if session.namespace == self.id {
-            session.tokens.iter().for_each(|token| self.seen.import(token));
-            self.unsettled.inherit(session.unsettled);
+        session.tokens.iter().for_each(|token| self.seen.import(token));
+        self.unsettled.inherit(session.unsettled);
+    }
+
+    /// Drops the tokens of other namespaces, once the id is known. No member could ever cover them.
+    fn sort_out_resumed(&mut self) {
+        if self.resumed.is_empty() || self.id == NamespaceId::default() {
+            return;
         }
+        let resumed = std::mem::take(&mut self.resumed);
+        if resumed.iter().any(|session| session.namespace != self.id) {
+            self.seen = SeenTokens::default();
+        }
+        resumed.iter().for_each(|session| self.resume(session));
     }
 
     /// Learns that the namespace has reached a position. In a later epoch, positions start again
@@ -246,7 +272,13 @@ impl NamespaceState {
             // used once.
             let known = std::mem::take(self);
             let seen = if known.id == NamespaceId::default() { known.seen } else { SeenTokens::default() };
-            *self = NamespaceState { id: info.id, seen, sequences: known.sequences, ..NamespaceState::default() };
+            *self = NamespaceState {
+                id: info.id,
+                seen,
+                resumed: known.resumed,
+                sequences: known.sequences,
+                ..NamespaceState::default()
+            };
         }
         if info.id < self.id || info.epoch < self.epoch {
             return;

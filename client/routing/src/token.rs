@@ -36,6 +36,14 @@ pub struct SessionToken {
 #[error("this is not a session token: expected the text of Namespace::session_token")]
 pub struct InvalidSessionToken;
 
+impl SessionToken {
+    /// Returns the namespace to which the token belongs.
+    #[must_use]
+    pub fn namespace(&self) -> NamespaceId {
+        self.namespace
+    }
+}
+
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&URL_SAFE_NO_PAD.encode(frame::encode(&(self.namespace, &self.tokens, self.unsettled))))

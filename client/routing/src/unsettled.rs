@@ -40,14 +40,16 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// write within that time.
 const MAX_INHERITED_WAIT: Duration = Duration::from_secs(30);
 
+/// The key under which the delete of a range is noted. No value can have it.
+pub(crate) const ANY_KEY: Bytes = Bytes::new();
+
 /// The unsettled writes of a session, by key.
 #[derive(Debug, Default)]
 pub(crate) struct UnsettledWrites {
     keys: BTreeMap<Bytes, Vec<UnsettledWrite>>,
     tidy_at: usize,
-    /// The limit of all unsettled writes of the session that this one continues, whatever their
-    /// keys.
-    inherited: Option<StampLimit>,
+    /// The limit of the writes whose keys are not known: deletes of ranges, and those of the session that this one continues.
+    any_key: Option<StampLimit>,
 }
 
 /// The limit of a session's unsettled writes, for another process.
@@ -89,6 +91,9 @@ pub(crate) struct SentWrite<'a> {
 
 impl UnsettledWrites {
     fn add(&mut self, key: Bytes, write: UnsettledWrite) {
+        if key.is_empty() {
+            return self.limit_all_keys(write.limit);
+        }
         self.keys.entry(key).or_default().push(write);
         if self.keys.len() >= self.tidy_at.max(MANY_KEYS) {
             let now = Instant::now();
@@ -102,7 +107,7 @@ impl UnsettledWrites {
 
     /// Returns whether unsettled writes may concern a key.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
-        self.inherited.is_some() || self.keys.contains_key(key)
+        self.any_key.is_some() || self.keys.contains_key(key)
     }
 
     /// Returns the keys of a range that have unsettled writes.
@@ -117,7 +122,7 @@ impl UnsettledWrites {
     /// Returns the limit of all unsettled writes, if there are some.
     pub(crate) fn limit(&self) -> Option<UnsettledLimit> {
         let now = Instant::now();
-        let limits = self.keys.values().flatten().map(|write| write.limit).chain(self.inherited);
+        let limits = self.keys.values().flatten().map(|write| write.limit).chain(self.any_key);
         let limits = limits.filter(|limit| now < limit.passes + MEMORY);
         limits
             .map(|limit| {
@@ -134,16 +139,20 @@ impl UnsettledWrites {
     pub(crate) fn inherit(&mut self, limit: Option<UnsettledLimit>) {
         let Some(UnsettledLimit { before, wait_ms }) = limit else { return };
         let passes = Instant::now() + Duration::from_millis(wait_ms).min(MAX_INHERITED_WAIT);
-        let known = self.inherited.unwrap_or(StampLimit { before, passes });
-        self.inherited = Some(StampLimit { before: known.before.max(before), passes: known.passes.max(passes) });
+        self.limit_all_keys(StampLimit { before, passes });
+    }
+
+    fn limit_all_keys(&mut self, StampLimit { before, passes }: StampLimit) {
+        let known = self.any_key.unwrap_or(StampLimit { before, passes });
+        self.any_key = Some(StampLimit { before: known.before.max(before), passes: known.passes.max(passes) });
     }
 
     /// Reads the answers that have arrived for a key. It is ready once no answer is worth waiting
     /// for, with the time above which the next write must be stamped.
     fn poll(&mut self, cx: &mut Context<'_>, key: &Bytes) -> Poll<Hlc> {
         let now = Instant::now();
-        self.inherited = self.inherited.filter(|limit| now < limit.passes + MEMORY);
-        let mut limits: Vec<StampLimit> = self.inherited.into_iter().collect();
+        self.any_key = self.any_key.filter(|limit| now < limit.passes + MEMORY);
+        let mut limits: Vec<StampLimit> = self.any_key.into_iter().collect();
         if let Some(writes) = self.keys.get_mut(key) {
             writes.retain_mut(|write| now < write.limit.passes + MEMORY && write.may_matter(cx));
             limits.extend(writes.iter().map(|write| write.limit));
@@ -160,7 +169,7 @@ impl UnsettledWrites {
     /// Forgets the writes of a key below the stamp of a later one. The next stamps of the session
     /// are above it.
     pub(crate) fn overwritten(&mut self, key: &Bytes, stamp: Hlc) {
-        self.inherited = self.inherited.filter(|limit| limit.before > stamp);
+        self.any_key = self.any_key.filter(|limit| limit.before > stamp);
         if let Some(writes) = self.keys.get_mut(key) {
             writes.retain(|write| write.limit.before > stamp);
             if writes.is_empty() {

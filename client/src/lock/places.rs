@@ -1,0 +1,88 @@
+//! The places in the queue of a lock, among the other keys of a namespace.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duet_proto::{Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Mode, Op, Outcome};
+use tokio::time::sleep;
+
+use crate::{ClientError, Event, Namespace};
+
+/// The keys of one read. Data may lie between the places.
+const PAGE: u32 = 1000;
+/// The pause between two reads of a place that cannot be watched.
+const POLL: Duration = Duration::from_secs(1);
+
+/// Returns the key for the place of a lease. The prefix is the name of the lock and `/`.
+pub(super) fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
+    [&prefix[..], lease.to_string().as_bytes()].concat().into()
+}
+
+/// Returns the lease that a key names after the prefix. Clients of etcd write no leading zeros.
+fn named_lease(prefix: &Bytes, key: &[u8]) -> Option<LeaseId> {
+    let digits = str::from_utf8(key.get(prefix.len()..)?).ok()?;
+    u64::from_str_radix(digits, 16).ok().map(LeaseId)
+}
+
+/// Returns the places of all processes that hold a lock or wait for it, and the mode of the namespace that has answered.
+/// A key is a place only if it names its own lease. So neither data nor the locks with longer names are.
+pub(super) async fn all(
+    namespace: &Namespace,
+    prefix: &Bytes,
+    keys_only: bool,
+) -> Result<(Vec<Entry>, Mode), ClientError> {
+    let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
+    let range = KeyRange { start: bound(b'0'), end: Some(bound(b'g')) };
+    let folders = KeyScan { range, folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
+
+    let mut rest = Some(folders.range.clone());
+    let mut places = Vec::new();
+    let mut mode = Mode::Strong;
+    while let Some(range) = rest {
+        let answer =
+            namespace.handle.run(Op::Batch { actions: vec![Action::Read { range, limit: PAGE, keys_only }] }).await?;
+        if answer.meta.mode == Mode::Eventual {
+            mode = Mode::Eventual;
+        }
+        let Outcome::Batch(result) = &answer.outcome else { return Err(namespace.unexpected(&answer.outcome)) };
+        let Some(ActionResult::Read { entries, attributes, more, .. }) = result.results.first() else { break };
+
+        places.extend(attributes.iter().filter_map(|(at, known)| {
+            let entry = entries.get(*at as usize)?;
+            (named_lease(prefix, &entry.key)? == known.expiry?.lease()?).then(|| entry.clone())
+        }));
+        rest = entries.last().filter(|_| *more).and_then(|last| folders.after_line(&last.key));
+    }
+    Ok((places, mode))
+}
+
+/// Waits until a place was deleted or overwritten.
+pub(super) async fn ended(namespace: &Namespace, place: &Entry) -> Result<(), ClientError> {
+    let mut changes = namespace.watch(KeyRange::key(place.key.clone())).with_present().restarting().start().await?;
+    let mut exists = false;
+    let mut complete = false;
+    while let Some(event) = changes.next().await {
+        match event? {
+            Event::Present(entry) => exists = entry.stamp == place.stamp,
+            Event::Complete => complete = true,
+            Event::Changed(change) => exists = change.value.is_some() && change.stamp == place.stamp,
+            Event::Restarted => (exists, complete) = (false, false),
+            Event::Progress | Event::PresentItem(_) | Event::ElementChanged(_) | Event::Cleared(_) => {}
+        }
+        if complete && !exists {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Does the same for the holder's own place, also if the quota allows no further watch. During an outage, the lease decides.
+pub(super) async fn taken_away(namespace: Namespace, place: Entry) {
+    while ended(&namespace, &place).await.is_err() {
+        if namespace.get(place.key.clone()).await.is_ok_and(|now| now.is_none_or(|now| now.stamp != place.stamp)) {
+            break;
+        }
+        sleep(POLL).await;
+    }
+    tracing::warn!(key = %place.key.escape_ascii(), "a lock was lost, because its key was deleted or overwritten");
+}
