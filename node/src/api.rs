@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use duet_client::BoxFuture;
 use duet_console::Session;
 use duet_front::{Caller, Denied, Protocol, Stream, Users};
-use duet_http::{Service, User};
-use duet_proto::{Guest, NamespaceName, PasswordHash, Role, Who};
+use duet_http::{Service, ServingNode, User};
+use duet_proto::{Guest, Level, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::user_clients::UserClients;
+use crate::{node::WeakNode, user_clients::UserClients};
 
 /// The name of clients without a user, in messages and in the audit log.
 const ANONYMOUS: &str = "(anonymous)";
@@ -28,13 +28,18 @@ pub struct ApiUsers {
 pub struct Api {
     clients: UserClients,
     roles: ApiUsers,
+    node: WeakNode,
 }
 
 impl Api {
     /// Returns the API. Only a simulation gives it a seed.
     #[must_use]
     pub fn new(node: &crate::Node, users: Arc<Users>, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
-        Arc::new(Api { clients: UserClients::new(node.host(), users, node.config().site.zone.clone(), seed), roles })
+        Arc::new(Api {
+            clients: UserClients::new(node.host(), users, node.config().site.zone.clone(), seed),
+            roles,
+            node: node.downgrade(),
+        })
     }
 
     /// Returns the API for one connection.
@@ -98,7 +103,7 @@ struct Connection {
 
 impl Connection {
     async fn who(&self, token: Option<&str>) -> Option<Who> {
-        let Api { clients, roles } = &*self.api;
+        let Api { clients, roles, .. } = &*self.api;
         let caller = &self.caller;
         let proved = || {
             Some(match clients.user(token, caller)? {
@@ -136,7 +141,8 @@ impl duet_http::Authenticator for Connection {
                     Who::Guest(_) | Who::Node(_) => return None,
                 };
                 let client = self.api.clients.session(who.clone(), &self.caller)?.client().clone();
-                *last = Some((who, User { id: id.into(), client }));
+                let is_anonymous = id.strip_prefix('/') == Some(ANONYMOUS);
+                *last = Some((who, User { id: id.into(), client, is_anonymous }));
             }
             last.as_ref().map(|(_, user)| user.clone())
         })
@@ -152,6 +158,36 @@ impl duet_http::Authenticator for Connection {
 
     fn secret(&self) -> Vec<u8> {
         self.api.clients.gate().policy().token_secret(&NamespaceName::system())
+    }
+
+    fn node(&self) -> Option<&dyn ServingNode> {
+        Some(&*self.api)
+    }
+}
+
+impl ServingNode for Api {
+    fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    fn level(&self) -> Level {
+        self.node.upgrade().map_or(Level::FIRST, |node| node.level())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.upgrade().map_or(0, |node| node.clock().now_ms())
+    }
+
+    fn is_ready(&self, needs_majority: bool) -> bool {
+        self.node.upgrade().is_ok_and(|node| if needs_majority { node.connected() } else { node.ready() }.is_ok())
+    }
+
+    fn name_of(&self, id: NamespaceId) -> Option<NamespaceName> {
+        self.node.upgrade().ok()?.router().view().by_id(id).map(|(name, _)| name.clone())
+    }
+
+    fn is_deleted(&self, id: NamespaceId) -> bool {
+        self.node.upgrade().is_ok_and(|node| node.router().view().is_deleted(id))
     }
 }
 

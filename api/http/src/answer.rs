@@ -18,10 +18,9 @@ pub(crate) type Answer = Result<Response, Problem>;
 #[schema(as = Entry)]
 pub(crate) struct Row {
     pub(crate) key: Text,
-    /// `counter`, `set` or `map`. A plain key has no type.
+    /// `counter`, `set`, `map`, or in a list `folder`. A plain key has no type.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub(crate) kind: Option<Kind>,
+    pub(crate) kind: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) member: Option<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +52,7 @@ impl Row {
     }
 
     pub(crate) fn element(Element { key, kind, name }: Element, value: Option<Bytes>, stamp: Stamp) -> Row {
-        let row = Row { kind: Some(kind), ..Row::plain(key, value, stamp) };
+        let row = Row { kind: Some(kind.name()), ..Row::plain(key, value, stamp) };
         match kind {
             Kind::Set => Row { member: Some(Text(name)), value: None, ..row },
             Kind::Map => Row { field: Some(Text(name)), ..row },

@@ -10,14 +10,12 @@ use std::{
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
+    http::{HeaderMap, HeaderName, Method, Uri, header},
 };
 use bytes::Bytes;
-use duet_client::{
-    Admin, Age, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Namespace, SessionToken, limits,
-};
+use duet_client::{Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Level, Namespace, limits};
 use duet_proto::{
-    Action, Op, Outcome, WayInBug,
+    Action, Op, Outcome,
     deferred::{Defer, Intent},
     readable::{parse_span, quoted},
 };
@@ -25,23 +23,22 @@ use duet_routing::Routed;
 use percent_encoding::percent_decode_str;
 
 use crate::{
-    User,
+    ServingNode, User,
     body::{self, Content},
     idempotency,
     parameters::is_header,
     problem::Problem,
+    proxies,
     resources::conflicts::LastConflicts,
     routes::Route,
+    session::{self, Session},
     users::Users,
     values,
 };
 
-const SESSION: HeaderName = HeaderName::from_static("duet-session");
-const AGE: HeaderName = HeaderName::from_static("duet-age-ms");
-/// The most tokens in the session of a request.
-const TOKENS: usize = 256;
 /// The headers that change the meaning of a write. A route that cannot obey one refuses it.
-static BINDING: [HeaderName; 7] = [
+static BINDING: [HeaderName; 8] = [
+    session::BEFORE,
     header::IF_MATCH,
     header::IF_NONE_MATCH,
     header::IF_UNMODIFIED_SINCE,
@@ -62,8 +59,8 @@ pub(crate) struct Call {
     uri: Uri,
     pub(crate) headers: HeaderMap,
     parameters: BTreeMap<&'static str, Bytes>,
-    /// The handle with the request's session, once the route has needed it.
-    namespace: OnceLock<Namespace>,
+    /// The request's session, once the route has needed it.
+    session: OnceLock<Session>,
 }
 
 impl Call {
@@ -84,6 +81,9 @@ impl Call {
         let known = || route.parameters().map(|(name, _)| name).filter(|name| !is_header(name)).chain(key);
         for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            if name == proxies::METHOD {
+                continue;
+            }
             let Some(name) = known().find(|known| *known == name) else {
                 let name = quoted(name.as_bytes());
                 let known = Vec::from_iter(known()).join(", ");
@@ -109,23 +109,25 @@ impl Call {
             uri: head.uri,
             headers: head.headers,
             parameters,
-            namespace: OnceLock::new(),
+            session: OnceLock::new(),
         })
     }
 
-    /// Adds the session to an answer. After an error, it tells the next write of one that may still run.
+    /// Adds the session, the time and the node to an answer.
     pub(crate) fn add_session(&self, headers: &mut HeaderMap) {
-        // A client that has not learned the namespace would write a token that all nodes ignore.
-        let Some((namespace, position)) = self.namespace.get().and_then(|it| Some((it, it.routing().position()?)))
-        else {
-            return headers.extend(self.headers.get_all(SESSION).iter().map(|token| (SESSION, token.clone())));
-        };
-        headers.extend(namespace.session_token().to_string().try_into().map(|token| (SESSION, token)));
-        headers.extend(idempotency::position_header(position));
-        if namespace.age() != Age::Current {
+        if !self.session.get().is_some_and(|session| session.add_to(headers)) {
             headers
-                .insert(AGE, namespace.age().millis().map_or(HeaderValue::from_static("unknown"), HeaderValue::from));
+                .extend(self.headers.get_all(session::HEADER).iter().map(|token| (session::HEADER, token.clone())));
         }
+        if let Some(node) = self.upgraded_node() {
+            headers.insert(session::TIME, node.now_ms().into());
+            headers.insert(proxies::NODE, node.id().0.into());
+        }
+    }
+
+    /// Returns the node if the cluster has feature level 5. Behind a load balancer, a client may use only what all nodes know.
+    pub(crate) fn upgraded_node(&self) -> Option<&dyn ServingNode> {
+        self.users.authenticator.node().filter(|node| node.level() >= Level::TAGGED)
     }
 
     /// Runs an operation in the namespace and the session of the request. A deferred write ends the handler, with the status 202.
@@ -185,10 +187,9 @@ impl Call {
     }
 
     pub(crate) fn namespace(&self) -> Result<&Namespace, Problem> {
-        if let Some(namespace) = self.namespace.get() {
-            return Ok(namespace);
+        if let Some(session) = self.session.get() {
+            return Ok(&session.namespace);
         }
-        let tokens = self.tokens()?;
         let consistency = if self.flag("local")? { Consistency::Local } else { Consistency::Linearizable };
         let freshness = self.parsed("freshness")?.unwrap_or_default();
         if consistency == Consistency::Local && freshness != Freshness::Default {
@@ -206,8 +207,8 @@ impl Call {
         if self.flag("deferred")? {
             shared = shared.with_deferred();
         }
-        let namespace = Namespace::from(shared.routing().separate_session(&tokens).track_age());
-        Ok(self.namespace.get_or_init(|| namespace))
+        let session = Session::of(self, &shared)?;
+        Ok(&self.session.get_or_init(|| session).namespace)
     }
 
     pub(crate) fn admin(&self) -> Result<Admin, Problem> {
@@ -236,7 +237,7 @@ impl Call {
 
     /// Returns whether `If-None-Match` says that the client has the answer with this `ETag`.
     pub(crate) fn has_cached(&self, tag: &str) -> Result<bool, Problem> {
-        Ok(self.header(&header::IF_NONE_MATCH)?.is_some_and(|tags| lists_tag(&tags.replace("W/", ""), tag)))
+        Ok(self.header(&header::IF_NONE_MATCH)?.is_some_and(|tags| lists_tag(&tags, tag)))
     }
 
     pub(crate) fn bytes(&self, name: &str) -> Option<Bytes> {
@@ -270,24 +271,14 @@ impl Call {
         }
     }
 
-    fn timeout(&self) -> Result<Duration, Problem> {
+    pub(crate) fn timeout(&self) -> Result<Duration, Problem> {
         Ok(self.time("timeout")?.unwrap_or(self.user.client.options().timeout))
-    }
-
-    fn tokens(&self) -> Result<Vec<SessionToken>, Problem> {
-        let text = self.header(&SESSION)?.filter(|_| !WayInBug::HttpForgetsSessions.is_planted()).unwrap_or_default();
-        let tokens: Result<Vec<_>, _> =
-            text.split(',').filter(|token| !token.trim().is_empty()).take(TOKENS + 1).map(str::parse).collect();
-        let wrong = || {
-            Problem::invalid(format!("the header Duet-Session must have up to {TOKENS} tokens of earlier answers"))
-        };
-        tokens.ok().filter(|tokens| tokens.len() <= TOKENS).ok_or_else(wrong)
     }
 }
 
 /// Returns whether the list in `If-Match` or `If-None-Match` includes an `ETag`.
 pub(crate) fn lists_tag(tags: &str, tag: &str) -> bool {
-    tags.split(',').map(str::trim).any(|listed| listed == "*" || listed == tag)
+    proxies::versions(tags).any(|listed| listed == "*" || listed == tag.trim_matches('"'))
 }
 
 pub(crate) fn decode(text: &str) -> Bytes {

@@ -13,8 +13,8 @@ use futures::FutureExt;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
+    time::{Sleep, sleep, timeout},
 };
 
 /// The protocols that a client can choose from with TLS.
@@ -24,9 +24,14 @@ const IDLE: Duration = Duration::from_secs(60);
 /// The size of the request line and the headers.
 const HEAD_BYTES: usize = 80 << 10;
 
+/// After the last answer, the client gets this time to complete its request, and to close.
+const LINGER: Duration = Duration::from_secs(30);
+/// The longest silence in that time.
+const LINGER_SILENCE: Duration = Duration::from_secs(2);
+
 /// Serves a connection until the client leaves. After `stop`, only the request that is under way may still end.
 pub async fn serve<F: Future<Output = Response>>(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     answer: impl Fn(Request) -> F,
     stop: impl Future<Output = ()>,
 ) {
@@ -34,13 +39,31 @@ pub async fn serve<F: Future<Output = Response>>(
         service_fn(|request: Request<hyper::body::Incoming>| answer(request.map(Body::new)).map(Ok::<_, Infallible>));
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES).max_header_size(HEAD_BYTES);
-    let mut connection =
-        pin!(builder.serve_connection(TokioIo::new(WriteTimeout { stream, stalled: None }), service));
-    tokio::select! {
-        _ = &mut connection => return,
-        () = stop => connection.as_mut().graceful_shutdown(),
+
+    let mut stop = pin!(stop);
+    {
+        let limited = WriteTimeout { stream: &mut stream, stalled: None };
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(limited), service));
+        tokio::select! {
+            served = &mut connection => if served.is_err() { return },
+            () = &mut stop => {
+                connection.as_mut().graceful_shutdown();
+                connection.await.ok();
+                return;
+            }
+        }
     }
-    connection.await.ok();
+    tokio::select! {
+        _ = timeout(LINGER, discard(stream)) => {}
+        () = stop => {}
+    }
+}
+
+/// Reads the rest of a refused request. Closing with unread data resets the connection, and the client loses the refusal
+/// (RFC 9112, section 9.6).
+async fn discard(mut stream: impl AsyncRead + Unpin) {
+    let mut buffer = vec![0; 16 << 10];
+    while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut buffer)).await {}
 }
 
 /// A stream whose writes fail after [`IDLE`] without progress.

@@ -33,6 +33,9 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("limit", Limit, "The most entries of a page. Default: 1,000, and 20 for a history."),
     ("cursor", Pattern("^[A-Za-z0-9_-]*$"), "The field `next` of the page before."),
     ("keys_only", Flag, "Returns each key once, without its value."),
+    ("reverse", Flag, "Begins with the last key."),
+    ("after", Any, "Begins after this key or folder, in the direction of the list."),
+    ("folders", Flag, "Lists the keys with a further `/` after the prefix as one entry of the type `folder`."),
     ("revision", Pattern("^[0-9]+$"), "Reads as of this revision. The namespace must keep a history."),
     ("time_ms", Pattern("^[0-9]+$"), "A time in the history, in milliseconds since 1970."),
     ("local", Flag, "Lets any replica of a strong namespace answer, even with old data."),
@@ -58,13 +61,17 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("If-None-Match", Any, "`*` if the key must not exist. A read also takes the `ETag` that the client has."),
     ("Idempotency-Key", Any, "Up to 255 characters that make a retry of this write safe."),
     ("Duet-Attempt", Pattern(r"^\d+ \d+ \d+\.\d+\.\d+$"), "For libraries: the write's number, the oldest open number, and a `Duet-Position`."),
-    ("Duet-Session", Any, "The same header of earlier answers, separated by commas."),
+    ("Duet-Session", Any, "The same header of earlier answers, separated by commas. After a write without an answer, add `after.` and its `Duet-Before-Ms`."),
+    ("Duet-Before-Ms", Pattern("^[0-9]{1,14}$"), "The time of the cluster from which an eventual write is refused with `late`."),
+    ("Duet-Node", Pattern("^[0-9]{1,9}$"), "The only node that may serve the request. Any other one answers `not_here`."),
     ("Last-Event-ID", Any, "The id of the last event that the client has handled."),
 ];
 
 /// The headers of all answers about data.
 pub(crate) const SESSION_HEADERS: &[(&str, &str)] = &[
     ("Duet-Session", "The writes that the client has made or seen. Send it with the next request."),
+    ("Duet-Time-Ms", "The time of the cluster, in milliseconds since 1970. From feature level 5 on."),
+    ("Duet-Node", "The id of the node. From feature level 5 on."),
     ("Duet-Position", "In a strong namespace, the position for `Duet-Attempt`."),
     ("Duet-Age-Ms", "If a read may lack recent writes, its greatest age in milliseconds, or `unknown`."),
 ];

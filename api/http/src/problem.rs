@@ -57,6 +57,11 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, "not_found", format!("there is no such {what}"))
     }
 
+    /// Returns an error after which another node, or a later request, may succeed.
+    pub(crate) fn passing(code: &'static str, detail: impl ToString) -> Problem {
+        Problem { class: Class::Retry, ..Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, detail) }
+    }
+
     pub(crate) fn unexpected() -> Problem {
         Error::OutcomeUnknown { why: "a member has sent an answer of another kind".into() }.into()
     }

@@ -17,8 +17,10 @@ use crate::{
 };
 
 pub(crate) const LOGIN: &str = "/v1/login";
-const READ: &str = "Duet-Session revision local freshness";
-const WRITE: &str = "Duet-Session Idempotency-Key Duet-Attempt copies defer";
+pub(crate) const READY: &str = "/v1/ready";
+pub(crate) const HEALTH: &str = "/v1/health";
+const READ: &str = "Duet-Session Duet-Node revision local freshness";
+const WRITE: &str = "Duet-Session Duet-Before-Ms Idempotency-Key Duet-Attempt Duet-Node copies defer";
 const PAGE: &str = "limit cursor";
 const RANGE: &str = "prefix from to";
 
@@ -34,6 +36,10 @@ pub(crate) static ROUTES: &[Route] = &[
         .answers(StatusCode::OK, &[AnyJson]),
     Route::new(Method::POST, LOGIN, Handler::Login, "Returns a token that all nodes accept for an hour")
         .body(json::<users::Login>()).answers(StatusCode::OK, &[json::<users::Token>()]),
+    Route::new(Method::GET, READY, Handler::Probe { needs_majority: false }, "Checks that this node serves requests, for a load balancer")
+        .answers(StatusCode::OK, &[AnyJson]),
+    Route::new(Method::GET, HEALTH, Handler::Probe { needs_majority: true }, "Checks that this node also reaches a majority")
+        .answers(StatusCode::OK, &[AnyJson]),
 
     // The cluster.
     route!(GET "/v1/status", cluster::status, "Tells whether the cluster is healthy")
@@ -65,13 +71,15 @@ pub(crate) static ROUTES: &[Route] = &[
 
     // Plain keys.
     route!(GET "/v1/ns/{namespace}/keys", lists::keys, "Lists plain keys in order")
-        .takes(&[READ, PAGE, RANGE, "keys_only"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
+        .takes(&[READ, PAGE, RANGE, "keys_only reverse after folders"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
+    route!(GET "/v1/ns/{namespace}/count", lists::count, "Counts plain keys")
+        .takes(&[READ, RANGE, "cursor"]).answers(StatusCode::OK, &[json::<lists::Count>()]),
     route!(GET "/v1/ns/{namespace}/keys/{key}", keys::get, "Reads a value")
         .takes(&[READ, "deferred If-Match If-None-Match"]).answers(StatusCode::OK, &[Bytes]),
     route!(PUT "/v1/ns/{namespace}/keys/{key}", keys::put, "Writes a value")
         .takes(&[WRITE, "ttl lease If-Match If-None-Match"]).body(Bytes).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(PATCH "/v1/ns/{namespace}/keys/{key}", keys::expire, "Sets the TTL of a key of any type")
-        .takes(&["Duet-Session ttl! copies"]),
+        .takes(&["Duet-Session Duet-Before-Ms ttl! copies"]),
     route!(DELETE "/v1/ns/{namespace}/keys/{key}", keys::delete, "Deletes a key of any type")
         .takes(&[WRITE, "If-Match"]),
     route!(GET "/v1/ns/{namespace}/history/{key}", history::versions, "Lists the values of a key, the newest first")
@@ -113,7 +121,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/conflicts", conflicts::list, "Lists the writes that have lost a conflict, the oldest first")
         .takes(&[RANGE, "key If-None-Match"]).answers(StatusCode::OK, &[json::<conflicts::Conflicts>()]),
     route!(POST "/v1/ns/{namespace}/conflicts/{key}", conflicts::put_back, "Writes the loser again, if the key still has the winner")
-        .takes(&["Duet-Session conflict! copies If-Match If-None-Match"]).answers(StatusCode::NO_CONTENT, &[Version]),
+        .takes(&["Duet-Session Duet-Before-Ms conflict! copies If-Match If-None-Match"]).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(DELETE "/v1/ns/{namespace}/conflicts/{key}", conflicts::dismiss, "Removes a conflict from the list")
         .takes(&["conflict!"]),
 
@@ -188,6 +196,7 @@ pub(crate) struct Route {
 pub(crate) enum Handler {
     Document,
     Login,
+    Probe { needs_majority: bool },
     ForUsers(for<'a> fn(&'a Call) -> BoxFuture<'a, Answer>),
 }
 

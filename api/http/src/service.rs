@@ -7,8 +7,9 @@ use std::{
 
 use axum::{
     Extension, Router,
+    body::HttpBody,
     extract::Request,
-    http::{StatusCode, header},
+    http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
@@ -20,8 +21,9 @@ use crate::{
     call::Call,
     openapi, origin,
     problem::Problem,
+    proxies,
     resources::conflicts::LastConflicts,
-    routes::{Handler, LOGIN, ROUTES, Route},
+    routes::{HEALTH, Handler, LOGIN, READY, ROUTES, Route},
     users::Users,
 };
 
@@ -45,6 +47,10 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
         .with_state(())
 });
 
+/// The mark of an error that came after the whole request.
+#[derive(Clone, Copy)]
+struct BodyWasRead;
+
 /// The API for one connection.
 pub struct Service {
     users: Arc<Users>,
@@ -63,11 +69,20 @@ impl Service {
     pub async fn answer(&self, mut request: Request) -> Response {
         request.extensions_mut().insert(self.users.clone());
         request.extensions_mut().insert(self.last_conflicts.clone());
-        let has_secret = request.headers().contains_key(header::AUTHORIZATION) || request.uri().path() == LOGIN;
-        let mut response = match origin::check(request.headers(), self.has_tls, has_secret) {
+        let has_body = !request.body().is_end_stream();
+        // The address of the client gives these requests no right. A load balancer checks health with any `Host`.
+        let has_secret = request.headers().contains_key(header::AUTHORIZATION)
+            || [LOGIN, READY, HEALTH].contains(&request.uri().path());
+        let checked = origin::check(request.headers(), self.has_tls, has_secret)
+            .and_then(|()| proxies::restore_method(&mut request));
+        let mut response = match checked {
             Ok(()) => ROUTER.clone().call(request).await.into_response(),
             Err(problem) => problem.into_response(),
         };
+        // The rest of the body is still on its way. A client that sent its next write on this connection would lose the answer.
+        if has_body && !response.status().is_success() && response.extensions().get::<BodyWasRead>().is_none() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
         origin::protect(response.headers_mut());
         response
     }
@@ -85,17 +100,21 @@ async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answ
             return Ok(([(header::CONTENT_TYPE, "application/json")], openapi::TEXT.as_str()).into_response());
         }
         Handler::Login => return users.log_in(request.into_body()).await,
+        Handler::Probe { needs_majority } => return proxies::probe(users.authenticator.node(), needs_majority),
         Handler::ForUsers(handler) => handler,
     };
     let user = users.user(request.headers()).await?;
     let call = Call::read(route, user, users, request).await?;
-    let mut answer = handler(&call).await;
+    let mut answer = match proxies::check_node(&call) {
+        Ok(()) => handler(&call).await,
+        Err(problem) => Err(problem),
+    };
     if let Ok(response) = &mut answer
         && response.status().is_success()
     {
         *response.status_mut() = route.status;
     }
-    let mut response = answer.into_response();
+    let mut response = answer.map_err(|problem| (Extension(BodyWasRead), problem)).into_response();
     call.add_session(response.headers_mut());
     Ok(response)
 }

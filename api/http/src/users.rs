@@ -13,9 +13,11 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use crate::{
+    ServingNode,
     answer::{Answer, document},
     body,
     problem::Problem,
+    proxies,
 };
 
 /// The largest login, in bytes.
@@ -28,6 +30,8 @@ pub struct User {
     pub id: Arc<str>,
     /// A client with the user's rights.
     pub client: Client,
+    /// Whether the user has proved nothing but a connection from this machine.
+    pub is_anonymous: bool,
 }
 
 /// The users of one connection.
@@ -43,6 +47,11 @@ pub trait Authenticator: Send + Sync + 'static {
 
     /// Returns bytes that no user knows. An `Idempotency-Key` holds on all servers with the same bytes.
     fn secret(&self) -> Vec<u8>;
+
+    /// Returns the node, unless another program serves the API.
+    fn node(&self) -> Option<&dyn ServingNode> {
+        None
+    }
 }
 
 /// An authenticator that checks a password only once for each connection.
@@ -79,7 +88,14 @@ impl Users {
     pub(crate) async fn user(&self, headers: &HeaderMap) -> Result<User, Problem> {
         let no_user = || refused("no_user", "the request has no user; send a password (Basic) or a token (Bearer)");
         let Some(header) = headers.get(header::AUTHORIZATION) else {
-            return self.authenticator.user(None).await.ok_or_else(no_user);
+            let user = self.authenticator.user(None).await.ok_or_else(no_user)?;
+            if user.is_anonymous && proxies::is_forwarded(headers) {
+                return Err(refused(
+                    "no_user",
+                    "a request through a proxy is never anonymous; send a password or a token",
+                ));
+            }
+            return Ok(user);
         };
         let (scheme, proof) = header.to_str().ok().and_then(|text| text.split_once(' ')).ok_or_else(no_user)?;
         if scheme.eq_ignore_ascii_case("bearer") {

@@ -72,7 +72,7 @@ impl duet_console::Authenticator for Personal {
 impl duet_http::Authenticator for Personal {
     fn user<'a>(&'a self, token: Option<&'a str>) -> BoxFuture<'a, Option<User>> {
         let session = duet_console::Authenticator::session(self, token);
-        Box::pin(async { Some(User { id: Arc::default(), client: session?.client().clone() }) })
+        Box::pin(async { Some(User { id: Arc::default(), client: session?.client().clone(), is_anonymous: false }) })
     }
 
     fn log_in<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, Option<String>> {

@@ -7,9 +7,9 @@ use axum::http::{
     header::{IF_MATCH, IF_NONE_MATCH},
 };
 use bytes::Bytes;
-use duet_client::{ActionResult, Change, Error, Expect, Expiry, KeyRange, Mode, Stamp};
+use duet_client::{ActionResult, Change, Check, Element, Error, Expect, Expiry, KeyRange, Mode, Stamp};
 use duet_proto::{
-    Action, Compare, Lifetime, Mutation, Op, Outcome,
+    Action, Compare, Condition, Lifetime, Mutation, Op, Outcome,
     deferred::{Defer, cannot_defer},
 };
 use duet_routing::Routed;
@@ -18,6 +18,7 @@ use crate::{
     answer::{Answer, done, etag, first, versioned, written},
     call::{Call, lists_tag},
     problem::Problem,
+    proxies,
     values::{Ttl, lifetime},
 };
 
@@ -66,8 +67,32 @@ pub(crate) async fn expire(call: &Call) -> Answer {
 }
 
 pub(crate) async fn delete(call: &Call) -> Answer {
-    change(call, Mutation { key: call.key()?, change: Change::Delete }, expectation(call)?).await?;
+    let key = call.key()?;
+    match expectation(call)? {
+        Some(expect) if call.defer()? == Defer::Never && call.upgraded_node().is_some() => {
+            delete_if(call, key, expect).await?
+        }
+        expect => drop(change(call, Mutation { key, change: Change::Delete }, expect).await?),
+    }
     done()
+}
+
+/// Deletes a plain value or a counter if it has the expected `ETag`. Sets and maps have none.
+async fn delete_if(call: &Call, key: Bytes, expect: Expect) -> Result<(), Problem> {
+    let delete = Action::Delete { range: KeyRange::key(key.clone()), limit: 0 };
+    let look = Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true };
+    let of_plain = branch(key.clone(), expect, vec![delete.clone()], look);
+
+    let check = if let Expect::Stamp(stamp) = expect { Check::Version(stamp) } else { Check::Present };
+    let conditions = vec![Condition::on(Element::counter(key), check)];
+    let of_counter = Action::If { conditions, at_start: false, then: 1, otherwise: of_plain.len() as u32 };
+
+    match call.run(Op::Batch { actions: [vec![of_counter, delete], of_plain].concat() }).await? {
+        Outcome::Batch(done) if !matches!(done.results.last(), Some(ActionResult::Deleted { .. })) => {
+            Err(Error::CompareFailed { found: first(done.results.last()).map(|(entry, _)| entry.stamp) }.into())
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn change(call: &Call, mutation: Mutation, expect: Option<Expect>) -> Result<Stamp, Problem> {
@@ -118,7 +143,10 @@ pub(super) fn expectation(call: &Call) -> Result<Option<Expect>, Problem> {
         (None, None) => None,
         (None, Some("*")) => Some(Expect::Absent),
         (Some("*"), None) => Some(Expect::Present),
-        (Some(tag), None) if let Ok(stamp) = tag.trim_matches('"').parse() => Some(Expect::Stamp(stamp)),
+        // No value has the default version, as none has an unknown tag.
+        (Some(tags), None) if let [tag] = Vec::from_iter(proxies::versions(tags))[..] => {
+            Some(Expect::Stamp(tag.parse().unwrap_or_default()))
+        }
         _ => {
             return Err(Problem::invalid(
                 "a write takes either If-Match with one ETag or *, or If-None-Match with *",

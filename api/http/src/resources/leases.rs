@@ -28,6 +28,11 @@ pub(crate) struct Holder {
     /// A number that is higher than those of all earlier holders, in decimal digits.
     token: String,
     value: Text,
+    /// For the holder itself, the key of its place. It holds the lock as long as this key has the `version`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
 }
 
 pub(crate) async fn grant(call: &Call) -> Answer {
@@ -58,7 +63,7 @@ pub(crate) async fn revoke(call: &Call) -> Answer {
 
 pub(crate) async fn holder(call: &Call) -> Answer {
     let holder = call.namespace()?.lock_holder(call.key()?).await?.ok_or_else(|| Problem::not_found("lock"))?;
-    document(Holder { token: holder.token.to_string(), value: Text(holder.value) })
+    document(Holder { token: holder.token.to_string(), value: Text(holder.value), key: None, version: None })
 }
 
 pub(crate) async fn lock(call: &Call) -> Answer {
@@ -66,8 +71,13 @@ pub(crate) async fn lock(call: &Call) -> Answer {
     let wait = call.time("wait")?;
     let stays = call.flag("stay")?;
     let lock = call.namespace()?.lock(call.key()?).value(call.body.bytes.clone());
-    if let Some(token) = lock.queue(lease, wait.unwrap_or_default()).await? {
-        return document(Holder { token: token.to_string(), value: Text(call.body.bytes.clone()) });
+    if let Some(place) = lock.queue_for_place(lease, wait.unwrap_or_default()).await? {
+        return document(Holder {
+            token: place.stamp.hlc.0.to_string(),
+            value: Text(call.body.bytes.clone()),
+            key: Some(Text(place.key)),
+            version: Some(place.stamp.to_string()),
+        });
     }
     if !stays {
         lock.leave(lease).await?;

@@ -3,14 +3,16 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use duet_client::{KeyRange, Kind, ScanLimit, limits};
-use duet_proto::{ItemPage, ItemScan, Op, Outcome};
+use duet_proto::{ItemPage, ItemScan, KeyPage, KeyScan, Listed, Op, Outcome};
 use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::{
     answer::{Answer, Row, document},
     call::Call,
     problem::Problem,
+    values::Text,
 };
 
 /// The entries of a page, unless the request has a `limit`.
@@ -24,6 +26,14 @@ pub(crate) struct Page {
     next: Option<String>,
 }
 
+/// The number of keys. If counting takes long, it is only that of a part.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Count {
+    count: u64,
+    /// The cursor of the next part, or null at the end.
+    next: Option<String>,
+}
+
 impl Page {
     fn new(entries: impl Iterator<Item = Row>, next: Option<Bytes>) -> Page {
         Page { entries: entries.collect(), next: next.map(|place| URL_SAFE_NO_PAD.encode(place)) }
@@ -31,14 +41,79 @@ impl Page {
 }
 
 pub(crate) async fn keys(call: &Call) -> Answer {
-    let range = call.range()?;
-    let (limit, last) = asked(call)?;
-    let rest = last.filter(|last| *last >= range.start).map_or(Some(range.clone()), |last| range.after(&last));
+    let (limit, cursor) = asked(call)?;
+    let scan = KeyScan {
+        range: call.range()?,
+        reverse: call.flag("reverse")?,
+        folders_after: folders(call)?,
+        limit,
+        ..KeyScan::default()
+    };
+    let rest = call.bytes("after").map_or(Some(scan.range.clone()), |key| scan.after_line(&key));
+    if scan.reverse || scan.folders_after.is_some() {
+        return listed(call, &scan, from_bound(&scan, rest, cursor)).await;
+    }
+
+    // Every release has this list, and its cursor is the last key.
+    let rest = rest.and_then(|rest| cursor.map_or(Some(rest.clone()), |last| rest.after(&last)));
     let Some(rest) = rest else { return document(Page::default()) };
     let (found, next) = call.namespace()?.scan_page(rest, limit, None).await?;
     let rows =
         found.into_iter().map(|entry| Row::plain(entry.key, (!limit.keys_only).then_some(entry.value), entry.stamp));
     document(Page::new(rows, next.map(|next| next.last)))
+}
+
+async fn listed(call: &Call, scan: &KeyScan, range: Option<KeyRange>) -> Answer {
+    let KeyPage { lines, rest, .. } = key_page(call, scan, range).await?;
+    let row = |line| match line {
+        Listed::Entry(entry) => Row::plain(entry.key, (!scan.limit.keys_only).then_some(entry.value), entry.stamp),
+        folder => Row { key: Text(folder.key().clone()), kind: Some("folder"), ..Row::default() },
+    };
+    let bound = rest.and_then(|rest| if scan.reverse { rest.end } else { Some(rest.start) });
+    document(Page::new(lines.into_iter().map(row), bound))
+}
+
+pub(crate) async fn count(call: &Call) -> Answer {
+    let scan = KeyScan { count_only: true, ..KeyScan::default() };
+    let mut rest = from_bound(&scan, Some(call.range()?), asked(call)?.1);
+    let until = Instant::now() + call.timeout()? / 5;
+    let mut count = 0;
+    loop {
+        let page = key_page(call, &scan, rest).await?;
+        count += page.count;
+        rest = page.rest;
+        if rest.is_none() || Instant::now() >= until {
+            return document(Count { count, next: rest.map(|rest| URL_SAFE_NO_PAD.encode(rest.start)) });
+        }
+    }
+}
+
+/// Returns the rest of a range from a cursor that is its bound.
+fn from_bound(scan: &KeyScan, range: Option<KeyRange>, cursor: Option<Bytes>) -> Option<KeyRange> {
+    match cursor {
+        Some(end) if scan.reverse => range?.before(&end),
+        Some(start) => range?.starting_at(start),
+        None => range,
+    }
+}
+
+async fn key_page(call: &Call, scan: &KeyScan, range: Option<KeyRange>) -> Result<KeyPage, Problem> {
+    let Some(range) = range else { return Ok(KeyPage::default()) };
+    match call.run(Op::List(Box::new(KeyScan { range, ..*scan }))).await? {
+        Outcome::Listed(page) => Ok(*page),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+/// Returns the length of the prefix, if the request asks for folders.
+fn folders(call: &Call) -> Result<Option<u32>, Problem> {
+    if !call.flag("folders")? {
+        return Ok(None);
+    }
+    if call.bytes("from").or(call.bytes("to")).is_some() {
+        return Err(Problem::invalid("the parameter folders takes a prefix and after, but neither from nor to"));
+    }
+    Ok(Some(call.bytes("prefix").map_or(0, |prefix| prefix.len() as u32)))
 }
 
 pub(crate) async fn elements(call: &Call) -> Answer {

@@ -40,14 +40,16 @@ pub(crate) async fn follow(call: &Call) -> Answer {
     if call.flag("present")? {
         watch = watch.with_present().restarting();
     }
-    if let Some(id) = call.header(&HeaderName::from_static("last-event-id"))?.filter(|id| !id.is_empty()) {
-        watch = watch
-            .after(id.parse().map_err(|_| Problem::invalid("the header Last-Event-ID must be the id of an event"))?);
+    let id = call.header(&HeaderName::from_static("last-event-id"))?.filter(|id| !id.is_empty());
+    let sent = id.map(|id| id.parse::<WatchCursor>()).transpose();
+    let sent = sent.map_err(|_| Problem::invalid("the header Last-Event-ID must be the id of an event"))?;
+    if let Some(cursor) = sent.clone() {
+        watch = watch.after(cursor);
     }
     let events = Events {
         changes: watch.start().await?,
         namespace: call.namespace()?.clone(),
-        sent: None,
+        sent,
         users: call.users.clone(),
         headers: call.headers.clone(),
     };
@@ -58,7 +60,9 @@ pub(crate) async fn follow(call: &Call) -> Answer {
             Err(problem) => (Ok(format!("event: problem\ndata: {}\n\n", problem.document())), None),
         })
     });
-    Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(texts)).into_response())
+    // By default, nginx collects an answer before it passes it on.
+    let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
+    Ok(([(header::CONTENT_TYPE, "text/event-stream"), unbuffered], Body::from_stream(texts)).into_response())
 }
 
 impl Events {
