@@ -82,17 +82,15 @@ impl Session {
         for number in (1..u64::MAX).take_while(|_| Instant::now() < end) {
             sleep(Duration::from_millis(50)).await;
             let key = format!("{number}/cart");
-            let earlier = self.token.clone();
-            if self.send(Call::Put(key.clone(), number)).await.is_none() {
+            let written = match case {
+                SessionCase::LatePuts => self.put_beside_late_one(&key, number).await,
+                _ => self.send(Call::Put(key.clone(), number)).await,
+            };
+            if written.is_none() {
                 continue;
             }
             let is_found = match case {
-                SessionCase::Plain | SessionCase::Switches => {
-                    self.send(Call::Get(key.clone())).await.map(|reply| reply.value == Some(number))
-                }
-                SessionCase::LatePuts => {
-                    let route = Route { way: Way::Http, session: earlier, ..self.route() };
-                    drop(self.ways.send(&route, Call::Put(key.clone(), 0)).await);
+                SessionCase::Plain | SessionCase::Switches | SessionCase::LatePuts => {
                     self.send(Call::Get(key.clone())).await.map(|reply| reply.value == Some(number))
                 }
                 SessionCase::MixedBatches => {
@@ -116,6 +114,22 @@ impl Session {
         let reply = self.ways.send(&route, call).await.ok()?;
         self.token.clone_from(&reply.session);
         Some(reply)
+    }
+
+    /// Gives up a put, and writes the key again. The first put arrives before, during or after the second one.
+    async fn put_beside_late_one(&mut self, key: &str, number: u64) -> Option<Reply> {
+        let first = self.route();
+        let before_ms = self.ways.time_ms(first.machine).await? + 200;
+        let first = Route { way: Way::Http, before_ms: Some(before_ms), ..first };
+        let second = Route { way: Way::Http, session: format!("{},after.{before_ms}", self.token), ..self.route() };
+
+        let delay = Duration::from_millis(self.rng.random_range(0..400));
+        let late = async {
+            sleep(delay).await;
+            self.ways.send(&first, Call::Put(key.into(), 0)).await
+        };
+        let (_, reply) = futures::join!(late, self.ways.send(&second, Call::Put(key.into(), number)));
+        reply.ok().inspect(|reply| self.token.clone_from(&reply.session))
     }
 
     async fn batch(&mut self, steps: Json) -> Option<Json> {

@@ -108,6 +108,10 @@ planted! {
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
+    an_abandoned_http_put_that_wins: late_puts, WayIn::HttpStampsLate, ["in its session"];
+    a_watch_that_skips_missed_pages: lasting_watches, Router::OnePageOfMissed, ["the watcher has"];
+    a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
+    a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
     a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];

@@ -46,6 +46,14 @@ pub(super) async fn send(ways: &Ways, route: &Route, call: Call) -> Result<Reply
 }
 
 impl Ways {
+    /// Returns the time that a machine tells its HTTP clients.
+    pub(in crate::sim) async fn time_ms(&self, machine: u32) -> Option<u64> {
+        let service = self.http.lock().get(&machine)?.service(self.caller.clone(), true);
+        let request = Request::get(format!("/v1/ns/{}/keys/any", self.namespace.name())).body(Body::empty()).ok()?;
+        let answer = self.on_machine(machine, service.answer(request)).await.ok()?;
+        answer.headers().get("duet-time-ms")?.to_str().ok()?.parse().ok()
+    }
+
     /// Sends an HTTP request. Returns the body and the session. An absent key and a taken lock are no failures.
     pub(in crate::sim) async fn request(
         &self,
@@ -62,6 +70,9 @@ impl Ways {
         }
         if let Some(key) = route.idempotency_key {
             request = request.header("idempotency-key", key);
+        }
+        if let Some(before_ms) = route.before_ms {
+            request = request.header("duet-before-ms", before_ms);
         }
         let request = request.body(body.map_or_else(Body::empty, |body| body.to_string().into())).map_err(fatal)?;
 

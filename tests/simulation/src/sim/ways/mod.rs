@@ -45,6 +45,8 @@ pub(super) struct Route {
     /// The token of an exported session, or the header `Duet-Session`.
     pub(super) session: String,
     pub(super) idempotency_key: Option<u64>,
+    /// The header `Duet-Before-Ms`.
+    pub(super) before_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,7 +99,7 @@ pub(super) struct Ways {
 
 impl Route {
     pub(super) fn new(way: Way, machine: u32) -> Route {
-        Route { way, machine, session: String::new(), idempotency_key: None }
+        Route { way, machine, session: String::new(), idempotency_key: None, before_ms: None }
     }
 }
 
