@@ -120,6 +120,7 @@
             imports = [ self.nixosModules.default ];
             services.duet = {
               enable = true;
+              api.enable = true;
               settings = {
                 node_id = 1;
                 cluster = "prod";
@@ -146,6 +147,7 @@
             machine.wait_until_succeeds(duet + "ns create orders")
             machine.succeed(duet + "put orders 1 'two apples'", "systemctl restart duetd")
             machine.wait_until_succeeds(duet + "get orders 1 | grep 'two apples'")
+            machine.wait_until_succeeds("curl --fail --cacert pki/ca.pem https://127.0.0.1:7480/v1/health")
           '';
         };
       });

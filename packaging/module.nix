@@ -3,6 +3,7 @@
 #   services.duet = {
 #     enable = true;
 #     openFirewall = true;
+#     api.enable = true;
 #     settings = {
 #       node_id = 1;
 #       cluster = "prod";
@@ -25,9 +26,17 @@ let
   format = pkgs.formats.toml { };
   port = address: lib.toInt (lib.last (lib.splitString ":" address));
   isLoopback = address: lib.hasPrefix "127." address || lib.hasPrefix "[::1]" address;
+
+  # The keys of `settings.api` take precedence over those that the options below `api` give.
+  apiDefaults =
+    { listen = "${cfg.api.address}:${toString cfg.api.port}"; }
+    // lib.optionalAttrs (cfg.api.tls && !(cfg.settings ? api.cert)) { inherit (cfg.settings.tls) cert key; }
+    // lib.optionalAttrs (cfg.api.admins != [ ]) { admins = lib.concatStringsSep "," cfg.api.admins; };
+  settings = cfg.settings // lib.optionalAttrs cfg.api.enable { api = apiDefaults // cfg.settings.api or { }; };
+
   tcpAddresses = lib.filter (address: address != null && !isLoopback address) [
-    (cfg.settings.api.listen or null)
-    (cfg.settings.web.listen or null)
+    (settings.api.listen or null)
+    (settings.web.listen or null)
   ];
   nodeId = description: lib.mkOption {
     type = lib.types.ints.between 1 4294967295;
@@ -54,10 +63,39 @@ in
       type = lib.types.bool;
       default = false;
       description = ''
-        Whether to open the UDP port of `settings.listen`, and the TCP ports of `settings.api.listen` and
+        Whether to open the UDP port of `settings.listen`, and the TCP ports of the HTTP API and of
         `settings.web.listen` unless they are on loopback. The ports for etcd clients and for metrics stay closed,
         because they may serve clients without authentication.
       '';
+    };
+
+    api = {
+      enable = lib.mkEnableOption "the HTTP API";
+      address = lib.mkOption {
+        type = lib.types.strMatching "[0-9.]+|[[].+[]]";
+        default = "[::]";
+        example = "127.0.0.1";
+        description = "IP address of the HTTP API. An IPv6 address needs brackets.";
+      };
+      port = lib.mkOption {
+        type = lib.types.ints.between 1024 65535;
+        default = 7480;
+        description = "TCP port of the HTTP API. The unit has no privilege for ports below 1024.";
+      };
+      tls = lib.mkOption {
+        type = lib.types.bool;
+        default = true;
+        description = ''
+          Whether to serve HTTPS. The node shows its own certificate, unless `settings.api.cert` and `settings.api.key`
+          name another one. Without TLS, the address must be on loopback, as for a proxy on this machine.
+        '';
+      };
+      admins = lib.mkOption {
+        type = lib.types.listOf lib.types.str;
+        default = [ ];
+        example = [ "ops" ];
+        description = "Users of the cluster who have the role admin in the HTTP API.";
+      };
     };
 
     settings = lib.mkOption {
@@ -107,8 +145,23 @@ in
   };
 
   config = lib.mkIf cfg.enable {
+    assertions = [
+      {
+        assertion = cfg.api.enable -> cfg.api.tls || isLoopback settings.api.listen;
+        message = "services.duet.api: without TLS, the address must be on loopback, such as 127.0.0.1.";
+      }
+      {
+        assertion = cfg.api.enable -> cfg.api.tls || !(settings ? api.cert || settings ? api.clients);
+        message = "services.duet.api: settings.api.cert and settings.api.clients need api.tls = true.";
+      }
+      {
+        assertion = cfg.api.enable -> (cfg.settings ? api.cert) == (cfg.settings ? api.key);
+        message = "services.duet.api: set both settings.api.cert and settings.api.key, or neither.";
+      }
+    ];
+
     environment.systemPackages = [ cfg.package ];
-    environment.etc."duet/duetd.toml".source = format.generate "duetd.toml" cfg.settings;
+    environment.etc."duet/duetd.toml".source = format.generate "duetd.toml" settings;
 
     users.users.duet = {
       isSystemUser = true;

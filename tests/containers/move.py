@@ -3,6 +3,7 @@
 It needs root, and seven network namespaces that reach each other. A hosts file stands for the DNS of Kubernetes.
 """
 
+import base64
 import json
 import os
 import shutil
@@ -38,9 +39,19 @@ class Site:
 
     def apply(self, manifests, nodes):
         self.objects = {one["kind"]: one for one in yaml.safe_load_all(manifests) if one}
-        variables = {**os.environ, "PATH": f"{self.programs}:{os.environ['PATH']}", "NODES": nodes}
+        self.services = {one["metadata"]["name"]: one["spec"] for one in yaml.safe_load_all(manifests) if one and one["kind"] == "Service"}
+        variables = {**os.environ, "PATH": f"{self.programs}:{os.environ['PATH']}", "NODES": nodes, "NAMESPACE": NAMESPACE}
         issued = subprocess.check_output([PACKAGING / "kubernetes/certificates"], cwd=self.folder, env=variables)
         self.secrets = {secret["metadata"]["name"]: secret["data"] for secret in yaml.safe_load_all(issued)}
+
+    def self_signed(self, name):
+        """Writes NAME.crt and NAME.key, and returns them as a Secret of cert-manager."""
+        command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -out {name}.crt -keyout {name}.key"
+        extensions = f"-addext subjectAltName=DNS:{name} -addext basicConstraints=CA:false"
+        subprocess.run([*command.split(), *extensions.split()], cwd=self.folder, check=True)
+
+        files = {"tls.crt": f"{name}.crt", "tls.key": f"{name}.key", "ca.crt": f"{name}.crt"}
+        return {key: base64.b64encode((self.folder / file).read_bytes()) for key, file in files.items()}
 
     def publish(self, name, address):
         self.addresses[name] = address
@@ -77,6 +88,27 @@ def check(site, places):
     def settle():
         until("readiness", lambda: all(pod.passes("readinessProbe") for pod in nodes))
         until("a status without problems", lambda: admin.run("duet", "status").returncode == 0)
+
+    def restart_with_api(values, secrets):
+        """Restarts the first pod with the HTTP API, and checks that the Service leads to its port."""
+        delete(nodes[0])
+        values = f"nodes={{1,4,3}},api.enabled=true,api.admins={{ada,ops}},{values}"
+        site.apply(subprocess.check_output([PACKAGING / "kubernetes/plain", "--set", values]), "1 4 3")
+        site.secrets.update(secrets)
+        nodes[0] = Pod(site, site.objects["StatefulSet"], nodes[0].name, first)
+        start(nodes[0])
+        settle()
+
+        api = site.services[f"{name}-api"]
+        assert api["selector"] == labels
+        assert {"name": api["ports"][0]["targetPort"], "containerPort": api["ports"][0]["port"]} in nodes[0].container["ports"]
+
+    def curl(host, path, options):
+        """Returns the answer of the first pod under a name."""
+        network, address = nodes[0].place
+        command = ["nsenter", f"--net=/run/netns/{network}", "curl", "-sS", "--noproxy", "*", "--resolve", f"{host}:{address}"]
+        command += [*options.split(), f"https://{host}/v1/{path}?timeout=30s"]
+        return subprocess.run(command, cwd=site.folder, stdout=subprocess.PIPE, text=True).stdout
 
     start(nodes[0])
     assert nodes[0].passes("livenessProbe") and not nodes[0].passes("readinessProbe")
@@ -118,6 +150,19 @@ def check(site, places):
         until("the copies", lambda: "duet node forget 2" in admin.run("duet", "balance").stdout)
         duet("node forget 2 --yes")
         settle()
+
+        # The node's own certificate has all names of the HTTP API.
+        assert admin.run("duet", "--timeout", "30s", "user", "add", "ops", "--password", stdin="secret\n").returncode == 0
+        restart_with_api("", {})
+        for host in ("duet-api", f"duet-api.{DOMAIN}", f"duet-1.duet.{NAMESPACE}.svc"):
+            assert curl(f"{host}:7480", "ns/strong/keys/first", "--cacert pki/ca.pem -u ops:secret") == "kept"
+        assert "no_user" in curl("duet-api:7480", "ns/strong/keys/first", "--cacert pki/ca.pem")
+
+        # Secrets bring another certificate, and the authority of the clients. Only an administrator may create a namespace.
+        secrets = {"public": site.self_signed("duet.example"), "users": site.self_signed("ops")}
+        restart_with_api("api.port=8443,api.tlsSecret=public,api.clientsSecret=users", secrets)
+        assert "epoch" in curl("duet.example:8443", "ns/new", "-X PUT --cacert duet.example.crt --cert ops.crt --key ops.key")
+        assert curl("duet.example:8443", "ns", "--cacert duet.example.crt -u ops:secret") == ""
     for pod in [*nodes, admin]:
         pod.delete()
 

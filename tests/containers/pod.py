@@ -109,10 +109,10 @@ class Pod:
     def program(self):
         return Path(f"/proc/{self.first_process()}/comm").read_text().strip()
 
-    def run(self, *command):
+    def run(self, *command, stdin=""):
         """Runs a command in the container, as `kubectl exec` and probes do."""
         entered = ["nsenter", "--target", self.first_process(), "--mount", "--pid", "--net"]
-        return subprocess.run(entered + self.as_user(command), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=2 * PATIENCE)
+        return subprocess.run(entered + self.as_user(command), input=stdin, capture_output=True, text=True, timeout=2 * PATIENCE)
 
     def passes(self, probe):
         return self.run(*self.container[probe]["exec"]["command"]).returncode == 0

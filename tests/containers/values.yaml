@@ -10,3 +10,10 @@ snapshots: { schedule: "0 */6 * * *", claim: snapshots, history: true }
 sidecars: [{ name: agent, image: registry.example/agent }]
 nodeSelector: { disk: ssd }
 tolerations: [{ key: store, operator: Exists }]
+api:
+  enabled: true
+  port: 8443
+  admins: [ops, ada]
+  tlsSecret: api-tls
+  service: { type: LoadBalancer, port: 443, annotations: { team: shop }, loadBalancerSourceRanges: [10.0.0.0/8] }
+  ingress: { host: duet.example, className: nginx, tlsSecret: public-tls, annotations: { team: shop } }

@@ -31,6 +31,34 @@ resources:
   limits:
     memory: 1Gi
 
+# The HTTP API, always with TLS. Each pod serves it under its own name, and the Service RELEASE-api has one address for all.
+api:
+  enabled: false
+  # For a kernel without IPv6: 0.0.0.0
+  address: "[::]"
+  port: 7480
+  # The users who have the role admin in the API, such as [ops].
+  admins: []
+  # A Secret with tls.crt and tls.key, as cert-manager writes it. If empty, each node shows its own certificate.
+  tlsSecret: ""
+  # A Secret with ca.crt. If set, every client needs a certificate of this authority, whose common name is its user.
+  clientsSecret: ""
+  service:
+    type: ClusterIP
+    # If 0, the port of the pods.
+    port: 0
+    annotations: {}
+    loadBalancerSourceRanges: []
+    # If true, eventual namespaces stay in reach without a majority, but stopped and cut-off pods get requests, too.
+    publishNotReadyAddresses: false
+  # An Ingress, if it has a host. Its controller must speak HTTPS to the pods.
+  ingress:
+    host: ""
+    className: ""
+    # If empty, the controller shows its default certificate.
+    tlsSecret: ""
+    annotations: {}
+
 # Further keys of duetd.toml, as their variables, such as DUETD_LOG_LEVEL: debug
 settings: {}
 

@@ -4,6 +4,7 @@ use std::{env, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use duet_processes::{Link, binary, root, tools};
+use serde_json::{Value, json};
 
 /// Python with the libraries of `tools/test-tools.txt`.
 const PYTHON: &str = "debian-python3 -B";
@@ -68,6 +69,60 @@ fn the_manifests_fit_the_schemas_of_kubernetes() -> Result<()> {
     )?;
     ensure!(check("sed s/minReadySeconds/minReadySecond/ packaging/kubernetes/duet.yaml").is_err());
     check("packaging/kubernetes/plain --values tests/containers/values.yaml")?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn the_chart_takes_missing_values_for_the_api_and_refuses_contradictions() -> Result<()> {
+    let render = |values: &str| sh(&format!("helm template packaging/kubernetes/chart --set {values}"));
+
+    // `--reuse-values` brings no defaults for the values that an earlier chart lacked.
+    assert!(!render("api=null")?.contains("DUETD_API"));
+    let bare = render("api.enabled=true,api.address=null,api.port=null,api.service=null,api.ingress=null")?;
+    assert!(bare.contains("[::]:7480"));
+
+    for (values, advice) in [
+        ("api.ingress.host=duet.example", "needs api.enabled"),
+        ("api.enabled=true,api.ingress.host=duet.example,api.clientsSecret=users", "an Ingress ends TLS"),
+        ("api.enabled=true,settings.DUETD_API_CERT=api.pem", "remove it from settings"),
+    ] {
+        let error = render(values).err().context(values)?;
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn the_module_for_nixos_configures_the_api_and_its_firewall() -> Result<()> {
+    let evaluate = |options: &str| -> Result<Value> {
+        let expression = format!("import ./tests/containers/module.nix {{ {options} }}");
+        Ok(serde_json::from_str(&sh(&format!("nix-instantiate --eval --strict --json --expr '{expression}'"))?)?)
+    };
+    assert_eq!(evaluate("")?, json!({ "api": null, "ports": [], "errors": [] }));
+
+    // By default, the API has the node's certificate.
+    let public = evaluate(r#"api.enable = true; api.admins = [ "ada" "ops" ];"#)?;
+    let api = json!({ "listen": "[::]:7480", "cert": "node.pem", "key": "node.key", "admins": "ada,ops" });
+    assert_eq!(public, json!({ "api": api, "ports": [7480], "errors": [] }));
+    assert_eq!(evaluate("api.enable = true; openFirewall = false;")?["ports"], Value::Null);
+
+    let other = evaluate(r#"api.enable = true; api.port = 8443; settings.api = { cert = "c"; key = "k"; };"#)?;
+    assert_eq!(other["api"], json!({ "listen": "[::]:8443", "cert": "c", "key": "k" }));
+
+    // Behind a proxy on the same machine, the port stays closed.
+    let local = evaluate(r#"api = { enable = true; tls = false; address = "127.0.0.1"; };"#)?;
+    assert_eq!(local, json!({ "api": { "listen": "127.0.0.1:7480" }, "ports": [], "errors": [] }));
+
+    for (options, advice) in [
+        ("api.tls = false;", "must be on loopback"),
+        (r#"api.tls = false; settings.api.clients = "c";"#, "need api.tls"),
+        (r#"settings.api.cert = "c";"#, "set both"),
+    ] {
+        let errors = evaluate(&format!("api.enable = true; {options}"))?["errors"].to_string();
+        assert!(errors.contains(advice), "{options}: {errors}");
+    }
     Ok(())
 }
 

@@ -74,3 +74,33 @@ env:
 {{- end }}
 {{- toJson $nodes }}
 {{- end }}
+
+{{- define "duet.api.port" -}}
+{{ .Values.api.port | default 7480 | int }}
+{{- end }}
+
+{{/* The variables with which a node serves the HTTP API. */}}
+{{- define "duet.api.variables" -}}
+{{- $api := .Values.api }}
+{{- $variables := dict "DUETD_API_LISTEN" (printf "%s:%s" ($api.address | default "[::]") (include "duet.api.port" .)) }}
+{{- if $api.tlsSecret }}
+{{- $_ := set $variables "DUETD_API_CERT" "/etc/duet/api/tls/tls.crt" }}
+{{- $_ := set $variables "DUETD_API_KEY" "/etc/duet/api/tls/tls.key" }}
+{{- else }}
+{{- $_ := set $variables "DUETD_API_CERT" "$(DUETD_TLS_CERT)" }}
+{{- $_ := set $variables "DUETD_API_KEY" "$(DUETD_TLS_KEY)" }}
+{{- end }}
+{{- if $api.clientsSecret }}
+{{- $_ := set $variables "DUETD_API_CLIENTS" "/etc/duet/api/clients/ca.crt" }}
+{{- end }}
+{{- with $api.admins }}
+{{- $_ := set $variables "DUETD_API_ADMINS" (join "," .) }}
+{{- end }}
+{{- range $name, $value := $variables }}
+{{- if hasKey $.Values.settings $name }}
+{{- fail (printf "the values below api already set %s; remove it from settings" $name) }}
+{{- end }}
+- name: {{ $name }}
+  value: {{ $value | quote }}
+{{- end }}
+{{- end }}

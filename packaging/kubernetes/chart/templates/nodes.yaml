@@ -1,4 +1,9 @@
 {{- $labels := include "duet.labels" (dict "root" . "component" "node") }}
+{{- $api := .Values.api | default dict }}
+{{- $apiSecrets := dict }}
+{{- range $use, $secret := dict "tls" $api.tlsSecret "clients" $api.clientsSecret }}
+{{- if and $api.enabled $secret }}{{ $_ := set $apiSecrets $use $secret }}{{ end }}
+{{- end }}
 {{- $nodes := include "duet.nodes" . | fromJsonArray -}}
 # Each pod has a file of its own, so that a pod can become another node without a restart of the others.
 apiVersion: v1
@@ -36,6 +41,10 @@ spec:
     - name: duet
       port: 7400
       protocol: UDP
+    {{- if $api.enabled }}
+    - name: api
+      port: {{ include "duet.api.port" . }}
+    {{- end }}
     {{- range $name, $port := .Values.ports }}
     - name: {{ $name }}
       port: {{ $port }}
@@ -133,6 +142,9 @@ spec:
                 resourceFieldRef:
                   resource: requests.cpu
             {{- end }}
+            {{- if $api.enabled }}
+            {{- include "duet.api.variables" . | trim | nindent 12 }}
+            {{- end }}
             {{- range $name, $value := .Values.settings }}
             - name: {{ $name }}
               {{- /* Helm reads numbers as floating point, and would print large ones with an exponent. */}}
@@ -142,6 +154,10 @@ spec:
             - name: duet
               containerPort: 7400
               protocol: UDP
+            {{- if $api.enabled }}
+            - name: api
+              containerPort: {{ include "duet.api.port" . }}
+            {{- end }}
           startupProbe:
             exec:
               command: [duetd, --probe, healthy]
@@ -168,6 +184,11 @@ spec:
             - name: tls
               mountPath: /etc/duet/tls
               readOnly: true
+            {{- range $use, $_ := $apiSecrets }}
+            - name: api-{{ $use }}
+              mountPath: /etc/duet/api/{{ $use }}
+              readOnly: true
+            {{- end }}
             {{- range .Values.secrets }}
             - name: secret-{{ . }}
               mountPath: /etc/duet/{{ . }}
@@ -182,6 +203,12 @@ spec:
           secret:
             secretName: {{ .Release.Name }}-nodes
             defaultMode: 288 # 0440
+        {{- range $use, $secret := $apiSecrets }}
+        - name: api-{{ $use }}
+          secret:
+            secretName: {{ $secret | quote }}
+            defaultMode: 288
+        {{- end }}
         {{- range .Values.secrets }}
         - name: secret-{{ . }}
           secret:
