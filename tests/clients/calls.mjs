@@ -114,6 +114,44 @@ describe("proxies", () => {
   });
 });
 
+describe("deferred writes behind a load balancer", () => {
+  /** Returns a balancer that takes its nodes in turn. `reached` has the requests that no node has refused. */
+  async function balanced(t) {
+    const cluster = { nodes: ["1", "2", "3"], reached: [], losesAnswer: false };
+    const balancer = await mock(t, (request, count) => {
+      const id = cluster.nodes[count % cluster.nodes.length];
+      if ((request.headers["duet-node"] ?? id) !== id) return request.refuse("not_here", "retry", { "duet-node": id });
+
+      cluster.reached.push({ id, defer: request.query.defer });
+      if (cluster.losesAnswer && request.query.defer !== "repeated") return request.answer("<html>", {}, 502);
+      request.answer({ deferred: `${id}-${count}` }, { "duet-node": id, "duet-position": "1.1.1" }, request.query.defer ? 202 : 200);
+    });
+    const stock = new Client(balancer.url, PATIENT).namespace("stock");
+    return { cluster, stock, sell: (options) => stock.runOrDefer([{ add: { key: "tea", amount: -1 } }], options) };
+  }
+
+  test("writes, their retries and their reads reach one node", async (t) => {
+    const { cluster, stock, sell } = await balanced(t);
+    await Promise.all([sell(), sell(), sell()]);
+    await stock.get("note", { deferred: true });
+
+    cluster.losesAnswer = true;
+    await sell();
+    assert.equal(cluster.reached.at(-1).defer, "repeated");
+    assert.equal(new Set(cluster.reached.map(({ id }) => id)).size, 1);
+  });
+
+  test("a dead node holds the client for one failed write", async (t) => {
+    const { cluster, sell } = await balanced(t);
+    await sell();
+    cluster.nodes = cluster.nodes.filter((id) => id !== cluster.reached[0].id);
+
+    await assert.rejects(sell({ timeout: 1000 }), { name: "DuetError" });
+    assert.equal(cluster.reached.length, 1);
+    await sell();
+  });
+});
+
 describe("writes with an unknown outcome", { concurrency: true }, () => {
   /** Returns an eventual namespace whose first write has a fault. */
   async function withFault(t, fault, options) {

@@ -3,11 +3,12 @@
 import { LOGIN } from "./credentials.js";
 import { DuetError, isPassing, timedOut } from "./error.js";
 import { exchange } from "./http.js";
+import { OutboxRoute } from "./outbox.js";
 import { FIRST_POSITION, afterToken } from "./session.js";
 import { backoff, onAbort, pause } from "./waiting.js";
 
 /** @import { Answer, Outcome } from "./http.js" */
-/** @import { Outbox, Session } from "./session.js" */
+/** @import { Session } from "./session.js" */
 /** @import { Request, Transport } from "./transport.js" */
 
 /** The longest time that a node accepts for a request. */
@@ -34,8 +35,8 @@ export class Call {
   #node = 0;
   /** @type {number | undefined} */
   #nextNode;
-  /** @type {Outbox | undefined} The outbox when the present attempt began. */
-  #outbox;
+  /** @type {OutboxRoute | undefined} */
+  #route;
   /** @type {string | undefined} */
   #token;
   /** @type {{ node: number, error: DuetError } | undefined} The last refusal that has named a cause. */
@@ -52,6 +53,9 @@ export class Call {
     this.#timeout = request.timeout ?? transport.timeout;
     this.#deadline = Math.min(request.deadline ?? Infinity, transport.deadline(request));
     this.#stampWindow = STAMP_WINDOW + Math.floor((request.body?.length ?? 0) / 1000);
+
+    const usesOutbox = this.#mayDefer || request.query?.deferred;
+    if (request.session && usesOutbox) this.#route = new OutboxRoute(request.session.writes.outbox, this.#mayDefer);
   }
 
   /** @returns {Promise<Answer & { node: number }>} */
@@ -110,16 +114,32 @@ export class Call {
       if (!(error instanceof DuetError)) throw error;
       return { error: withoutEffect(error) };
     }
-    return session ? this.#sendInSession(session) : this.#send(this.#request);
+    if (!session) return this.#send(this.#request);
+    return this.#route ? this.#sendToOutbox(session, this.#route) : this.#sendInSession(session);
   }
 
   #chooseNode() {
-    const { path, query, session } = this.#request;
-    this.#outbox = this.#mayDefer || query?.deferred ? session?.writes.outbox : null;
+    const node = this.#nextNode ?? this.#transport.addresses.first(this.#request.path);
+    this.#node = this.#route?.choose(node, this.#mayHaveRun) ?? node;
+  }
 
-    // Only the same node knows whether it has deferred the earlier copy.
-    if (this.#mayDefer && this.#mayHaveRun) return;
-    this.#node = this.#outbox?.node ?? this.#nextNode ?? this.#transport.addresses.first(path);
+  /**
+   * Asks an address until its load balancer picks the right node.
+   * @param {Session} session
+   * @param {OutboxRoute} route
+   * @returns {Promise<Outcome>}
+   */
+  async #sendToOutbox(session, route) {
+    for (;;) {
+      const cannotRun = route.lacksId && this.#transport.clock.isKnown;
+      const outcome = await this.#sendInSession(session);
+      const miss = route.observe(outcome);
+      if (!miss) return outcome.error && cannotRun ? { ...outcome, error: withoutEffect(outcome.error) } : outcome;
+
+      if (miss.delay) await pause(Math.min(miss.delay, this.#timeLeft), this.#request.signal);
+      if (this.#timeLeft <= 0) return { error: miss.error };
+      this.#node = route.choose(this.#node, this.#mayHaveRun);
+    }
   }
 
   /**
@@ -187,6 +207,7 @@ export class Call {
       ...(this.#position && session.writes.headers(this.#number, this.#position)),
       "duet-session": [...tokens, ...afterToken(after)].join(),
       "duet-before-ms": limit > 0 && String(limit),
+      "duet-node": this.#route?.id,
     };
 
     const remember = () => {
@@ -251,6 +272,7 @@ export class Call {
     if (answer && error.kind !== "unknown" && error.kind !== "fatal" && !isSilence(error)) {
       this.#refusal = { node: this.#node, error };
     }
+    if (isPassing(error)) this.#route?.avoidNode();
     this.#nextNode = this.#transport.addresses.after(this.#node);
   }
 
@@ -277,7 +299,6 @@ export class Call {
     const { path, session, tellsMode } = this.#request;
     this.#transport.addresses.prefer(path, this.#node);
     if (session && tellsMode) session.writes.position = answer.headers.get("duet-position");
-    if (this.#mayDefer) session?.writes.submitted(this.#node, answer.status === 202, this.#outbox);
     return { ...answer, node: this.#node };
   }
 
@@ -286,10 +307,8 @@ export class Call {
    * @param {DuetError} error
    */
   #fail(error) {
-    const { path, session } = this.#request;
-    if (this.#refusal) this.#transport.addresses.prefer(path, this.#refusal.node);
-    // A node that is down must not hold the client while the others have a quorum.
-    if (session && this.#outbox && this.#mayDefer && error.code === "unreachable") session.writes.outbox = null;
+    if (this.#refusal) this.#transport.addresses.prefer(this.#request.path, this.#refusal.node);
+    if (error.code !== "timed_out" && isSilence(error)) this.#route?.giveUp();
 
     // A failed comparison is remembered, so it is the answer to every copy.
     if (this.#mayHaveRun && error.code !== "compare_failed") {

@@ -1,12 +1,11 @@
 // The state of a client in one namespace.
 
+import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
 import { UnsettledWrites } from "./unsettled.js";
 
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Request } from "./transport.js" */
-
-/** @typedef {{ node: number } | null} Outbox The node where deferred writes of a client may still wait. */
 
 /** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
 export const FIRST_POSITION = "0.0.0";
@@ -31,8 +30,7 @@ export const afterToken = (limit) => (limit ? [`after.${limit}`] : []);
 class Writes {
   /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
   position = FIRST_POSITION;
-  /** @type {Outbox} */
-  outbox = null;
+  outbox = new Outbox();
   #key = crypto.getRandomValues(new Uint32Array(4)).join("-");
   #last = 0;
   /** @type {Set<number>} In ascending order. */
@@ -47,18 +45,6 @@ class Writes {
   /** @param {number} number */
   end(number) {
     this.#open.delete(number);
-  }
-
-  /**
-   * Notes the answer to a write that may be deferred.
-   * @param {number} node
-   * @param {boolean} isDeferred
-   * @param {Outbox | undefined} before The outbox when the write was sent.
-   */
-  submitted(node, isDeferred, before) {
-    if (isDeferred) this.outbox = { node };
-    // A node runs such a write at once only if no earlier write waits.
-    else if (before === this.outbox && before?.node === node) this.outbox = null;
   }
 
   /**

@@ -1,13 +1,10 @@
+import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
 import { UnsettledWrites } from "./unsettled.js";
 import type { ClusterClock } from "./clock.js";
 import type { Request } from "./transport.js";
-export type Outbox = {
-    node: number;
-} | null;
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Request } from "./transport.js" */
-/** @typedef {{ node: number } | null} Outbox The node where deferred writes of a client may still wait. */
 /** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
 export declare const FIRST_POSITION = "0.0.0";
 /**
@@ -20,19 +17,11 @@ declare class Writes {
     #private;
     /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
     position: string | null;
-    /** @type {Outbox} */
     outbox: Outbox;
     /** Returns the number of a new write. */
     begin(): number;
     /** @param {number} number */
     end(number: number): void;
-    /**
-     * Notes the answer to a write that may be deferred.
-     * @param {number} node
-     * @param {boolean} isDeferred
-     * @param {Outbox | undefined} before The outbox when the write was sent.
-     */
-    submitted(node: number, isDeferred: boolean, before: Outbox | undefined): void;
     /**
      * Returns the headers with which a write runs at most once.
      * @param {number} number
