@@ -24,6 +24,7 @@ def application(environ, start_response):
         measured = {"Worker": os.getpid(), "Longest-Call": request.longest, "Timeout": web_shop.TIMEOUT}
         return start_response(status, headers + [(name, str(value)) for name, value in measured.items()])
 
+    assert web_shop.settings.error is None, web_shop.settings.error
     request.longest = 0
     return web_shop.application(environ, start)
 

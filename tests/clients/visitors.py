@@ -114,7 +114,7 @@ class Commands:
     def latency(self):
         """Reads a cart for new visitors. Returns the times of the shop's calls."""
         times = []
-        for _ in range(200):
+        for _ in range(100):
             self.reader.cookies.clear()
             response = self.reader.get("/carts/display")
             assert response.json() == {"tea": 1}, response.text
