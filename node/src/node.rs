@@ -161,6 +161,11 @@ impl WeakNode {
     pub(crate) fn id(&self) -> NodeId {
         self.id
     }
+
+    /// Returns whether the node has a link to another one.
+    pub(crate) fn hears(&self, other: NodeId) -> bool {
+        self.upgrade().is_ok_and(|node| node.endpoint().peers().hears(other))
+    }
 }
 
 impl Sensors for WeakNode {

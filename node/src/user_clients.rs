@@ -143,6 +143,10 @@ impl LocalNode for UserConnection {
         self.host.namespace(name)
     }
 
+    fn hears(&self, other: NodeId) -> bool {
+        self.host.hears(other)
+    }
+
     fn way_to(&self, to: NodeId) -> Option<Arc<dyn LocalNode>> {
         Some(Arc::new(UserConnection { to, ..self.clone() }))
     }

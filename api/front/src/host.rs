@@ -42,6 +42,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// Returns `false` if the node has a strong replica of a namespace that has no contact with a leader.
     fn in_contact(&self, name: &NamespaceName) -> bool;
 
+    /// Returns `false` if the node has lost its link to another one.
+    fn hears(&self, _other: NodeId) -> bool {
+        true
+    }
+
     /// Returns the reason if the node is sick, so that clients should use another one.
     fn sickness(&self) -> Option<String> {
         None

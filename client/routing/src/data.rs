@@ -79,6 +79,10 @@ pub(crate) async fn run(
         Box::pin(learn_mode(cluster, &mut policy)).await?;
     }
 
+    if let Some(own) = namespace.gateway_replica().filter(|_| policy.favourite.is_none()) {
+        policy.favourite = Some(own);
+        policy.home = Some(own);
+    }
     if namespace.with_deferred && !op.is_write() {
         policy.only_node = deferring::outbox_node(namespace).or(policy.only_node);
     }

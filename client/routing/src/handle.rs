@@ -247,7 +247,7 @@ impl NamespaceHandle {
             self.state.with(|state| {
                 // Without a mode, the next request fetches the topology. Other nodes would ignore a token with an old id.
                 state.mode.take_if(|_| known.id > state.id);
-                // An eventual write to another member would have an unknown outcome if that member has died.
+                // The own replica needs no further hop.
                 state.last_answered = own.filter(|own| state.members.contains(own)).or(state.last_answered);
             });
         }
@@ -259,6 +259,13 @@ impl NamespaceHandle {
             stamp_before: self.stamp_before,
             oldest: None,
         }
+    }
+
+    /// Returns the node of a gateway if it has an eventual replica. That replica is asked first, however slow other namespaces
+    /// are there. A write to another member would have an unknown outcome if that member has died.
+    pub(crate) fn gateway_replica(&self) -> Option<NodeId> {
+        let own = self.cluster.pool.own_node().filter(|_| self.state.is_separate())?;
+        self.state.with(|state| state.mode == Some(Mode::Eventual) && state.members.contains(&own)).then_some(own)
     }
 
     // The age of answers.

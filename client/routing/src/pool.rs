@@ -276,7 +276,9 @@ impl Pool {
         timeout: Duration,
     ) -> Result<Response, Error> {
         let unavailable = |why: String| Error::Unavailable { node, why };
-        let connection = match self.connection(Target::Node(node)).ok_or(Error::NodeNotFound { node })? {
+        // While this node starts or stops, it cannot read the addresses.
+        let unknown = || unavailable("its address is not known here".into());
+        let connection = match self.connection(Target::Node(node)).ok_or_else(unknown)? {
             PoolConnection::Ready(connection) => connection,
             PoolConnection::Connecting(result) => {
                 let connected = result.await.map_err(|error| unavailable(error.to_string()))?;

@@ -77,8 +77,7 @@ pub(crate) struct RequestPolicy<'a> {
     pub(crate) only_node: Option<NodeId>,
     /// The node that can answer fastest, if that depends on the request.
     pub(crate) favourite: Option<NodeId>,
-    /// The node that knows the position of an eventual watch. Others usually do not, so they are asked only if
-    /// this one cannot be reached.
+    /// The node that is asked first even if it was slow lately, such as the one with the position of an eventual watch.
     pub(crate) home: Option<NodeId>,
     /// How long a node may hold the request before it answers.
     pub(crate) hold: Duration,

@@ -57,6 +57,10 @@ impl SharedNamespace {
         }
     }
 
+    pub(crate) fn is_separate(&self) -> bool {
+        self.separate.is_some()
+    }
+
     /// Returns whether no handle uses this state, and it holds nothing but the name.
     pub(crate) fn is_unused(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) == 1

@@ -141,6 +141,6 @@ impl LocalNode for InProcess {
     }
 
     fn hears(&self, other: NodeId) -> bool {
-        self.0.upgrade().is_ok_and(|node| node.endpoint().peers().hears(other))
+        self.0.hears(other)
     }
 }

@@ -40,6 +40,10 @@ impl Host for NodeHost {
         Box::pin(async move { self.node.upgrade()?.service().call(origin, &call).await })
     }
 
+    fn hears(&self, other: NodeId) -> bool {
+        self.node.hears(other)
+    }
+
     fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }

@@ -148,6 +148,8 @@ pub(super) fn limit(call: &Call, default: u32) -> Result<u32, Problem> {
 
 /// Returns the limits of a page, and the place in its cursor.
 fn asked(call: &Call) -> Result<(ScanLimit, Option<Bytes>), Problem> {
+    // This refuses wrong options of the read, even if the range is empty.
+    call.namespace()?;
     let place = call.bytes("cursor").map(|text| URL_SAFE_NO_PAD.decode(text)).transpose();
     let place = place.map_err(|_| Problem::invalid("the cursor must be the field next of an earlier page"))?;
     let limit =
