@@ -345,13 +345,19 @@ class Watches(MockTest):
             exchange.event("problem", code="compacted", detail="", **{"class": "caller"})
 
         login = Exchange.succeed
-        pages = [lambda it, status=status: it.answer(status=status) for status in (502, 429)]
+        pages = [lambda it, status=status: it.answer(status=status) for status in (503, 429)]
         self.node.script = [login, first, lambda it: it.refuse("invalid_token", "caller"), login, *pages, broken, whole]
         watch = self.connect(user="ada", password="secret").namespace("data").watch()
 
         self.assertEqual([next(watch).entry.key for _ in range(3)], [b"a", b"b", b"c"])
         self.assertEqual([self.last.headers["last-event-id"], self.last.headers["authorization"]], ["1", "Bearer token-4"])
         self.fails("compacted", next, watch)
+
+    def test_a_short_request_goes_first_after_a_bad_gateway(self):
+        self.node.script = [*[lambda it: it.answer(status=502)] * 2, lambda it: it.refuse("no_route", "caller"), quiet_watch]
+        self.data.watch()
+        routes = [request.route.rpartition("/")[2] for request in self.node.requests]
+        self.assertEqual(routes, ["watch", "ready", "ready", "watch"])
 
     def test_a_mirror_hides_an_unfinished_read(self):
         def first(exchange):

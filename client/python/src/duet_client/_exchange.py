@@ -236,6 +236,7 @@ class Call:
 
     def _answered(self, message: httpx.Request, response: httpx.Response, token: str | None) -> Attempt:
         self._nodes.reached(self._node)
+        self._route.has_bad_gateway = response.status_code == httpx.codes.BAD_GATEWAY
         if response.request.method != message.method:
             detail = "a redirect has turned the request into a GET; give the client the final address"
             return Attempt(response, DuetError("http_error", "caller", detail))

@@ -92,6 +92,8 @@ class Route:
     def __init__(self, nodes: Nodes, node: int = 0) -> None:
         self._nodes = nodes
         self.node = node
+        self.has_bad_gateway = False
+        """Whether the last answer came from a proxy that has reached no node."""
 
     def first(self) -> int:
         self.node = self._nodes.prefer_reachable(self.node)

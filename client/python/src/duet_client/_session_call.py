@@ -47,6 +47,8 @@ class SessionCall(Call):
             return (yield from super().run())
 
     def _attempt(self) -> Operation[Attempt]:
+        if self._request.stream and self._route.has_bad_gateway:
+            yield from self._await_proxy()
         yield from self._await_earlier_writes()
 
         with self._namespace.slots.get()[self._queue()].claim() as granted:
@@ -69,6 +71,19 @@ class SessionCall(Call):
         if self._request.query.get("local"):
             return "local"
         return "retry" if self.sent else "first"
+
+    def _await_proxy(self) -> Operation[None]:
+        """Repeats a short request until the proxy reaches a node.
+
+        nginx tries a failed node with one request every ten seconds, and trusts the node again when that request ends.
+        A watch does not end. If watches took these turns, the node would stay closed to all other requests.
+        """
+        try:
+            yield from self._aside(Request("GET", "/v1/ready"))
+        except DuetError as error:
+            # Nodes of release 0.3 lack this route, but their refusal serves as well.
+            if error.is_passing:
+                raise
 
     def _await_earlier_writes(self) -> Operation[None]:
         """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""

@@ -110,6 +110,6 @@ impl Gunicorn {
 impl Drop for Gunicorn {
     fn drop(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).ok();
-        eprint!("{}", fs::read_to_string(&self.log).unwrap_or_default());
+        print!("{}", fs::read_to_string(&self.log).unwrap_or_default());
     }
 }
