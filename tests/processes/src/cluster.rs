@@ -520,7 +520,8 @@ impl Cluster {
     }
 
     /// Returns the ends of all logs.
-    fn logs(&self) -> String {
+    #[must_use]
+    pub fn logs(&self) -> String {
         let end = |id| {
             let log = self.log(id);
             let from = log.len().saturating_sub(4000);

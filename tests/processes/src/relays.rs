@@ -54,6 +54,11 @@ impl Relays {
         self.links.cut(side.iter().copied().map(NodeId));
     }
 
+    /// Lets a cut also stop the requests that a node forwards for its clients. Call this right after the node's start.
+    pub fn add_process(&self, node: u32, pid: u32) {
+        self.links.add_process(NodeId(node), pid);
+    }
+
     /// Removes the cut.
     pub fn heal(&self) {
         self.links.heal();

@@ -2,11 +2,11 @@
 
 mod conventions;
 mod deferred;
+mod forks;
 mod forwarded;
 mod generated;
 mod installs;
 mod javascript;
-mod library;
 mod lists;
 mod programs;
 mod proxy;
@@ -37,27 +37,42 @@ struct Served {
 }
 
 impl Served {
-    fn start(mut layout: Layout, settings: &str) -> Result<Served> {
+    fn start(layout: Layout, settings: &str) -> Result<Served> {
+        let mut served = Served::prepare(layout, settings)?;
+        served.cluster.revive_all()?;
+        served.set_up()?;
+        Ok(served)
+    }
+
+    /// Writes the files of the nodes without starting them.
+    fn prepare(mut layout: Layout, settings: &str) -> Result<Served> {
         let mut urls = Vec::new();
         let mut ports = Vec::new();
         for host in &mut layout.hosts {
             let port = Port::claim()?;
             let address = format!("{}:{}", host.address, port.number());
-            host.settings = format!("api.listen = \"{address}\"\napi.admins = \"ops\"\n{settings}");
+            host.settings += &format!("\napi.listen = \"{address}\"\napi.admins = \"ops\"\n{settings}");
             urls.push(format!("{}://{address}", if settings.contains(TLS) { "https" } else { "http" }));
             ports.push(port);
         }
         let issued = rcgen::generate_simple_self_signed(Vec::from_iter(
             layout.hosts.iter().map(|host| host.address.to_string()),
         ))?;
-        let mut served = Served { cluster: Cluster::prepare(layout)?, urls, _ports: ports };
+        let served = Served { cluster: Cluster::prepare(layout)?, urls, _ports: ports };
         fs::write(served.cluster.path("api.pem"), issued.cert.pem())?;
         fs::write(served.cluster.path("api.key"), issued.signing_key.serialize_pem())?;
         fs::write(served.cluster.path("password"), "secret\n")?;
-        served.cluster.revive_all()?;
-        served.duet("upgrade --raise")?;
-        served.duet("user add ops --password")?;
         Ok(served)
+    }
+
+    /// Waits until the nodes are ready, raises the feature level, and adds the user.
+    fn set_up(&mut self) -> Result<()> {
+        for node in self.cluster.ids() {
+            self.cluster.wait_ready(node)?;
+        }
+        self.duet("upgrade --raise")?;
+        self.duet("user add ops --password")?;
+        Ok(())
     }
 
     fn duet(&self, words: &str) -> Result<String> {

@@ -32,10 +32,6 @@ impl Proxy {
         Proxy::start(ProxyKind::Nginx, &served.urls)
     }
 
-    pub(super) fn haproxy(served: &Served) -> Result<Proxy> {
-        Proxy::start(ProxyKind::Haproxy, &served.urls)
-    }
-
     /// Starts a proxy in front of some URLs, and waits until it listens.
     pub(super) fn start(kind: ProxyKind, urls: &[String]) -> Result<Proxy> {
         let nodes: Option<Vec<_>> = urls.iter().map(|url| url.strip_prefix("http://")).collect();

@@ -1,83 +1,122 @@
-//! Runs `tests/clients/scenarios.txt` with each client library, and forks the Python client.
+//! Runs `tests/clients/scenarios.txt` with each client library. The head of that file explains its language.
+//!
+//! ```text
+//! library ──▶ (nginx or HAProxy) ──▶ wire ──▶ nodes ◀──▶ relays between the nodes
+//! └─────────── a participant ───────────┘     └───────── the testbed ───────────┘
+//! ```
+//!
+//! There is one participant for each library, way and mode. All participants run a scenario side by side, each in its
+//! own namespace. They wait for each other before a fault of the cluster, so each fault happens once.
 
-use std::{fs, process::Command};
+mod coverage;
+mod driver;
+mod library;
+mod participant;
+mod script;
+mod testbed;
+mod wire;
+mod witness;
 
-use anyhow::{Result, ensure};
-use duet_processes::{Layout, root, until};
-use tokio::runtime::Runtime;
+use std::{env, thread, time::Instant};
 
-use super::{Program, Served, TLS, library::Library, output, python};
+use anyhow::{Context, Result, ensure};
+use duet_client::Mode;
+
+use self::{
+    driver::Package,
+    participant::{Participant, Way},
+    script::{Phase, Scenario},
+    testbed::Testbed,
+};
+use super::{TLS, proxy::ProxyKind};
 
 #[test]
 fn rust() -> Result<()> {
-    run(None)
+    run("", &[Way::Rust])
 }
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
-fn python_blocking() -> Result<()> {
-    run(Some(python()?.arg(root().join("tests/clients/scenarios.py")).arg("blocking")))
+fn packages_directly_and_through_proxies() -> Result<()> {
+    let proxies = [None, Some(ProxyKind::Nginx), Some(ProxyKind::Haproxy)];
+    let ways = Package::ALL.map(|package| proxies.map(|proxy| Way::Http(package, proxy)));
+    run("", ways.as_flattened())
 }
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
-fn python_asyncio() -> Result<()> {
-    run(Some(python()?.arg(root().join("tests/clients/scenarios.py")).arg("asyncio")))
+fn packages_with_tls() -> Result<()> {
+    run(TLS, &Package::ALL.map(|package| Way::Http(package, None)))
 }
 
-#[test]
-#[ignore = "make test-all: needs other programs"]
-fn javascript() -> Result<()> {
-    run(Some(Command::new("node").arg(root().join("tests/clients/scenarios.js"))))
+/// Runs all scenarios, or those whose titles contain one of the comma-separated texts in `DUET_SCENARIOS`.
+fn run(settings: &str, ways: &[Way]) -> Result<()> {
+    let wanted = env::var("DUET_SCENARIOS").unwrap_or_default();
+    let mut scenarios = script::load()?;
+    scenarios.retain(|scenario| wanted.split(',').any(|part| scenario.title.contains(part)));
+    ensure!(!scenarios.is_empty(), "no title contains {wanted:?}");
+
+    let mut remaining = scenarios.iter().peekable();
+    let mut failed = Vec::new();
+    // A failed scenario leaves its faults behind, so the remaining scenarios get a new cluster.
+    while remaining.peek().is_some() {
+        let mut testbed = Testbed::start(settings)?;
+        let mut participants = Vec::new();
+        for &way in ways {
+            participants.push(Participant::start(&mut testbed, way, Mode::Strong)?);
+            participants.push(Participant::start(&mut testbed, way, Mode::Eventual)?);
+        }
+
+        for scenario in remaining.by_ref() {
+            let began = Instant::now();
+            let result = run_scenario(scenario, &mut testbed, &mut participants);
+            println!("{:5.1} s  {}", began.elapsed().as_secs_f32(), scenario.title);
+
+            if let Err(error) = result {
+                println!("{error:#}\n{}", testbed.served.cluster.logs());
+                failed.push(&scenario.title);
+                break;
+            }
+        }
+    }
+    ensure!(failed.is_empty(), "these scenarios have failed: {failed:#?}");
+    Ok(())
 }
 
-#[test]
-#[ignore = "make test-all: needs other programs"]
-fn python_forks() -> Result<()> {
-    for settings in ["", TLS] {
-        let served = Served::start(Layout::local(1), settings)?;
-        let mut command = python()?;
-        command.arg(root().join("tests/clients/forks.py"));
-        command.env("DUET_URLS", served.urls.join(",")).env("API_CERT", served.cluster.path("api.pem"));
-        output(&mut command)?;
+fn run_scenario(scenario: &Scenario, testbed: &mut Testbed, participants: &mut [Participant]) -> Result<()> {
+    let mut selected = Vec::from_iter(participants.iter_mut().filter(|participant| participant.runs(scenario)));
+    if selected.is_empty() {
+        return Ok(());
+    }
+
+    side_by_side(&mut selected, |participant| participant.set_up(scenario))?;
+    for phase in &scenario.phases {
+        match phase {
+            Phase::Steps(steps) => side_by_side(&mut selected, |participant| participant.run(steps))?,
+            Phase::Fault(fault) => testbed.apply(fault).with_context(|| format!("* {fault}"))?,
+        }
+    }
+    side_by_side(&mut selected, Participant::tear_down)?;
+
+    if scenario.has_fault() {
+        side_by_side(&mut Vec::from_iter(participants), Participant::restart_proxy)?;
     }
     Ok(())
 }
 
-fn run(package: Option<&mut Command>) -> Result<()> {
-    let runtime = Runtime::new()?;
-    let mut served = Served::start(Layout::local(3), "")?;
-    let is_rust = package.is_none();
-    let mut package =
-        package.map(|command| Program::start(command.env("DUET_URLS", served.urls.join(",")))).transpose()?;
-    let mut connect = || runtime.block_on(served.cluster.client()).map(Library::new);
-    let mut library = connect()?;
-    let mut witness = connect()?;
-    let mut ask = |line: &str| match line.split_once(' ').unwrap_or((line, "")) {
-        ("!kill", node) => served.cluster.kill(node.parse()?).map(|()| "ok".to_owned()),
-        ("!revive", node) => served.cluster.revive(node.parse()?).map(|()| "ok".into()),
-        ("!end_tokens", _) => served.duet("user password ops").map(|_| "ok".into()),
-        _ => match (line.strip_prefix('!'), &mut package) {
-            (Some(line), _) => Ok(runtime.block_on(witness.ask(line))),
-            (None, Some(package)) => package.ask(line),
-            (None, None) => Ok(runtime.block_on(library.ask(line))),
-        },
+/// Does some work with all participants at once. The error names each participant that has failed.
+fn side_by_side(
+    participants: &mut [&mut Participant],
+    work: impl Fn(&mut Participant) -> Result<()> + Sync,
+) -> Result<()> {
+    let failure = |participant: &mut Participant| {
+        let error = work(participant).err()?;
+        Some(format!("FAILED {}: {error:#}", participant.name))
     };
-    let text = fs::read_to_string(root().join("tests/clients/scenarios.txt"))?;
-    for (number, scenario) in text.split("\n== ").enumerate().skip(1) {
-        let (head, lines) = scenario.split_once('\n').unwrap();
-        let (modes, title) = head.split_once(": ").unwrap();
-        for mode in modes.split(' ').filter(|mode| *mode != "http" && !(is_rust && modes.ends_with("http"))) {
-            for line in format!("use {mode}{number} {mode}\n!use {mode}{number}\n{lines}").lines() {
-                if let Some((command, expected)) = line.split_once(" => ") {
-                    until(line, || Ok(ask(command)? == expected))?;
-                    continue;
-                }
-                let (command, expected) = line.split_once(" -> ").unwrap_or((line, "ok"));
-                let answer = ask(command)?;
-                ensure!(answer == expected, "{title}, {mode}: {command} has the answer {answer}, not {expected}");
-            }
-        }
-    }
+    let failures: Vec<_> = thread::scope(|scope| {
+        let threads = Vec::from_iter(participants.iter_mut().map(|participant| scope.spawn(|| failure(participant))));
+        threads.into_iter().filter_map(|thread| thread.join().unwrap()).collect()
+    });
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
