@@ -73,9 +73,13 @@ def keep_buying():
 
 
 class Commands:
-    def __init__(self, visitors):
-        self.visitors = visitors
+    def __init__(self, pool):
+        self.pool = pool
+        self.visitors = []
         self.reader = browser()
+
+    def open(self):
+        self.visitors = [self.pool.submit(keep_buying) for _ in range(VISITORS)]
 
     def until(self, condition):
         deadline = time.monotonic() + PATIENCE
@@ -150,7 +154,7 @@ def main():
     owner.namespace("carts").tuned(copies=3).set_field("cart/display", "0", "tea")
 
     with ThreadPoolExecutor(VISITORS) as pool:
-        commands = Commands([pool.submit(keep_buying) for _ in range(VISITORS)])
+        commands = Commands(pool)
         try:
             for name, *arguments in map(str.split, sys.stdin):
                 print(getattr(commands, name)(*arguments) or "ok", flush=True)

@@ -36,9 +36,12 @@ async fn the_ledger_stays_exact_through_a_pause_a_rolling_restart_and_a_lost_quo
     let mut command = python()?;
     command.arg(root().join("tests/clients/visitors.py")).args([&front.url, WORKERS]);
     let mut visitors = Program::start(command.env("DUET_URLS", served.urls.join(",")))?;
-    visitors.ask("more orders 5")?;
     visitors.ask("banner welcome")?;
+
+    // The usual latency is that of the idle shop. Busy visitors would raise it, and flatter the comparison.
     println!("eventual reads with a quorum: {}", visitors.ask("latency")?);
+    visitors.ask("open")?;
+    visitors.ask("more orders 5")?;
 
     // nginx keeps sending requests to a paused node. The node gets them when it continues.
     let paused = leader(&client, "stock").await?;
