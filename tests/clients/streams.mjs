@@ -51,6 +51,7 @@ describe("a watch", () => {
         request.response.end();
       },
       (request) => request.answer("<html>", {}, 502),
+      (request) => request.answer({ ok: true }),
       (request) => request.event("problem", { code: "invalid_token", class: "caller" }),
       (request) => request.refuse("invalid_token", "caller"),
       (request) => request.answer({ token: "new" }),
@@ -64,6 +65,7 @@ describe("a watch", () => {
 
     assert.equal((await watch.next()).entry.key, "a");
     await assert.rejects(watch.next(), { code: "compacted" });
+    assert(node.requests[3].path.endsWith("ready"), "a short request lets nginx trust its node again");
     assert.equal(node.requests.at(-1).headers["last-event-id"], "start");
     assert.equal(node.requests.at(-1).headers.authorization, "Bearer new");
   });

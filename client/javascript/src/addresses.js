@@ -8,6 +8,8 @@ export class Addresses {
   #preferred = new Map();
   /** The choice for a namespace that has none yet. */
   #latest = 0;
+  /** @type {Set<number>} The proxies whose last answer was that they reach no node. */
+  badGateways = new Set();
 
   /** @param {string | string[]} addresses */
   constructor(addresses) {

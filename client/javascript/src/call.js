@@ -107,6 +107,7 @@ export class Call {
     try {
       if (path !== LOGIN) this.#token = await this.#transport.credentials.token(this.#deadline, signal);
       this.#chooseNode();
+      if (this.#request.streams && this.#transport.addresses.badGateways.has(this.#node)) await this.#checkProxy();
       if (session) await this.#prepare(session);
       if (this.#timeLeft <= 0) throw timedOut("its turn");
     } catch (error) {
@@ -116,6 +117,16 @@ export class Call {
     }
     if (!session) return this.#send(this.#request);
     return this.#route ? this.#sendToOutbox(session, this.#route) : this.#sendInSession(session);
+  }
+
+  /**
+   * Throws unless a short request passes the proxy. nginx tries a failed node with one request every ten seconds, and trusts the
+   * node again when that request ends. A watch does not end, so the node would stay closed to all other requests.
+   */
+  async #checkProxy() {
+    const { error } = await this.#send({ method: "GET", path: "/v1/ready" });
+    // A node that is not ready, or that lacks this route, has answered as well.
+    if (error && this.#transport.addresses.badGateways.has(this.#node)) throw error;
   }
 
   #chooseNode() {
@@ -247,6 +258,8 @@ export class Call {
 
     const { answer, error } = outcome;
     if (answer) clock.observe(answer.headers);
+    if (answer?.status === 502) addresses.badGateways.add(this.#node);
+    else if (answer) addresses.badGateways.delete(this.#node);
     if (!answer || error?.kind === "unknown") addresses.avoid(request.path, this.#node);
     if (error?.code === "invalid_token" && credentials.refused(this.#token)) error.kind = "retry";
     return outcome;

@@ -6,6 +6,8 @@
 export declare class Addresses {
     #private;
     urls: string[];
+    /** @type {Set<number>} The proxies whose last answer was that they reach no node. */
+    badGateways: Set<number>;
     /** @param {string | string[]} addresses */
     constructor(addresses: string | string[]);
     /** @param {string} path */
