@@ -274,7 +274,7 @@ impl NewLock {
 
     fn held(&self, lease: Lease, place: Entry) -> Lock {
         if !WayInBug::LocksUnwatched.is_planted() {
-            lease.lose_after(places::taken_away(self.namespace.clone(), place.clone()));
+            lease.lose_after(places::taken_away(self.namespace.clone(), place.clone(), self.lease));
         }
         Lock { lease, place }
     }

@@ -140,7 +140,11 @@ async fn delete_unsettled(
         if namespace.state.with(|state| state.unsettled.holds(b"")) {
             await_earlier_writes(namespace, &Bytes::new(), policy).await?;
             let nothing = Op::Batch { actions: Vec::new() };
-            run_before(namespace, nothing, Freshness::IfPossible, until).await.ok();
+            let half_way = until - until.saturating_duration_since(Instant::now()) / 2;
+            let read = run_before(namespace, nothing, Freshness::IfPossible, half_way).await;
+            if let Err(error @ ClientError::Cluster(Error::TokenNotCovered { .. })) = read {
+                return Err(error);
+            }
         }
         for key in namespace.state.with(|state| state.unsettled.keys_in(range)) {
             match run_before(namespace, Op::Write { mutation: Mutation::delete(key) }, Freshness::Default, until)
@@ -277,7 +281,9 @@ async fn await_earlier_writes(
     key: &Bytes,
     policy: &RequestPolicy<'_>,
 ) -> Result<Hlc, ClientError> {
-    namespace.state.settled(key, policy.deadline).await.ok_or_else(|| {
+    // A write that is sent at the last moment would have an unknown outcome, too.
+    let until = policy.deadline - policy.deadline.saturating_duration_since(Instant::now()) / 5;
+    namespace.state.settled(key, until).await.ok_or_else(|| {
         let why = "an earlier write of this key may still be under way".into();
         ClientError::TimedOut { after: policy.timeout, why }
     })

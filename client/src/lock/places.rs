@@ -76,13 +76,24 @@ pub(super) async fn ended(namespace: &Namespace, place: &Entry) -> Result<(), Cl
     Ok(())
 }
 
-/// Does the same for the holder's own place, also if the quota allows no further watch. During an outage, the lease decides.
-pub(super) async fn taken_away(namespace: Namespace, place: Entry) {
-    while ended(&namespace, &place).await.is_err() {
-        if namespace.get(place.key.clone()).await.is_ok_and(|now| now.is_none_or(|now| now.stamp != place.stamp)) {
-            break;
+/// Does the same for the holder's own place. It also reads the key, because the node of the watch may hang, and a quota may
+/// refuse the watch. During an outage, the lease decides.
+pub(super) async fn taken_away(namespace: Namespace, place: Entry, lease_time: Duration) {
+    let is_gone = async || {
+        let found = namespace.get(place.key.clone()).await;
+        found.is_ok_and(|found| found.is_none_or(|found| found.stamp != place.stamp))
+    };
+    let watched = async {
+        while ended(&namespace, &place).await.is_err() && !is_gone().await {
+            sleep(POLL).await;
         }
-        sleep(POLL).await;
-    }
+    };
+    let polled = async {
+        sleep(lease_time / 3).await;
+        while !is_gone().await {
+            sleep(lease_time / 3).await;
+        }
+    };
+    tokio::select! { biased; () = watched => {} () = polled => {} }
     tracing::warn!(key = %place.key.escape_ascii(), "a lock was lost, because its key was deleted or overwritten");
 }
