@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::Served;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum ProxyKind {
     Nginx,
     Haproxy,

@@ -30,6 +30,13 @@ use self::{
 };
 use super::{TLS, proxy::ProxyKind};
 
+/// In the test with proxies, only these ways run the scenarios that have no fault: each package and each proxy once.
+const WITHOUT_FAULTS: [Way; 3] = [
+    Way::Http(Package::PythonBlocking, None),
+    Way::Http(Package::PythonAsyncio, Some(ProxyKind::Haproxy)),
+    Way::Http(Package::JavaScript, Some(ProxyKind::Nginx)),
+];
+
 #[test]
 fn rust() -> Result<()> {
     run("", &[Way::Rust])
@@ -85,6 +92,9 @@ fn run(settings: &str, ways: &[Way]) -> Result<()> {
 
 fn run_scenario(scenario: &Scenario, testbed: &mut Testbed, participants: &mut [Participant]) -> Result<()> {
     let mut selected = Vec::from_iter(participants.iter_mut().filter(|participant| participant.runs(scenario)));
+    if !scenario.has_fault() && selected.iter().any(|participant| participant.has_proxy()) {
+        selected.retain(|participant| WITHOUT_FAULTS.contains(&participant.way));
+    }
     if selected.is_empty() {
         return Ok(());
     }

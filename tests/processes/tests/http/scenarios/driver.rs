@@ -19,7 +19,7 @@ use tokio::{
 use super::library::Library;
 use crate::http::python;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Package {
     PythonBlocking,
     PythonAsyncio,

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::http::proxy::{Proxy, ProxyKind};
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum Way {
     Rust,
     Http(Package, Option<ProxyKind>),
@@ -25,7 +25,7 @@ pub(super) enum Way {
 pub(super) struct Participant {
     /// A name such as `javascript-nginx-strong`. The names of its namespaces begin with it.
     pub(super) name: String,
-    way: Way,
+    pub(super) way: Way,
     mode: Mode,
     driver: Driver,
     proxy: Option<Proxy>,
@@ -69,6 +69,10 @@ impl Participant {
 
     pub(super) fn runs(&self, scenario: &Scenario) -> bool {
         scenario.modes.contains(&self.mode) && !(scenario.is_http_only && matches!(self.way, Way::Rust))
+    }
+
+    pub(super) fn has_proxy(&self) -> bool {
+        self.proxy.is_some()
     }
 
     /// Creates the namespace of a scenario, and waits until all replicas serve it.
