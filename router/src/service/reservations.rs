@@ -157,12 +157,9 @@ pub(super) async fn reserve<'a>(
     }
     let mut sizes = Vec::with_capacity(replaced.len());
     for (at, read) in replaced.iter().enumerate() {
-        // A second write of a key must not count the freed space again.
-        let is_first = !replaced[..at].contains(read);
-        sizes.push(if is_first {
-            size(router, record, &request.namespace, read.clone(), deadline).await?
-        } else {
-            None
+        sizes.push(match replaced[..at].iter().position(|earlier| earlier == read) {
+            Some(earlier) => sizes[earlier],
+            None => size(router, record, &request.namespace, read.clone(), deadline).await?,
         });
     }
     let mut sizes = sizes.into_iter();
@@ -267,16 +264,41 @@ enum Replaced {
     Receipt(Element, Bytes),
 }
 
-/// Returns the size of a replaced value, if it exists.
-type Old<'a> = &'a mut dyn FnMut(Replaced) -> Option<usize>;
+/// The values that the writes of an operation replace.
+struct Old<'a> {
+    /// Returns the size of a value, if it exists.
+    size: &'a mut dyn FnMut(Replaced) -> Option<usize>,
+    /// The values that earlier writes may have replaced.
+    taken: Vec<Replaced>,
+}
+
+impl Old<'_> {
+    /// Returns the size that a write frees. A second write of a key must not count it again.
+    fn take(&mut self, value: Replaced) -> Option<usize> {
+        let size = (self.size)(value.clone()).filter(|_| !self.taken.contains(&value))?;
+        self.taken.push(value);
+        Some(size)
+    }
+
+    /// Returns the greater growth of two parts. Only one of them runs, so each can free the same space.
+    fn either<T: Copy>(&mut self, [then, otherwise]: [T; 2], growth: fn(T, &mut Old<'_>) -> Growth) -> Growth {
+        let earlier = self.taken.len();
+        let first = growth(then, self);
+        let taken_by_first = self.taken.split_off(earlier);
+        let second = growth(otherwise, self);
+        self.taken.extend(taken_by_first);
+        first.max(second)
+    }
+}
 
 /// Returns the greatest growth that an operation can cause.
-fn growth(op: &Op, old: Old<'_>) -> Growth {
+fn growth(op: &Op, size: &mut dyn FnMut(Replaced) -> Option<usize>) -> Growth {
+    let old = &mut Old { size, taken: Vec::new() };
     match op {
         Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => {
             of_mutations(std::slice::from_ref(mutation), old)
         }
-        Op::Transaction { then, otherwise, .. } => of_mutations(then, old).max(of_mutations(otherwise, old)),
+        Op::Transaction { then, otherwise, .. } => old.either([&then[..], &otherwise[..]], of_mutations),
         // A write that frees space may be refused, so it pays for no other.
         Op::Replay(replay) => replay.writes.iter().fold(Growth::default(), |sum, write| {
             sum + of_actions(&write.intent.changes, old).max(Growth::default())
@@ -285,17 +307,17 @@ fn growth(op: &Op, old: Old<'_>) -> Growth {
     }
 }
 
-fn of_key(key: &Bytes, new: Option<&Bytes>, old: Old<'_>) -> Growth {
-    Growth::of(key.len() as i64, old(Replaced::Key(key.clone())), new.map(Bytes::len))
+fn of_key(key: &Bytes, new: Option<&Bytes>, old: &mut Old<'_>) -> Growth {
+    Growth::of(key.len() as i64, old.take(Replaced::Key(key.clone())), new.map(Bytes::len))
 }
 
-fn of_mutations(mutations: &[Mutation], old: Old<'_>) -> Growth {
+fn of_mutations(mutations: &[Mutation], old: &mut Old<'_>) -> Growth {
     mutations.iter().fold(Growth::default(), |sum, Mutation { key, change }| {
         sum + of_key(key, if let Change::Put(value) = change { Some(value) } else { None }, old)
     })
 }
 
-fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
+fn of_actions(mut actions: &[Action], old: &mut Old<'_>) -> Growth {
     let mut sum = Growth::default();
     while let Some((action, rest)) = actions.split_first() {
         actions = rest;
@@ -303,7 +325,7 @@ fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
             Action::If { then, otherwise, .. } => {
                 let Some(parts) = parts(rest, *then, *otherwise) else { break };
                 actions = parts.after;
-                of_actions(parts.then, old).max(of_actions(parts.otherwise, old))
+                old.either([parts.then, parts.otherwise], of_actions)
             }
             Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
                 of_key(key, Some(value), old)
@@ -319,11 +341,11 @@ fn of_actions(mut actions: &[Action], old: Old<'_>) -> Growth {
     sum
 }
 
-fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
+fn of_typed(action: &TypedAction, old: &mut Old<'_>) -> Growth {
     match action {
         TypedAction::Put(element, _) | TypedAction::Restore(element, _) | TypedAction::Add(element, _) => {
             let name = ROW_BYTES + (element.key.len() + element.name.len()) as i64;
-            let old = old(Replaced::Element(element.clone()));
+            let old = old.take(Replaced::Element(element.clone()));
             let new = if let TypedAction::Put(_, value) | TypedAction::Restore(_, value) = action {
                 value.len()
             } else {
@@ -337,12 +359,31 @@ fn of_typed(action: &TypedAction, old: Old<'_>) -> Growth {
             let first =
                 of_typed(&TypedAction::Add(element.clone(), *amount), old) + Growth { bytes: receipt, keys: 0 };
             // A retry writes nothing. Its refusal would tell the caller that the addition has not counted.
-            old(Replaced::Receipt(element.clone(), id.clone())).map_or(first, |_| Growth::default())
+            old.take(Replaced::Receipt(element.clone(), id.clone())).map_or(first, |_| Growth::default())
         }
         // A lifetime is a row, even if the value has no element yet.
         TypedAction::Expire { key, after_ms: Some(_), .. } => {
-            Growth::of(ROW_BYTES + key.len() as i64, old(Replaced::Lifetime(key.clone())), Some(0))
+            Growth::of(ROW_BYTES + key.len() as i64, old.take(Replaced::Lifetime(key.clone())), Some(0))
         }
         _ => Growth::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::Lifetime;
+
+    use super::*;
+
+    #[test]
+    fn each_part_of_a_condition_frees_the_old_value_but_no_later_write_does() {
+        let put = Action::Put { key: "k".into(), value: "v".into(), lifetime: Lifetime::Unlimited };
+        let condition = Action::If { conditions: Vec::new(), at_start: false, then: 1, otherwise: 1 };
+        let of_puts = |count| {
+            let actions = [vec![condition.clone()], vec![put.clone(); count]].concat();
+            growth(&Op::Batch { actions }, &mut |_| Some(10))
+        };
+        assert_eq!(of_puts(2), Growth { bytes: -9, keys: 0 });
+        assert_eq!(of_puts(3), Growth { bytes: -7, keys: 1 });
     }
 }
