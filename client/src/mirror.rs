@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_proto::{Entry, IntoBytes, KeyChange, KeyRange};
+use duet_proto::{Entry, Error, Freshness, IntoBytes, KeyChange, KeyRange};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -45,6 +45,10 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`]. The timeout applies to each page.
     pub async fn mirror(&self, prefix: impl IntoBytes) -> Result<Mirror, ClientError> {
+        if self.options().freshness != Freshness::Default {
+            let why = "a mirror cannot keep a freshness; check its age instead".into();
+            return Err(Error::InvalidRequest { why }.into());
+        }
         let watch = self.watch(KeyRange::prefix(prefix)).with_present().with_progress().restarting();
         let mut changes = watch.start().await?;
 

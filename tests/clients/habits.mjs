@@ -44,6 +44,12 @@ for (const [mode, shop] of Object.entries({ strong: stock, eventual: carts })) {
   });
 }
 
+test("an update rounds no number, and a mirror promises no freshness", async () => {
+  await stock.put("large", '{"ids":[9223372036854775807]}');
+  await assert.rejects(stock.updateJson("large", (value) => value), RangeError);
+  await assert.rejects(stock.tuned({ freshness: "quorum" }).mirror("large"), TypeError);
+});
+
 test("concurrent updates all count, and keep the TTL", async () => {
   await stock.updateJson("visits", () => 0, { ttl: HOUR });
   const { expiresMs } = await stock.get("visits");

@@ -5,7 +5,7 @@ import os
 import unittest
 import uuid
 
-from duet_client import step, when
+from duet_client import DELETE, step, when
 from mock_node import PATIENCE, ClientTest, also_with_asyncio, until
 
 HOUR = 3600
@@ -31,9 +31,10 @@ class Habits(ClientTest):
     def test_an_update_creates_and_deletes(self):
         self.assertEqual(self.strong.update(self.key, lambda entry: entry or ""), "")
         self.assertRaises(ZeroDivisionError, self.strong.update, self.key, lambda _: 1 / 0)
+        self.assertRaises(TypeError, self.strong.update, self.key, lambda _: None)
         self.assertEqual(self.strong.get(self.key).value, b"")
 
-        self.strong.update(self.key, lambda _: None)
+        self.strong.update(self.key, lambda _: DELETE)
         self.assertIsNone(self.strong.get(self.key))
         self.fails("unsupported", self.eventual.update, self.key, lambda _: "v")
 
@@ -45,6 +46,9 @@ class Habits(ClientTest):
             self.assertEqual(self.strong.update(self.key, later), "v")
         else:
             self.assertRaises(TypeError, self.strong.update, self.key, later)
+
+    def test_a_mirror_promises_no_freshness(self):
+        self.assertRaises(ValueError, self.eventual.tuned(freshness="quorum").mirror, self.key)
 
     def test_a_mirror_follows_every_kind_of_change(self):
         def follow(data):

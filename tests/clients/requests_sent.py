@@ -1,6 +1,7 @@
 """Checks what the Python package sends, and how it treats slow and broken answers. It needs no cluster."""
 
 import asyncio
+import contextlib
 import enum
 import faulthandler
 import itertools
@@ -10,6 +11,7 @@ import os
 import socket
 import ssl
 import threading
+import time
 import unittest
 from unittest import mock
 
@@ -358,6 +360,20 @@ class Watches(MockTest):
         self.data.watch()
         routes = [request.route.rpartition("/")[2] for request in self.node.requests]
         self.assertEqual(routes, ["watch", "ready", "ready", "watch"])
+
+    def test_a_new_stream_alone_does_not_make_a_mirror_younger(self):
+        def stream(kind):
+            def answer(exchange):
+                exchange.stream()
+                exchange.event(kind, "1")
+
+            return answer
+
+        self.node.script = [stream("complete"), stream("progress"), stream("progress")]
+        with contextlib.closing(self.data.mirror("")) as mirror:
+            confirmed = time.monotonic()
+            until(lambda: not self.node.script)
+            self.assertLessEqual(time.monotonic() - confirmed, mirror.age)
 
     def test_a_mirror_hides_an_unfinished_read(self):
         def first(exchange):

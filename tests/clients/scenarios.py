@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
-from duet_client import Client, DuetError, Entry, aio, step, when
+from duet_client import DELETE, Client, DuetError, Entry, aio, step, when
 
 BLOCKS = sys.argv[1] == "blocking"
 LEASE_TTL = 5
@@ -140,7 +140,7 @@ class Commands:
             case "increment_at_once", key, times:
                 await asyncio.gather(*(call(ns.update_json, key, lambda old: (old or 0) + 1) for _ in range(int(times))))
             case "update_to_none", key:
-                await call(ns.update, key, lambda _: None)
+                await call(ns.update, key, lambda _: DELETE)
             case "expire", key, ms:
                 return await call(ns.expire, key, None if ms == b"never" else int(ms) / 1000)
             case "delete_prefix", prefix:

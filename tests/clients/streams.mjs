@@ -71,6 +71,19 @@ describe("a watch", () => {
   });
 });
 
+test("a new stream alone does not make a mirror younger", async (t) => {
+  const node = await mock(t, (request, count) => {
+    request.event(count === 1 ? "complete" : "progress", {}, String(count));
+    request.response.end();
+  });
+  const mirror = await flagsAt(node).mirror("", { signal: t.signal });
+  const confirmed = performance.now();
+  await eventually(() => node.requests[2]);
+
+  const elapsed = performance.now() - confirmed;
+  assert(mirror.age >= elapsed);
+});
+
 test("a mirror shows only whole states", async (t) => {
   const node = await mock(t, (request, count) => {
     if (count > 1) return;

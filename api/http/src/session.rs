@@ -36,7 +36,7 @@ impl Session {
     pub(crate) fn of(call: &Call, shared: &Namespace) -> Result<Session, Problem> {
         let text = call.header(&HEADER)?.filter(|_| !WayInBug::HttpForgetsSessions.is_planted());
         let (mut tokens, after_ms) = parse(&text.unwrap_or_default()).ok_or_else(|| {
-            Problem::invalid(format!("the header Duet-Session must have up to {TOKENS} tokens of earlier answers"))
+            Problem::invalid(format!("the text of the session (Duet-Session) is damaged, or has more than {TOKENS} tokens; begin a new session"))
         })?;
 
         let node = call.users.authenticator.node();

@@ -7,7 +7,12 @@ import { EXPIRED, onAbort, pause, until } from "./waiting.js";
 /** @import { Request, Transport } from "./transport.js" */
 /** @import { WatchEvent } from "./watch.js" */
 
-/** @typedef {{ events: WatchEvent[], id: string }} Group Events that share a cursor, such as those of a transaction. */
+/**
+ * @typedef {object} Group Events that share a cursor, such as those of a transaction.
+ * @property {WatchEvent[]} events
+ * @property {string} id
+ * @property {boolean} confirms Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group.
+ */
 
 /** A node sends something at least every 30 seconds. */
 const SILENCE = 35_000;
@@ -95,6 +100,7 @@ export class Changes {
     try {
       /** @type {WatchEvent[]} */
       const events = [];
+      let isFirst = true;
       for await (const { event: kind, data, session, id } of messages(() => this.#read(reader))) {
         if (kind === "problem") {
           const error = problem(500, data);
@@ -107,7 +113,8 @@ export class Changes {
         if (session) this.#request.session?.watched(this, session);
         if (id) {
           this.#cursor = id;
-          yield { events: events.splice(0), id };
+          yield { confirms: events.length > 0 || !isFirst, events: events.splice(0), id };
+          isFirst = false;
         }
       }
     } finally {

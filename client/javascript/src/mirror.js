@@ -124,7 +124,7 @@ export class Mirror {
    * Applies a group without a pause, so that no reader sees a part of a transaction.
    * @param {Group} group
    */
-  #apply({ events }) {
+  #apply({ events, confirms }) {
     const before = this.#applied;
     for (const { kind, entry } of events) {
       const entries = this.#incomplete ?? this.#entries;
@@ -143,7 +143,7 @@ export class Mirror {
       if (!this.#incomplete) this.#applied++;
     }
 
-    if (!this.#incomplete) this.#confirmedAt = performance.now();
+    if (confirms && !this.#incomplete) this.#confirmedAt = performance.now();
     if (this.#applied > before) this.#waiters.notifyAll();
   }
 }

@@ -184,7 +184,7 @@ export class Namespace {
     let value;
     /** @param {Entry | null} entry */
     const changeText = async (entry) => {
-      value = await change(entry && entry.json());
+      value = await change(entry && exact(entry.json()));
       return value === null ? null : encodeValue(value);
     };
 
@@ -574,6 +574,9 @@ export class Namespace {
    * @param {CallOptions} options
    */
   async mirror(prefix, options = {}) {
+    const { freshness = "default" } = this.#requests.tuning;
+    if (freshness !== "default") throw new TypeError("a mirror cannot keep a freshness; check its age instead");
+
     const args = { ...check.options(options, CALL), prefix: check.key(prefix, "the prefix"), present: true };
     return Mirror.start(this.#requests.changes(args), this.#requests.transport.deadline(args));
   }
@@ -655,3 +658,15 @@ function keyed(key, options, checks) {
 
 /** @param {string} ticket */
 const ticketRoute = (ticket) => `deferred/${checkTicket(ticket, "the ticket")}`;
+
+/**
+ * Returns decoded JSON, unless writing it back could change a number that the caller never touched.
+ * @param {unknown} value
+ */
+function exact(value) {
+  if (Number.isInteger(value) && !Number.isSafeInteger(value)) {
+    throw new RangeError(`JavaScript rounds the stored number near ${value}; store it as a string, or use update`);
+  }
+  if (value && typeof value === "object") Object.values(value).forEach(exact);
+  return value;
+}

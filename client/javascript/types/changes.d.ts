@@ -3,6 +3,10 @@ import type { WatchEvent } from "./watch.js";
 export type Group = {
     events: WatchEvent[];
     id: string;
+    /**
+     * Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group.
+     */
+    confirms: boolean;
 };
 /** The groups of events for a watch, a mirror or a lock. Only the request's signal, `close` or a final error ends them. */
 export declare class Changes {

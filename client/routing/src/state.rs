@@ -82,8 +82,8 @@ impl SharedNamespace {
                 session.id = state.id;
             }
             session.exchange(&mut state);
+            state.sort_out_resumed();
         }
-        state.sort_out_resumed();
         let result = f(&mut state);
         separate.iter_mut().for_each(|session| session.exchange(&mut state));
         result
@@ -200,11 +200,12 @@ impl NamespaceState {
 
     /// Continues another session of the same namespace.
     pub(crate) fn resume(&mut self, session: &SessionToken) {
-        if self.id == NamespaceId::default() {
+        if session.namespace != self.id {
+            if self.id != NamespaceId::default() {
+                return;
+            }
             // The catalog will tell whether the name belongs to this namespace.
             self.resumed.push(session.clone());
-        } else if session.namespace != self.id {
-            return;
         }
         session.tokens.iter().for_each(|token| self.seen.import(token));
         self.unsettled.inherit(session.unsettled);
@@ -284,6 +285,7 @@ impl NamespaceState {
                 ..NamespaceState::default()
             };
         }
+        self.sort_out_resumed();
         if info.id < self.id || info.epoch < self.epoch {
             return;
         }

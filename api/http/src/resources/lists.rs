@@ -49,7 +49,10 @@ pub(crate) async fn keys(call: &Call) -> Answer {
         limit,
         ..KeyScan::default()
     };
-    let rest = call.bytes("after").map_or(Some(scan.range.clone()), |key| scan.after_line(&key));
+    let rest = call
+        .bytes("after")
+        .filter(|key| !key.is_empty())
+        .map_or(Some(scan.range.clone()), |key| scan.after_line(&key));
     if scan.reverse || scan.folders_after.is_some() {
         return listed(call, &scan, from_bound(&scan, rest, cursor)).await;
     }

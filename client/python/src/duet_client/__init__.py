@@ -9,6 +9,7 @@ from ._arguments import Data
 from ._blocking import Client, Lease, Lock, Mirror, Namespace, Watch
 from ._deferred import Deferred, DeferredWrite, DeferredWrites
 from ._errors import CompareFailed, DuetError, ForkError, InvalidArgument, OutcomeUnknown
+from ._keys import DELETE, Delete
 from ._tuning import Freshness
 from ._values import (
     BatchResult,
@@ -25,6 +26,7 @@ from ._values import (
 )
 
 __all__ = [
+    "DELETE",
     "BatchResult",
     "Client",
     "CompareFailed",
@@ -35,6 +37,7 @@ __all__ = [
     "Deferred",
     "DeferredWrite",
     "DeferredWrites",
+    "Delete",
     "DuetError",
     "Entry",
     "Event",

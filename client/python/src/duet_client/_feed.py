@@ -22,10 +22,12 @@ _LONGEST_BACKOFF = 1.0
 
 @dataclass(frozen=True)
 class Group:
-    """Events that belong together, such as those of a transaction. A group without events confirms the cursor."""
+    """Events that belong together, such as those of a transaction."""
 
     events: list[Event]
     cursor: str
+    confirms: bool
+    """Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group."""
 
 
 class Feed:
@@ -97,7 +99,7 @@ class Feed:
                 self._target.session.watched(self._id, message["session"])
             # The first event of a continued stream can repeat the old cursor in the middle of its group.
             if "id" in message and (kind == "progress" or message["id"] != self._cursor):
-                return Group(events, message["id"])
+                return Group(events, message["id"], confirms=bool(events) or parser.count - len(parser.messages) > 1)
 
 
 class _Parser:
@@ -105,6 +107,8 @@ class _Parser:
 
     def __init__(self) -> None:
         self.messages: deque[dict[str, Any]] = deque()
+        self.count = 0
+        """The number of messages so far."""
         self._fields: dict[str, str] = {}
         self._line = bytearray()
 
@@ -118,5 +122,6 @@ class _Parser:
                 self._fields[name] = value.removeprefix(" ")
             else:
                 self.messages.append(self._fields)
+                self.count += 1
                 self._fields = {}
         self._line += rest

@@ -1,12 +1,13 @@
 """The operations on single plain keys."""
 
+import enum
 import inspect
 import json
 import random
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, Literal, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
 from ._arguments import Data, exclusive, flag, opaque, to_bytes, to_key, ttl_span, wrong_type
 from ._effects import Await, Operation, pause
@@ -17,7 +18,17 @@ from ._options import ReadOne, parameters
 from ._target import Target
 from ._values import Entry, from_body
 
-Updated = TypeVar("Updated", bound=Data | None)
+
+class Delete(enum.Enum):
+    """The type of `DELETE`."""
+
+    DELETE = "delete"
+
+
+DELETE: Final = Delete.DELETE
+"""The result with which the function of an update deletes its key."""
+
+Updated = TypeVar("Updated", bound=Data | Delete)
 
 
 class Put(TypedDict, total=False):
@@ -80,7 +91,7 @@ def revision(target: Target) -> Operation[int]:
 def update(target: Target, key: Data, function: Callable[[Entry | None], Awaitable[Updated] | Updated]) -> Operation[Updated]:
     """Replaces a value by the result of a function, atomically, and returns that result. It needs a strong namespace.
 
-    The function gets the entry or `None`, and returns `None` to delete the key. The key keeps its TTL or its lease.
+    The function gets the entry or `None`, and returns `DELETE` to delete the key. The key keeps its TTL or its lease.
     If another client writes first, the function runs again. If that continues until the timeout, it raises `CompareFailed`.
     """
     return _update(target, key, function, lambda entry: entry, to_bytes)
@@ -119,9 +130,11 @@ def _update(
         value = function(decode(entry) if entry else None)
         if inspect.isawaitable(value):
             value = yield Await(value)
+        if value is None:
+            raise TypeError("the function of an update has returned None; return the new value, or DELETE")
 
         try:
-            yield from _swap(target, key, entry, None if value is None else encode(value))
+            yield from _swap(target, key, entry, None if value is DELETE else encode(value))
             return value
         except CompareFailed as error:
             conflict = error

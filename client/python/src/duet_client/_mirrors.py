@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
-from ._arguments import Data, seconds, to_bytes
+from ._arguments import Data, exclusive, seconds, to_bytes
 from ._effects import Operation, Signal, Spawn, Wait
 from ._feed import Feed, Group
 from ._forks import Owner, PerProcess, restarts
@@ -27,6 +27,7 @@ class MirrorBase(Mapping[Data, Entry]):
     """The part of a mirror that does no input or output."""
 
     def __init__(self, target: Target, prefix: Data, pools: Pools[Any], start_thread: Callable[[Spawn], None]) -> None:
+        exclusive(mirror=True, freshness=target.tuning.freshness)
         self._target = target
         self._query = {"prefix": to_bytes(prefix, "prefix"), "present": True}
         self._pools = pools
@@ -172,7 +173,8 @@ class MirrorBase(Mapping[Data, Entry]):
         self._entries = entries
         self._reread = None
         self._cursor = group.cursor
-        self._confirmed = time.monotonic()
+        if group.confirms:
+            self._confirmed = time.monotonic()
         if changes or is_complete:
             self._changes += 1
             self._announce()

@@ -35,7 +35,11 @@ class Entry:
 
     def json(self) -> Any:
         """Decodes the value as JSON."""
-        return json.loads(self.value)
+        try:
+            return json.loads(self.value)
+        except ValueError as error:
+            error.add_note(f"in the value of the key {self.key!r}")
+            raise
 
 
 @dataclass(frozen=True)
