@@ -1,10 +1,10 @@
 //! The duties of a tie-breaker. It needs no placement driver for them, so it also does them during an outage.
 
-use duet_proto::{Consistency, DataRequest, Error, GroupRole, Op};
+use duet_proto::{Consistency, DataRequest, Error, GroupRole, NodeId, Op};
 use tokio::time::{Instant, sleep};
 
 use super::{RouterState, audit, monitor, reconcile::LATER, survey};
-use crate::placement::Reason;
+use crate::{catalog::NamespaceState, placement::Reason};
 
 /// Hands away each leadership that this node wins. It must stand for election, because it may have the longest log.
 pub(super) async fn run(router: &RouterState) -> Error {
@@ -20,8 +20,14 @@ pub(super) async fn run(router: &RouterState) -> Error {
         let me = router.config.me;
         let mut events = Vec::new();
         for group in router.strong.statuses().await.into_iter().filter(|group| group.role == GroupRole::Leader) {
+            // A member that is leaving would hand the leadership back, and each change restarts the copy of the new replica.
+            let stays = |node: &NodeId| match view.by_id(group.id).map(|(_, record)| &record.state) {
+                Some(NamespaceState::Moving { to, .. }) => to.contains(node),
+                _ => true,
+            };
             let others = Vec::from_iter(
-                survey::caught_up(&group).filter(|node| *node != me && !view.placement_of(*node).site.tie_breaker),
+                survey::caught_up(&group)
+                    .filter(|node| *node != me && stays(node) && !view.placement_of(*node).site.tie_breaker),
             );
             let Some(&to) = others.get(group.id.0 as usize % others.len().max(1)) else { continue };
             if router.strong.transfer(group.id, group.epoch, to).await.is_ok() {
