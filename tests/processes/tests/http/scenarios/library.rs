@@ -126,7 +126,7 @@ impl Library {
             "next" => described(saved.watch.as_mut().unwrap().next().await.unwrap()?),
             "mirrored" => {
                 let mirror = saved.mirror.as_ref().unwrap();
-                joined(words[1..].iter().map(|key| or_none(mirror.get(key.to_string()).map(|found| found.value))))
+                joined(words[1..].iter().map(|key| or_none(mirror.get(key).map(|found| found.value))))
             }
             "next_conflict" => shown(&saved.conflicts.as_mut().unwrap().next().await.unwrap()?.key),
             "losers" => {
