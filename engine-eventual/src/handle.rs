@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, DataRequest, Epoch, EpochId, Error, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Op,
-    Stamp, Token,
+    Age, Answer, DataRequest, Epoch, EpochId, Error, Hlc, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId,
+    Op, Stamp, Token,
 };
 use duet_store::{Committer, DiskGuard, Drivers, End, Feed, NodeClock, Store, StoreError, prefetch};
 use parking_lot::{Mutex, MutexGuard};
@@ -508,6 +508,22 @@ impl Handle {
     #[must_use]
     pub fn frontier(&self, id: EpochId) -> Option<Frontier> {
         self.board.windows().get(&id).cloned()?.frontier()
+    }
+
+    /// Returns a durable frontier with all writes that this node will ever stamp before a time, or `None` until that time.
+    pub async fn frontier_after(&self, id: EpochId, time: Hlc) -> Option<Frontier> {
+        let window = self.board.windows().get(&id).cloned().filter(|_| self.clock.now_ms() > time.millis())?;
+        let end_of_step = window.news();
+        if window.between_steps(|_| ()).is_none() {
+            tokio::time::timeout(Duration::from_secs(1), end_of_step).await.ok()?;
+        }
+        window.frontier()
+    }
+
+    /// Returns whether the reports of all other members show that a replica has their writes before a time.
+    #[must_use]
+    pub fn is_complete_before(&self, id: EpochId, time: Hlc) -> bool {
+        self.board.windows().get(&id).is_some_and(|window| window.complete_ms.load(Ordering::Acquire) > time.millis())
     }
 
     /// Returns the namespaces that have stored conflicts since the last call.

@@ -49,6 +49,8 @@ tagged! {
         mandatory 9 => defer: Defer,
         /// Whether a read shows the node's own copy, with the deferred writes that wait there.
         mandatory 10 => with_deferred: bool,
+        /// A time before which an eventual member must have the writes of all members, acknowledged or not.
+        optional 11 => complete_before: crate::Hlc,
     }
 }
 

@@ -80,6 +80,8 @@ pub enum Planted {
     FallbackUnmarked,
     /// Asks one member too few for a quorum read.
     ReadQuorumTooSmall,
+    /// Lets a removal run without the unanswered writes of its session.
+    UnansweredWritesMissed,
     /// Keeps each conflict on the member that has found it.
     ConflictsNotSpread,
     /// Takes each node with the name of the cluster for a peer.

@@ -171,8 +171,10 @@ describe("writes with an unknown outcome", { concurrency: true }, () => {
 
   const badGateway = (request) => request.answer("<html>", {}, 502);
 
+  const afterOf = (request) => request.headers["duet-session"]?.match(/after\.\d+/)?.[0];
+
   function assertFollows(later, earlier) {
-    assert.equal(later.headers["duet-session"], `after.${limitOf(earlier)}`);
+    assert.equal(afterOf(later), `after.${limitOf(earlier)}`);
     assert(limitOf(later) >= limitOf(earlier) + 1000);
   }
 
@@ -195,7 +197,7 @@ describe("writes with an unknown outcome", { concurrency: true }, () => {
 
       await carts.put("other", "v");
       await carts.newSession().put("cart/1", "v");
-      assert(writes.every((request) => !request.headers["duet-session"]));
+      assert(!writes.some(afterOf));
 
       await carts.put("cart/1", "v");
       assertFollows(writes.at(-1), writes[0]);
@@ -218,9 +220,8 @@ describe("writes with an unknown outcome", { concurrency: true }, () => {
     const { carts, writes } = await withFault(t, (request) => request.response.destroy());
     await assert.rejects(carts.put("cart/1", "v"), { code: "outcome_unknown" });
 
-    const step = { delete_prefix: { prefix: "cart/" } };
-    assert.deepEqual((await carts.batch([step])).results, [{ deleted: 2 }]);
-    assert.deepEqual(JSON.parse(writes[1].body).then, [{ delete: { key: { base64: btoa("cart/1") } } }, step]);
+    await carts.batch([{ delete_prefix: { prefix: "cart/" } }]);
+    assert(writes[1].headers["duet-session"].includes(`put.${limitOf(writes[0])}.Y2FydC8x.carts`));
     assertFollows(writes[1], writes[0]);
   });
 

@@ -5,7 +5,6 @@ import contextlib
 import enum
 import faulthandler
 import itertools
-import json
 import math
 import os
 import socket
@@ -234,8 +233,8 @@ class Sessions(MockTest):
         return f"after.{self.last.headers['duet-before-ms']}"
 
     def test_later_writes_follow_abandoned_ones(self):
-        key = self.abandon(self.data.put, "cart/1", "open")
-        self.assertEqual([self.last.command, self.last.query["_method"]], ["POST", "PUT"])
+        key = self.abandon(self.data.delete, "cart/1")
+        self.assertEqual([self.last.command, self.last.query["_method"]], ["POST", "DELETE"])
         prefix = self.abandon(self.data.batch, [step.delete_prefix("old/")])
 
         self.data.put("cart/2", "unrelated")
@@ -253,12 +252,12 @@ class Sessions(MockTest):
         self.connect().namespace("data").new_session(self.data.session).expire("any", 1)
         self.assertEqual(self.last.tokens, {max(key, prefix)})
 
-        # The delete of a prefix names the key that may still arrive.
-        done = self.data.batch([step.delete_prefix("cart/"), step.get("k")])
-        self.assertIn(step.delete(b"cart/1"), json.loads(self.last.body)["then"])
-        self.assertEqual([result.entry.text for result in done.results], ["delete_prefix", "get"])
-        self.data.batch([step.delete_prefix("cart/"), *[step.get("k")] * 1023])
-        self.assertEqual(json.loads(self.node.requests[-2].body)["then"], [step.delete(b"cart/1")])
+    def test_the_text_names_the_keys_of_abandoned_writes(self):
+        put = self.abandon(self.data.put, "cart/1", "open").replace("after", "put")
+        addition = self.abandon(self.data.add, "sum").replace("after", "add")
+
+        self.data.new_session(self.data.session).get("k")
+        self.assertEqual(self.last.tokens, {f"{put}.Y2FydC8x.data", f"{addition}.c3Vt.data"})
 
     def test_a_late_write_gets_more_time(self):
         self.node.script = [lambda it: it.refuse("late")] * 4
@@ -438,7 +437,7 @@ class Cancellation(MockTest):
     def test_a_cancelled_write_is_remembered(self):
         self.node.script = [Exchange.hang]
         self.cancel(self.data.wrapped.put("k", "v"))
-        until(lambda: self.data.session == f"after.{self.last.headers['duet-before-ms']}")
+        until(lambda: self.data.session.endswith(f"after.{self.last.headers['duet-before-ms']}"))
 
     def test_a_cancelled_waiter_leaves_the_queue(self):
         self.node.script = [lambda it: it.answer({"id": "7"}), Exchange.hang]

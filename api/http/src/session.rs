@@ -9,9 +9,10 @@
 //! ```
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_client::{Age, Hlc, Namespace, SessionToken};
 use duet_proto::WayInBug;
-use duet_routing::Routed;
+use duet_routing::{Routed, UnseenWrite};
 
 use crate::{call::Call, idempotency, problem::Problem};
 
@@ -21,30 +22,44 @@ pub(crate) const TIME: HeaderName = HeaderName::from_static("duet-time-ms");
 const AGE: HeaderName = HeaderName::from_static("duet-age-ms");
 /// The most tokens in the session of a request.
 const TOKENS: usize = 256;
-/// An abandoned write matters for this long after its time, in milliseconds. Then all clocks have passed it.
-const MEMORY_MS: u64 = 60_000;
 
 /// The session of one request.
 pub(crate) struct Session {
     pub(crate) namespace: Namespace,
     /// The tokens of other namespaces. They return unchanged, so one cookie can serve several.
-    foreign: Vec<SessionToken>,
+    foreign: Vec<String>,
+    /// Whether all nodes read the tokens of feature level 5.
+    is_upgraded: bool,
+}
+
+/// The contents of the header.
+#[derive(Default)]
+struct SessionText {
+    /// The tokens of earlier answers.
+    tokens: Vec<SessionToken>,
+    /// The highest time in an `after.TIME`.
+    after_ms: Option<u64>,
+    /// Each `put.TIME.KEY.NAMESPACE` and `add.TIME.KEY.NAMESPACE` of this namespace.
+    unanswered: Vec<(UnseenWrite, u64)>,
+    /// Those of other namespaces.
+    foreign: Vec<String>,
 }
 
 impl Session {
     /// Continues the session of a request, beside that of the user's client.
     pub(crate) fn of(call: &Call, shared: &Namespace) -> Result<Session, Problem> {
         let text = call.header(&HEADER)?.filter(|_| !WayInBug::HttpForgetsSessions.is_planted());
-        let (mut tokens, after_ms) = parse(&text.unwrap_or_default()).ok_or_else(|| {
-            Problem::invalid(format!("the text of the session (Duet-Session) is damaged, or has more than {TOKENS} tokens; begin a new session"))
+        let parsed = parse(&text.unwrap_or_default(), shared.name().as_str());
+        let SessionText { mut tokens, after_ms, unanswered, mut foreign } = parsed.ok_or_else(|| {
+            let fault = format!("is damaged, or has more than {TOKENS} tokens");
+            Problem::invalid(format!("the text of the session (Duet-Session) {fault}; begin a new session"))
         })?;
 
         let node = call.users.authenticator.node();
-        let mut foreign = Vec::new();
         if let Some(node) = node {
             let is_foreign =
                 |token: &mut SessionToken| node.name_of(token.namespace()).is_some_and(|name| name != *shared.name());
-            foreign.extend(tokens.extract_if(.., is_foreign));
+            foreign.extend(tokens.extract_if(.., is_foreign).map(|token| token.to_string()));
             tokens.retain(|token| !node.is_deleted(token.namespace()));
         }
 
@@ -55,19 +70,22 @@ impl Session {
             handle.stamp_before = Hlc::from_millis(before_ms.ok_or_else(wrong)?);
         }
         if let Some((after_ms, node)) = after_ms.zip(node) {
-            let now_ms = node.now_ms();
-            if after_ms.saturating_add(MEMORY_MS) > now_ms {
-                handle.write_after(after_ms, now_ms);
-            }
+            handle.write_after(after_ms, node.now_ms());
         }
-        Ok(Session { namespace: handle.into(), foreign })
+        for (write, before_ms) in unanswered {
+            handle.note_unanswered(write, before_ms);
+        }
+        let is_upgraded = node.is_none() || call.upgraded_node().is_some();
+        Ok(Session { namespace: handle.into(), foreign, is_upgraded })
     }
 
     /// Adds the session to an answer. After an error, it tells the next write of one that may still run. Returns `false` if
     /// the client has not learned the namespace, because all nodes would ignore its token.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) -> bool {
-        let Some(position) = self.namespace.routing().position() else { return false };
-        let mut text = self.namespace.session_token().to_string();
+        let handle = self.namespace.routing();
+        let Some(position) = handle.position() else { return false };
+        let token = if self.is_upgraded { handle.session_token() } else { handle.released_session_token() };
+        let mut text = token.to_string();
         text.extend(self.foreign.iter().map(|token| format!(",{token}")));
         headers.extend(text.try_into().map(|text| (HEADER, text)));
         headers.extend(idempotency::position_header(position));
@@ -80,16 +98,20 @@ impl Session {
     }
 }
 
-/// Returns the tokens of earlier answers, and the highest time in an `after.TIME`.
-fn parse(text: &str) -> Option<(Vec<SessionToken>, Option<u64>)> {
-    let mut tokens = Vec::new();
-    let mut after_ms = None;
+fn parse(text: &str, namespace: &str) -> Option<SessionText> {
+    let time = |text: &str| text.parse().ok().filter(|ms| *ms < Hlc::MAX.millis() / 2);
+    let mut session = SessionText::default();
     for token in text.split(',').map(str::trim).filter(|token| !token.is_empty()) {
-        match token.strip_prefix("after.") {
-            Some(time) => after_ms = after_ms.max(Some(time.parse().ok().filter(|ms| *ms < Hlc::MAX.millis() / 2)?)),
-            None if tokens.len() < TOKENS => tokens.push(token.parse().ok()?),
-            None => return None,
+        match Vec::from_iter(token.splitn(4, '.'))[..] {
+            ["after", ms] => session.after_ms = session.after_ms.max(Some(time(ms)?)),
+            [kind @ ("put" | "add"), ms, key, name] if name == namespace => {
+                let key = URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')).ok()?;
+                session.unanswered.push((UnseenWrite::in_text(&key, kind == "add"), time(ms)?));
+            }
+            ["put" | "add", _, _, _] => session.foreign.push(token.into()),
+            _ if session.tokens.len() < TOKENS => session.tokens.push(token.parse().ok()?),
+            _ => return None,
         }
     }
-    Some((tokens, after_ms))
+    Some(session)
 }

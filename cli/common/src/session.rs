@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use duet_client::Client;
+use duet_client::{Client, SessionToken};
 use duet_proto::{ClusterName, NamespaceId, NamespaceName, Token};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,8 @@ struct SavedSession {
     /// A namespace that is deleted and created again gets another id.
     id: NamespaceId,
     tokens: Vec<Token>,
+    /// The same, with the writes that got no answer. Earlier releases ignore it.
+    text: Option<SessionToken>,
 }
 
 impl Session {
@@ -59,9 +61,10 @@ impl Session {
         // Another command may have written the file meanwhile.
         let mut document = self.join(&file, client)?;
         if let Some((cluster, Some(id))) = place(client, &self.namespace) {
-            let tokens = client.namespace(self.namespace.as_str())?.tokens();
+            let namespace = client.namespace(self.namespace.as_str())?;
+            let saved = SavedSession { id, tokens: namespace.tokens(), text: Some(namespace.session_token()) };
             document.cluster = Some(cluster);
-            document.namespaces.insert(self.namespace.clone(), SavedSession { id, tokens });
+            document.namespaces.insert(self.namespace.clone(), saved);
         }
         let text = serde_json::to_vec(&document).map_err(|e| Failure::failed(e.to_string()))?;
         let written =
@@ -97,7 +100,9 @@ impl Session {
         // The answering node may not know the id of a new namespace yet.
         if let Some(kept) = document.namespaces.get(&self.namespace).filter(|kept| id.is_none_or(|id| kept.id == id))
         {
-            client.namespace(self.namespace.as_str())?.resume(&kept.tokens);
+            let namespace = client.namespace(self.namespace.as_str())?;
+            namespace.resume(&kept.tokens);
+            kept.text.iter().for_each(|text| namespace.resume_session(text));
         }
         Ok(document)
     }

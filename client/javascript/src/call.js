@@ -211,7 +211,7 @@ export class Call {
     const { clock } = this.#transport;
     const { tokens } = session;
     const after = this.#earlierLimit(session);
-    const needsLimit = effect && !effect.commutes && !this.#position && clock.isKnown;
+    const needsLimit = effect && !this.#position && clock.isKnown;
     const limit = needsLimit ? Math.max(clock.now, after) + this.#stampWindow : 0;
     const headers = {
       ...this.#request.headers,
@@ -222,7 +222,7 @@ export class Call {
     };
 
     const remember = () => {
-      if (needsLimit) session.unsettled.remember(effect, limit);
+      if (needsLimit) session.unanswered(effect, limit);
     };
     // The caller's next write can follow the abort at once, before this function continues.
     signal?.throwIfAborted();

@@ -274,7 +274,7 @@ export class Namespace {
     const answer = await this.#requests.write("POST", args.field === undefined ? "counters/" : "maps/", args, {
       body: check.integer(amount, "the amount"),
       repeat: args.id === undefined ? "numbered" : "idempotent",
-      effect: { keys: [args.key], commutes: args.ttl === undefined },
+      effect: { keys: [args.key], additions: [args.key], commutes: args.ttl === undefined },
     });
     return BigInt(text(answer.body));
   }
@@ -430,7 +430,7 @@ export class Namespace {
    */
   async transaction(conditions, then, otherwise = [], options = {}) {
     const batch = new CheckedBatch(this.#requests.session, conditions, then, otherwise);
-    return batch.resultForCaller(batchResult(await this.#requests.batch(batch, check.options(options, CALL))));
+    return batchResult(await this.#requests.batch(batch, check.options(options, CALL)));
   }
 
   /**
@@ -444,7 +444,7 @@ export class Namespace {
     const { conditions = [], ...call } = check.options(options, { ...CALL, conditions: check.that("an array", Array.isArray) });
     const batch = new CheckedBatch(this.#requests.session, conditions, steps, []);
     const answer = await this.#requests.batch(batch, { ...call, defer: true });
-    return "deferred" in answer ? new Deferred(answer.deferred) : batch.resultForCaller(batchResult(answer));
+    return "deferred" in answer ? new Deferred(answer.deferred) : batchResult(answer);
   }
 
   /**

@@ -60,7 +60,10 @@ export class Requests {
    */
   write(method, route, args, more = {}) {
     const tuned = { copies: this.tuning.copies, ...args };
-    return this.send(method, route, tuned, { repeat: "numbered", effect: { keys: [args.key] }, tellsMode: true, ...more });
+    const keys = [args.key];
+    const stored = ["PUT", "POST"].includes(method) ? keys : [];
+    const effect = ["counters/", "sets/", "maps/"].includes(route) ? { keys, additions: stored } : { keys, puts: stored };
+    return this.send(method, route, tuned, { repeat: "numbered", effect, tellsMode: true, ...more });
   }
 
   /**

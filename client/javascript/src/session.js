@@ -2,10 +2,11 @@
 
 import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
-import { UnsettledWrites } from "./unsettled.js";
+import { UnsettledWrites, unansweredTokens } from "./unsettled.js";
 
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Request } from "./transport.js" */
+/** @import { Effect } from "./unsettled.js" */
 
 /** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
 export const FIRST_POSITION = "0.0.0";
@@ -138,6 +139,17 @@ export class Session {
     for (const token of covered) this.#answers.delete(token);
     for (const [watch, token] of this.#watches) if (covered.includes(token)) this.#watches.delete(watch);
     for (const token of tokensOf(text)) if (!AFTER.test(token)) this.#answers.add(token);
+  }
+
+  /**
+   * Remembers a write that is stamped before a limit, or never.
+   * @param {Effect} effect
+   * @param {number} limit
+   */
+  unanswered(effect, limit) {
+    if (!effect.commutes) this.unsettled.remember(effect, limit);
+    const namespace = this.path.slice(this.path.lastIndexOf("/") + 1);
+    for (const token of unansweredTokens(effect, limit, namespace)) this.#answers.add(token);
   }
 
   /**

@@ -2,21 +2,19 @@
 
 import * as check from "./arguments.js";
 import { data, encodeJson, typeOf } from "./encoding.js";
-import { DuetError } from "./error.js";
 import { Lock } from "./lock.js";
 import { refuseContradictions } from "./options.js";
 
 /** @import { Check } from "./arguments.js" */
-/** @import { BatchResult, Condition, Step } from "./batch.js" */
+/** @import { Condition, Step } from "./batch.js" */
 /** @import { Data } from "./encoding.js" */
 /** @import { Session } from "./session.js" */
 /** @import { Effect } from "./unsettled.js" */
 
 /** @typedef {{ required: Record<string, Check<unknown>>, optional?: Record<string, Check<unknown>>, reads?: boolean }} Form */
-/** @typedef {{ kind: string, fields: Record<string, any>, isInserted?: boolean }} Item A checked step or condition. */
+/** @typedef {{ kind: string, fields: Record<string, any> }} Item A checked step or condition. */
 
-/** The most steps and conditions of a batch. */
-const MOST_ITEMS = 1024;
+const ADDITIONS = ["add", "add_member", "set_field"];
 
 /** @type {(inner: Check<Data>) => Check<Data>} Also takes bytes as the HTTP API has them, as in a deferred write. */
 const orBase64 = (inner) => (given, name) => inner(typeof given?.base64 === "string" ? data(given) : given, name);
@@ -69,9 +67,6 @@ export class CheckedBatch {
     this.#conditions = check.listOf((given, name) => checkCondition(given, name, session.path))(conditions, "conditions");
     this.#then = checkSteps(then, "steps");
     this.#otherwise = checkSteps(otherwise, "otherwise");
-
-    // Only a batch without branches can run in an eventual namespace.
-    if (conditions.length + otherwise.length === 0) this.#insertDeletes(session);
   }
 
   get body() {
@@ -87,41 +82,10 @@ export class CheckedBatch {
     return {
       keys: writes.flatMap(({ fields }) => fields.key ?? []),
       prefixes: writes.flatMap(({ fields }) => fields.prefix ?? []),
+      puts: writes.flatMap(({ kind, fields }) => (kind === "put" ? [fields.key] : [])),
+      additions: writes.flatMap(({ kind, fields }) => (ADDITIONS.includes(kind) ? [fields.key] : [])),
       commutes: writes.every(({ kind }) => kind === "add"),
     };
-  }
-
-  /**
-   * Returns one result for each step of the caller. An inserted delete counts for its `delete_prefix`.
-   * @param {BatchResult} answer
-   * @returns {BatchResult}
-   */
-  resultForCaller(answer) {
-    const results = [];
-    let deleted = 0;
-    for (const [index, result] of answer.results.entries()) {
-      deleted += result.deleted ?? 0;
-      if (this.#then[index]?.isInserted) continue;
-
-      results.push(deleted ? { ...result, deleted } : result);
-      deleted = 0;
-    }
-    return { ...answer, results };
-  }
-
-  /**
-   * Deletes each key with an unsettled write by its name. A `delete_prefix` alone removes only the keys that its replica has.
-   * @param {Session} session
-   */
-  #insertDeletes(session) {
-    const steps = this.#then.flatMap((step) => {
-      const keys = step.kind === "delete_prefix" ? session.unsettled.keysUnder(step.fields.prefix) : [];
-      return [...keys.map((key) => ({ kind: "delete", fields: { key }, isInserted: true })), step];
-    });
-    if (steps.length > MOST_ITEMS && this.#then.length <= MOST_ITEMS) {
-      throw new DuetError("overloaded", "retry", "too many writes below the prefix have an unknown outcome; try again in a minute");
-    }
-    this.#then = steps;
   }
 }
 

@@ -3,7 +3,7 @@
 // Such a write may still be on its way, and yet the session's next write of the key must win. So each write has a limit: a time
 // before which the node must stamp it. The next write waits for that time, and gets a later stamp.
 
-import { fromByteString, toByteString } from "./encoding.js";
+import { toByteString } from "./encoding.js";
 
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Data } from "./encoding.js" */
@@ -12,13 +12,34 @@ import { fromByteString, toByteString } from "./encoding.js";
  * @typedef {object} Effect The data that a write changes.
  * @property {Data[]} keys
  * @property {Data[]} [prefixes]
- * @property {boolean} [commutes] Whether the write only adds, so that it needs no limit.
+ * @property {Data[]} [puts] The keys that get a plain value.
+ * @property {Data[]} [additions] The counters, sets and maps that get an element.
+ * @property {boolean} [commutes] Whether the write only adds to numbers, and so cannot undo a later one.
  */
 
 /** How long a write is remembered after its limit. By then, every node gives later stamps anyway. */
 const MEMORY = 60_000;
 /** The least time between two searches for old entries. */
 const TIDY_PAUSE = 1000;
+/** The most keys of one write that a session names. */
+const NAMED_KEYS = 16;
+/** The length at which a node takes a named key as a prefix. */
+const NAMED_BYTES = 64;
+
+/**
+ * Returns the tokens that tell a node of a write, so that no later removal misses it.
+ * @param {Effect} effect
+ * @param {number} limit
+ * @param {string} namespace
+ */
+export function unansweredTokens({ puts = [], additions = [] }, limit, namespace) {
+  return Object.entries({ put: puts, add: additions }).flatMap(([kind, keys]) =>
+    (keys.length <= NAMED_KEYS ? keys : [""]).map((key) => {
+      const name = btoa(toByteString(key).slice(0, NAMED_BYTES)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+      return `${kind}.${limit}.${name}.${namespace}`;
+    }),
+  );
+}
 
 /** The limits of one session's unsettled writes. */
 export class UnsettledWrites {
@@ -62,12 +83,6 @@ export class UnsettledWrites {
       if (hasKey || overlaps) highest = Math.max(highest, limit);
     }
     return highest;
-  }
-
-  /** @param {Data} prefix */
-  keysUnder(prefix) {
-    this.#tidy();
-    return this.#keysUnder(toByteString(prefix)).map(fromByteString);
   }
 
   /** @param {string} prefix */

@@ -3,8 +3,10 @@ import { Slots } from "./slots.js";
 import { UnsettledWrites } from "./unsettled.js";
 import type { ClusterClock } from "./clock.js";
 import type { Request } from "./transport.js";
+import type { Effect } from "./unsettled.js";
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Request } from "./transport.js" */
+/** @import { Effect } from "./unsettled.js" */
 /** The position of a client that knows nothing of a namespace. A node refuses it, and tells the true one. */
 export declare const FIRST_POSITION = "0.0.0";
 /**
@@ -72,6 +74,12 @@ export declare class Session {
      * @param {string | null} [text]
      */
     answered(covered: string[], text?: string | null): void;
+    /**
+     * Remembers a write that is stamped before a limit, or never.
+     * @param {Effect} effect
+     * @param {number} limit
+     */
+    unanswered(effect: Effect, limit: number): void;
     /**
      * @param {object} watch
      * @param {string} token

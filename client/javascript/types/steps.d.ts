@@ -1,5 +1,5 @@
 import type { Check } from "./arguments.js";
-import type { BatchResult, Condition, Step } from "./batch.js";
+import type { Condition, Step } from "./batch.js";
 import type { Session } from "./session.js";
 import type { Effect } from "./unsettled.js";
 export type Form = {
@@ -10,7 +10,6 @@ export type Form = {
 export type Item = {
     kind: string;
     fields: Record<string, any>;
-    isInserted?: boolean;
 };
 /** A batch that is ready to be sent. */
 export declare class CheckedBatch {
@@ -25,10 +24,4 @@ export declare class CheckedBatch {
     get body(): string;
     /** @returns {Effect | undefined} */
     get effect(): Effect | undefined;
-    /**
-     * Returns one result for each step of the caller. An inserted delete counts for its `delete_prefix`.
-     * @param {BatchResult} answer
-     * @returns {BatchResult}
-     */
-    resultForCaller(answer: BatchResult): BatchResult;
 }

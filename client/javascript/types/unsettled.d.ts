@@ -4,10 +4,25 @@ export type Effect = {
     keys: Data[];
     prefixes?: Data[];
     /**
-     * Whether the write only adds, so that it needs no limit.
+     * The keys that get a plain value.
+     */
+    puts?: Data[];
+    /**
+     * The counters, sets and maps that get an element.
+     */
+    additions?: Data[];
+    /**
+     * Whether the write only adds to numbers, and so cannot undo a later one.
      */
     commutes?: boolean;
 };
+/**
+ * Returns the tokens that tell a node of a write, so that no later removal misses it.
+ * @param {Effect} effect
+ * @param {number} limit
+ * @param {string} namespace
+ */
+export declare function unansweredTokens({ puts, additions }: Effect, limit: number, namespace: string): string[];
 /** The limits of one session's unsettled writes. */
 export declare class UnsettledWrites {
     #private;
@@ -23,6 +38,4 @@ export declare class UnsettledWrites {
      * @param {Effect} effect
      */
     limitFor(effect: Effect): number;
-    /** @param {Data} prefix */
-    keysUnder(prefix: Data): Uint8Array<ArrayBufferLike>[];
 }

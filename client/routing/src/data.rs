@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, Mutation, NamespaceId, NodeId, Op,
-    Outcome, RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
+    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, Mutation, NamespaceId, NodeId, Op, Outcome,
+    RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
     deferred::{Defer, Intent},
 };
 use duet_transport::BoxFuture;
@@ -17,11 +17,14 @@ use tokio::{
 };
 
 use crate::{
-    CallOptions, ClientError, Cluster, NamespaceHandle, deferring,
+    CallOptions, ClientError, Cluster, NamespaceHandle,
+    connection::NodeConnection,
+    deferring,
     large::{large_write, time_for},
     past,
     plan::{RequestPlan, written_keys},
     run::{NodeAnswer, RequestPolicy, RequestRun},
+    unsettled::MEMORY,
 };
 
 /// The conditions under which a namespace may run an operation.
@@ -61,8 +64,8 @@ pub(crate) async fn run(
     op.validate(cluster.options.value_bytes)?;
     let mut policy = RequestPolicy { precondition, ..policy_for(namespace, &op) };
 
-    if namespace.options.session && op.actions().iter().any(|action| matches!(action, Action::Delete { .. })) {
-        Box::pin(delete_unsettled(namespace, &op, &policy)).await?;
+    if namespace.options.session && policy.write && namespace.state.with(|state| !state.unsettled.unseen.is_empty()) {
+        Box::pin(prepare_removal(namespace, &op, &mut policy)).await?;
     }
 
     // A watch waits most of the time, and must not keep other requests from running.
@@ -120,40 +123,38 @@ pub(crate) async fn run(
         Box::pin(cluster.refresh(policy.deadline)).await;
     }
     learn(namespace, &run, answered.from.node, &mut answer, &overwritten);
+    if namespace.options.session && run.data_request().is_some_and(is_plain_read) {
+        forget_seen_writes(namespace, &answered.from, &answer);
+    }
     Ok(answer)
 }
 
-/// Deletes the keys in the ranges of a batch whose earlier writes may still be under way. The delete of a range could miss those.
-async fn delete_unsettled(
+/// Makes sure that a removal misses no [unanswered write](crate::unseen) of its session.
+async fn prepare_removal(
     namespace: &NamespaceHandle,
     op: &Op,
-    policy: &RequestPolicy<'_>,
+    policy: &mut RequestPolicy<'_>,
 ) -> Result<(), ClientError> {
-    let until = policy.deadline;
-    for action in op.actions().iter().filter(|_| namespace.mode() != Some(Mode::Strong) && !op.is_conditional()) {
-        let Action::Delete { range, .. } = action else { continue };
-        if range.only_key().is_some() {
-            continue;
-        }
+    if namespace.mode().is_none() {
+        learn_mode(&namespace.cluster, policy).await?;
+    }
+    if namespace.mode() == Some(Mode::Strong) {
+        return Ok(());
+    }
 
-        // The keys of these writes are not known, so the session learns all that the members in reach have.
-        if namespace.state.with(|state| state.unsettled.holds(b"")) {
-            await_earlier_writes(namespace, &Bytes::new(), policy).await?;
-            let nothing = Op::Batch { actions: Vec::new() };
-            let half_way = until - until.saturating_duration_since(Instant::now()) / 2;
-            let read = run_before(namespace, nothing, Freshness::IfPossible, half_way).await;
-            if let Err(error @ ClientError::Cluster(Error::TokenNotCovered { .. })) = read {
-                return Err(error);
-            }
-        }
-        for key in namespace.state.with(|state| state.unsettled.keys_in(range)) {
-            match run_before(namespace, Op::Write { mutation: Mutation::delete(key) }, Freshness::Default, until)
-                .await
-            {
-                // A large set or map is left to the delete of the range.
-                Ok(_) | Err(ClientError::Cluster(Error::TooLarge { .. })) => {}
-                Err(error) => return Err(error),
-            }
+    let preparation = || namespace.state.with(|state| state.unsettled.unseen.preparation_for(op));
+    if let Some(time) = preparation().complete_before {
+        // The answer adds the writes to the session's token, for which the removal waits.
+        let mut options = RequestOptions::default();
+        options.complete_before = time;
+        run_before(namespace, Op::Batch { actions: Vec::new() }, Some(options), policy.deadline).await?;
+        namespace.state.with(|state| state.saw_writes_before(time));
+    }
+    for key in preparation().deletes {
+        match run_before(namespace, Op::Write { mutation: Mutation::delete(key) }, None, policy.deadline).await {
+            // A large set or map is left to the delete of the range.
+            Ok(_) | Err(ClientError::Cluster(Error::TooLarge { .. })) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(())
@@ -163,12 +164,12 @@ async fn delete_unsettled(
 fn run_before(
     namespace: &NamespaceHandle,
     op: Op,
-    freshness: Freshness,
+    options: Option<RequestOptions>,
     deadline: Instant,
 ) -> BoxFuture<'static, Result<Answer, ClientError>> {
     let timeout = Some(deadline.saturating_duration_since(Instant::now()));
-    let namespace = namespace.with(CallOptions { timeout, freshness, ..namespace.options });
-    Box::pin(async move { run(&namespace, op, Precondition::NONE, None).await })
+    let namespace = namespace.with(CallOptions { timeout, freshness: Freshness::Default, ..namespace.options });
+    Box::pin(async move { run(&namespace, op, Precondition::NONE, options.as_ref()).await })
 }
 
 /// Runs a write with a number that the caller has chosen.
@@ -258,7 +259,7 @@ async fn await_room<'a>(
     policy.hold += time_for(size);
     namespace.state.room.large_writes.enter(size, policy.deadline).await.ok_or_else(|| {
         let why = format!(
-            "this client already writes {} bytes (the limit `write_bytes`)",
+            "this client already writes {} bytes to this namespace (the limit `write_bytes`)",
             namespace.cluster.options.write_bytes
         );
         ClientError::TimedOut { after: policy.timeout, why }
@@ -318,8 +319,26 @@ fn learn(
             Outcome::Batch(result) => result.stamp,
             _ => return,
         };
+        state.unsettled.unseen.replaced(&request.op, stamp.hlc);
         for key in overwritten {
             state.unsettled.overwritten(key, stamp.hlc);
+        }
+    });
+}
+
+fn is_plain_read(request: &DataRequest) -> bool {
+    request.options.freshness == Freshness::Default && matches!(request.op, Op::Get { .. })
+}
+
+/// Forgets the unanswered writes that are far older than an eventual read. Its member had them, so its token covers them.
+fn forget_seen_writes(namespace: &NamespaceHandle, from: &NodeConnection, answer: &Answer) {
+    let (Mode::Eventual, Age::AtMost(age)) = (answer.meta.mode, answer.meta.age) else { return };
+    namespace.state.with(|state| {
+        if !state.unsettled.unseen.is_empty()
+            && let Some(now_ms) = from.stamping_ms()
+        {
+            let complete = Duration::from_millis(now_ms).saturating_sub(age).saturating_sub(MEMORY);
+            state.saw_writes_before(Hlc::from_millis(complete.as_millis() as u64));
         }
     });
 }

@@ -11,7 +11,10 @@ use parking_lot::Mutex;
 
 use crate::{
     CallOptions, ClientError, Cluster, NodeAnswer, Precondition, SessionToken, data, deadline, deferring,
-    run::RequestPolicy, state::SharedNamespace, unsettled::UnsettledLimit,
+    run::RequestPolicy,
+    state::SharedNamespace,
+    unseen::{UnseenWrite, UnseenWrites},
+    unsettled::{MEMORY, UnsettledLimit},
 };
 
 /// One namespace of a cluster. Clones share its session.
@@ -220,11 +223,20 @@ impl NamespaceHandle {
     /// Returns the session, for another process.
     #[must_use]
     pub fn session_token(&self) -> SessionToken {
-        self.state.with(|state| SessionToken {
-            namespace: state.resumed.last().map_or(state.id, |resumed| resumed.namespace),
-            tokens: state.export(),
-            unsettled: state.unsettled.limit(),
+        self.state.with(|state| {
+            state.resumed.last().cloned().unwrap_or_else(|| SessionToken {
+                namespace: state.id,
+                tokens: state.export(),
+                unsettled: state.unsettled.limit(),
+                unseen: state.unsettled.unseen.for_text(),
+            })
         })
+    }
+
+    /// Returns the part of it that nodes of release 0.3 can read.
+    #[must_use]
+    pub fn released_session_token(&self) -> SessionToken {
+        SessionToken { unseen: UnseenWrites::default(), ..self.session_token() }
     }
 
     /// Continues another session of the same namespace.
@@ -234,8 +246,16 @@ impl NamespaceHandle {
 
     /// Lets the writes of the session wait until a time of the cluster, and get later stamps.
     pub fn write_after(&self, time_ms: u64, now_ms: u64) {
+        if Duration::from_millis(now_ms.saturating_sub(time_ms)) >= MEMORY {
+            return;
+        }
         let limit = UnsettledLimit { before: Hlc::from_millis(time_ms), wait_ms: time_ms.saturating_sub(now_ms) };
         self.state.with(|state| state.unsettled.inherit(Some(limit)));
+    }
+
+    /// Notes a write of the session that got no answer, and is stamped before a time or never.
+    pub fn note_unanswered(&self, write: UnseenWrite, before_ms: u64) {
+        self.state.with(|state| state.unsettled.unseen.add(write, Hlc::from_millis(before_ms)));
     }
 
     /// Returns a handle with a session of its own, which continues some tokens. A gateway keeps no state for its

@@ -38,6 +38,7 @@ mod seen;
 pub mod settings;
 mod state;
 mod token;
+mod unseen;
 mod unsettled;
 mod zone;
 
@@ -50,6 +51,7 @@ pub use local::LocalNode;
 pub use options::{CallOptions, Options};
 pub use run::NodeAnswer;
 pub use token::{InvalidSessionToken, SessionToken};
+pub use unseen::UnseenWrite;
 
 /// A type of the client library. Duet's own programs reach the protocol through this trait, which the library does not export.
 pub trait Routed {

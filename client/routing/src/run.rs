@@ -18,7 +18,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use duet_proto::{
     Age, DataRequest, Epoch, Error, Freshness, Hlc, Meta, Mode, NamespaceId, NodeId, Op, Request, Response,
     StampWindow, deferred::Defer, readable::span,
@@ -40,7 +39,8 @@ use crate::{
         final_error,
     },
     state::{NamespaceState, SharedNamespace},
-    unsettled::SentWrite,
+    unseen::UnseenWrite,
+    unsettled::{Footprint, SentWrite},
 };
 
 /// Copies of one request that may be under way at the same time. Attempts to connect do not count,
@@ -471,7 +471,7 @@ impl<'a> RequestRun<'a> {
             options.defer = Defer::Repeated;
         }
         let since = self.earlier_copy();
-        let (Some((namespace, keys)), Request::Data(data)) = (self.eventual_write(), &mut self.request) else {
+        let (Some((namespace, footprint)), Request::Data(data)) = (self.eventual_write(), &mut self.request) else {
             return connection.send(&self.request, timeout_ms, room).map(SentRequest::Plain);
         };
 
@@ -490,7 +490,7 @@ impl<'a> RequestRun<'a> {
         if let Some(options) = self.request.options_mut() {
             options.stamp_window = StampWindow::ANY;
         }
-        Ok(SentRequest::Write(SentWrite::new(pending?, namespace, keys, limit)))
+        Ok(SentRequest::Write(SentWrite::new(pending?, namespace, footprint, limit)))
     }
 
     fn waits_for_answer(&self) -> bool {
@@ -828,11 +828,12 @@ impl<'a> RequestRun<'a> {
 
     /// Returns the namespace and keys of an eventual write in a session. It must not undo a later
     /// write of the session.
-    fn eventual_write(&self) -> Option<(&'a SharedNamespace, Vec<Bytes>)> {
+    fn eventual_write(&self) -> Option<(&'a SharedNamespace, Footprint)> {
         let plan = self.plan.as_ref().filter(|plan| plan.in_session)?;
         let request = self.data_request().filter(|request| request.attempt.is_none())?;
-        let keys = replaced_keys(&request.op);
-        (!keys.is_empty()).then_some((plan.namespace, keys))
+        let replaced = replaced_keys(&request.op);
+        let stored = UnseenWrite::all_of(&request.op);
+        (replaced.len() + stored.len() > 0).then_some((plan.namespace, Footprint { replaced, stored }))
     }
 
     fn continues_scan(&self) -> bool {

@@ -49,6 +49,10 @@ impl SeenTokens {
         self.0.values().any(|seen| seen.uses_types)
     }
 
+    pub(crate) fn note_types(&mut self) {
+        self.0.values_mut().for_each(|seen| seen.uses_types = true);
+    }
+
     /// Returns the tokens for another session, in the form that every release reads.
     pub(crate) fn export(&self) -> Vec<Token> {
         let exported = |seen: &SeenEpoch| {

@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use duet_proto::{Epoch, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Token, WriteId};
+use duet_proto::{
+    Epoch, Hlc, Meta, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, SessionId, Token, WriteId,
+};
 use parking_lot::Mutex;
 
 use crate::{Options, room::NamespaceRoom, seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
@@ -48,6 +50,7 @@ impl SharedNamespace {
         for token in tokens.iter().filter(|token| token.namespace == id && id != NamespaceId::default()) {
             token.tokens.iter().for_each(|token| session.seen.import(token));
             session.unsettled.inherit(token.unsettled);
+            session.unsettled.unseen.inherit(&token.unseen);
         }
         SharedNamespace {
             name: self.name.clone(),
@@ -141,7 +144,7 @@ pub(crate) struct NamespaceState {
     pub(crate) any_zone_until: Option<tokio::time::Instant>,
     /// The session's view of the namespace in eventual mode.
     pub(crate) seen: SeenTokens,
-    /// The sessions that were resumed before the id was known. Some may belong to other namespaces.
+    /// The sessions that were resumed before the id was known, one for each namespace that they name.
     pub(crate) resumed: Vec<SessionToken>,
     pub(crate) sequences: SequenceWindow,
     pub(crate) unsettled: UnsettledWrites,
@@ -205,10 +208,21 @@ impl NamespaceState {
                 return;
             }
             // The catalog will tell whether the name belongs to this namespace.
-            self.resumed.push(session.clone());
+            match self.resumed.iter_mut().find(|known| known.namespace == session.namespace) {
+                Some(known) => known.join(session),
+                None => self.resumed.push(session.clone()),
+            }
         }
         session.tokens.iter().for_each(|token| self.seen.import(token));
         self.unsettled.inherit(session.unsettled);
+        self.unsettled.unseen.inherit(&session.unseen);
+    }
+
+    /// Notes that the session's token covers its unanswered writes before a time.
+    pub(crate) fn saw_writes_before(&mut self, time: Hlc) {
+        if self.unsettled.unseen.seen_before(time) {
+            self.seen.note_types();
+        }
     }
 
     /// Drops the tokens of other namespaces, once the id is known. No member could ever cover them.

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_proto::{NamespaceId, Token, frame};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::unsettled::UnsettledLimit;
+use crate::{seen::SeenTokens, unseen::UnseenWrites, unsettled::UnsettledLimit};
 
 /// Everything that a session has seen of an eventual namespace, for another process or a later
 /// request. Put its text into a cookie, a header or a file.
@@ -29,6 +29,8 @@ pub struct SessionToken {
     pub(crate) tokens: Vec<Token>,
     /// The writes that may still run.
     pub(crate) unsettled: Option<UnsettledLimit>,
+    /// The text has these only if there are some, because release 0.3 cannot read them.
+    pub(crate) unseen: UnseenWrites,
 }
 
 /// A text that is not a session token.
@@ -42,11 +44,26 @@ impl SessionToken {
     pub fn namespace(&self) -> NamespaceId {
         self.namespace
     }
+
+    /// Adds another token of the same namespace.
+    pub(crate) fn join(&mut self, other: &SessionToken) {
+        let mut seen = SeenTokens::default();
+        self.tokens.iter().chain(&other.tokens).for_each(|token| seen.import(token));
+        self.tokens = seen.export();
+        self.unsettled = self.unsettled.into_iter().chain(other.unsettled).reduce(UnsettledLimit::join);
+        self.unseen.inherit(&other.unseen);
+    }
 }
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&URL_SAFE_NO_PAD.encode(frame::encode(&(self.namespace, &self.tokens, self.unsettled))))
+        let released = (self.namespace, &self.tokens, self.unsettled);
+        let bytes = if self.unseen.is_empty() {
+            frame::encode(&released)
+        } else {
+            frame::encode(&(released, self.unseen.for_text()))
+        };
+        f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
@@ -55,8 +72,10 @@ impl FromStr for SessionToken {
 
     fn from_str(text: &str) -> Result<SessionToken, InvalidSessionToken> {
         let bytes = URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_| InvalidSessionToken)?;
-        let (namespace, tokens, unsettled) = frame::decode(&bytes).map_err(|_| InvalidSessionToken)?;
-        Ok(SessionToken { namespace, tokens, unsettled })
+        let released = frame::decode(&bytes).map(|released| (released, UnseenWrites::default()));
+        let ((namespace, tokens, unsettled), unseen) =
+            released.or_else(|_| frame::decode(&bytes)).map_err(|_| InvalidSessionToken)?;
+        Ok(SessionToken { namespace, tokens, unsettled, unseen })
     }
 }
 
@@ -85,7 +104,7 @@ mod tests {
         fn its_text_reads_back_and_no_text_panics(id in any::<u64>(), hlc in any::<u64>(), text in ".{0,40}") {
             let token = Token { epoch: Epoch(2), seen: vec![(NodeId(1), Hlc(hlc))] };
             let unsettled = (id % 2 == 0).then_some(UnsettledLimit { before: Hlc(hlc), wait_ms: 1 });
-            let token = SessionToken { namespace: NamespaceId(id), tokens: vec![token], unsettled };
+            let token = SessionToken { namespace: NamespaceId(id), tokens: vec![token], unsettled, ..SessionToken::default() };
             prop_assert_eq!(token.to_string().parse(), Ok(token.clone()));
             prop_assert_eq!(frame::encode(&token), frame::encode(&token.to_string()));
             prop_assert_eq!(frame::decode(&frame::encode(&token)), Ok(token));

@@ -18,18 +18,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{Answer, Class, Hlc, KeyRange, Outcome, Response};
+use duet_proto::{Answer, Class, Hlc, Outcome, Response};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
     connection::{ConnectionLost, PendingRequest, Reply},
     state::SharedNamespace,
+    unseen::{UnseenWrite, UnseenWrites},
 };
 
 /// How long a write is remembered after its limit. By then, every correct clock gives later times
 /// anyway.
-const MEMORY: Duration = Duration::from_secs(60);
+pub(crate) const MEMORY: Duration = Duration::from_secs(60);
 /// The number of keys from which old entries are removed, and again at each doubling.
 const MANY_KEYS: usize = 1024;
 /// The pause between two looks at an answer. If two writes wait for the same answer, it wakes only
@@ -50,6 +51,7 @@ pub(crate) struct UnsettledWrites {
     tidy_at: usize,
     /// The limit of the writes whose keys are not known: deletes of ranges, and those of the session that this one continues.
     any_key: Option<StampLimit>,
+    pub(crate) unseen: UnseenWrites,
 }
 
 /// The limit of a session's unsettled writes, for another process.
@@ -60,6 +62,12 @@ pub(crate) struct UnsettledLimit {
     /// The time until the nodes' clocks reach that, in milliseconds. It counts from the moment at
     /// which the other process continues, because the clocks of the two may differ.
     pub(crate) wait_ms: u64,
+}
+
+impl UnsettledLimit {
+    pub(crate) fn join(self, other: UnsettledLimit) -> UnsettledLimit {
+        UnsettledLimit { before: self.before.max(other.before), wait_ms: self.wait_ms.max(other.wait_ms) }
+    }
 }
 
 /// A write that may run after its caller has left.
@@ -79,13 +87,22 @@ pub(crate) struct StampLimit {
     pub(crate) passes: Instant,
 }
 
+/// The keys for which a session must remember a write that gets no answer.
+#[derive(Debug, Default)]
+pub(crate) struct Footprint {
+    /// Those in which it could undo a later write.
+    pub(crate) replaced: Vec<Bytes>,
+    /// Those in which it could survive a later removal.
+    pub(crate) stored: Vec<UnseenWrite>,
+}
+
 /// A write that was sent. If it is dropped before its answer, the request is withdrawn. If that is
 /// too late, the session remembers the write.
 #[derive(Debug)]
 pub(crate) struct SentWrite<'a> {
     request: Option<PendingRequest>,
     namespace: &'a SharedNamespace,
-    keys: Vec<Bytes>,
+    footprint: Footprint,
     limit: StampLimit,
 }
 
@@ -110,15 +127,6 @@ impl UnsettledWrites {
         self.any_key.is_some() || self.keys.contains_key(key)
     }
 
-    /// Returns the keys of a range that have unsettled writes.
-    pub(crate) fn keys_in(&self, range: &KeyRange) -> Vec<Bytes> {
-        self.keys
-            .range(range.start.clone()..)
-            .map(|(key, _)| key.clone())
-            .take_while(|key| range.contains(key))
-            .collect()
-    }
-
     /// Returns the limit of all unsettled writes, if there are some.
     pub(crate) fn limit(&self) -> Option<UnsettledLimit> {
         let now = Instant::now();
@@ -129,10 +137,7 @@ impl UnsettledWrites {
                 let wait_ms = limit.passes.saturating_duration_since(now).as_millis() as u64;
                 UnsettledLimit { before: limit.before, wait_ms }
             })
-            .reduce(|one, other| UnsettledLimit {
-                before: one.before.max(other.before),
-                wait_ms: one.wait_ms.max(other.wait_ms),
-            })
+            .reduce(UnsettledLimit::join)
     }
 
     /// Respects the unsettled writes of another session.
@@ -217,10 +222,10 @@ impl<'a> SentWrite<'a> {
     pub(crate) fn new(
         request: PendingRequest,
         namespace: &'a SharedNamespace,
-        keys: Vec<Bytes>,
+        footprint: Footprint,
         limit: StampLimit,
     ) -> SentWrite<'a> {
-        SentWrite { request: Some(request), namespace, keys, limit }
+        SentWrite { request: Some(request), namespace, footprint, limit }
     }
 
     /// Polls the answer. If it does not tell the fate of the write, the session remembers the
@@ -236,10 +241,11 @@ impl<'a> SentWrite<'a> {
     }
 
     fn remember(&mut self, mut request: Option<PendingRequest>) {
-        let keys = std::mem::take(&mut self.keys);
+        let Footprint { replaced, stored } = std::mem::take(&mut self.footprint);
         let limit = self.limit;
         self.namespace.with(|state| {
-            for key in keys {
+            stored.into_iter().for_each(|write| state.unsettled.unseen.add(write, limit.before));
+            for key in replaced {
                 // The answer can tell only one later write that it need not wait.
                 state.unsettled.add(key, UnsettledWrite { limit, request: request.take() });
             }

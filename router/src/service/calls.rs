@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::Frontier;
-use duet_proto::{Boot, ConflictId, Epoch, EpochId, NamespaceId, NamespaceName, NodeId};
+use duet_proto::{Boot, ConflictId, Epoch, EpochId, Hlc, NamespaceId, NamespaceName, NodeId};
 use duet_store::conflicts::Listed;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -47,10 +47,12 @@ pub(super) enum Question {
     TakeConflicts(NamespaceId, Vec<Listed>),
     /// Asks for the replicas that have survived. Only builds that support feature level 5 answer.
     Remains,
-    /// Asks for the number of deferred writes that wait. Only builds that support feature level 5 answer this and the next one.
+    /// Asks for the number of deferred writes that wait. Only builds that support feature level 5 answer this and the later ones.
     Waiting(NamespaceName),
     /// Asks for the epoch and the version of a namespace in the node's view.
     Version(NamespaceId),
+    /// Asks for a frontier with all of the node's own writes before a time.
+    FrontierAfter(NamespaceId, Epoch, Hlc),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +158,9 @@ async fn answer(router: &RouterState, question: Question) -> Option<Reply> {
         }
         Question::Frontier(namespace, epoch) => {
             router.eventual.frontier(EpochId { namespace, epoch }).map(Reply::Frontier)
+        }
+        Question::FrontierAfter(namespace, epoch, time) => {
+            router.eventual.frontier_after(EpochId { namespace, epoch }, time).await.map(Reply::Frontier)
         }
         Question::OfferConflicts(id, offered) => conflicts::wanted(router, id, offered).await.map(Reply::Wanted),
         Question::TakeConflicts(id, entries) => conflicts::take(router, id, entries).await.map(|()| Reply::Done),

@@ -8,8 +8,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, Op, QuorumView,
-    Token, deferred::Replay, planted_bug,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, Op,
+    QuorumView, Token, deferred::Replay, planted_bug,
 };
 use duet_store::Standing;
 use tokio::time::{Instant, timeout_at};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     RouterState, conflicts,
     epoch_check::{EpochCheck, check_epoch},
-    freshness, held_locks, monitor, past,
+    freshness, held_locks, monitor, past, read_quorum,
     reconcile::has_current_replica,
     reservations, sessions, storage, watch,
 };
@@ -140,6 +140,11 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         if !has_freshness && let Some(answer) = router.eventual.try_get(id, &request.op, token.as_ref()) {
             return Ok(answer);
+        }
+        let time = request.options.complete_before;
+        if time > Hlc::ZERO && view.cluster_level().level >= Level::TAGGED {
+            let all = Box::pin(read_quorum::all_writes_before(router, &record, time, deadline)).await?;
+            token.get_or_insert_with(|| all.clone()).join(&all);
         }
         if sessions::reads_beside_writes(request) {
             let meta = Box::pin(freshness::before_write(router, &record, request, token.clone(), deadline)).await?;

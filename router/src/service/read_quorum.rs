@@ -4,10 +4,10 @@
 //! node knows the present members, copies and epoch. So it reads the catalog at the same time. Without a leader
 //! of the catalog, all members can vouch for that instead: each change needs one of them.
 
-use std::{collections::BTreeSet, pin::pin};
+use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use duet_engine_eventual::Frontier;
-use duet_proto::{Epoch, Error, NamespaceId, NamespaceName, NodeId, QuorumView, planted_bug};
+use duet_proto::{Epoch, EpochId, Error, Hlc, NamespaceId, NamespaceName, NodeId, QuorumView, Token, planted_bug};
 use futures::{
     StreamExt,
     future::{Either, join_all, select},
@@ -22,6 +22,9 @@ use super::{
     monitor,
 };
 use crate::catalog::{NamespaceRecord, NamespaceState};
+
+/// The time that a member nearby gets to tell its frontier.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns a frontier with all writes that were acknowledged before the call.
 pub(super) async fn frontier(
@@ -40,6 +43,37 @@ pub(super) async fn frontier(
         return Err(changing(name, "its mode or its members have just changed"));
     }
     joined.and_then(|joined| catalog.map(|()| joined))
+}
+
+/// Returns a token with all writes before a time. One that was not acknowledged can be on a single member, so no quorum suffices.
+pub(super) async fn all_writes_before(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    time: Hlc,
+    deadline: Instant,
+) -> Result<Token, Error> {
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    let mut is_complete = router.eventual.is_complete_before(id, time);
+    planted_bug!(router, UnansweredWritesMissed, is_complete = true);
+
+    // The tombstones of removals apply to late writes.
+    let is_owed = |node: &NodeId| record.owed.iter().any(|(owed, _)| owed == node);
+    let asked =
+        record.involved().into_iter().filter(|node| *node == router.config.me || !is_complete && !is_owed(node));
+    let deadline = deadline.min(Instant::now() + PATIENCE + router.catalog.margin());
+    let ask = async |node| {
+        (node, calls::ask(router, node, Question::FrontierAfter(id.namespace, id.epoch, time), deadline).await)
+    };
+
+    let mut joined = Frontier::default();
+    for (node, reply) in join_all(Vec::from_iter(asked).into_iter().map(ask)).await {
+        let Some(Reply::Frontier(frontier)) = reply else {
+            let why = format!("node {node} may have a write of this session that got no answer");
+            return Err(Error::TokenNotCovered { why });
+        };
+        joined.join(&frontier);
+    }
+    Ok(Token { epoch: record.epoch, seen: joined.iter().collect() })
 }
 
 /// Shows that the view has all changes of a namespace after which a write may have been acknowledged.

@@ -324,7 +324,7 @@ impl Run<'_> {
         for stamp in events.iter().filter_map(WatchEvent::stamp).filter(|stamp| stamp.epoch == frontier.epoch) {
             note(&mut cursor.seen, stamp.node, stamp.hlc);
         }
-        cursor.seen.retain(|seen| !covers(frontier, *seen));
+        cursor.seen.retain(|(node, hlc)| *hlc > frontier.time_of(*node));
     }
 }
 
@@ -335,15 +335,10 @@ enum Resumed {
     With(WatchPage),
 }
 
-fn covers(frontier: &Token, (node, hlc): (NodeId, Hlc)) -> bool {
-    frontier.seen.iter().any(|(of, upto)| *of == node && *upto >= hlc)
-}
-
 fn note(seen: &mut Vec<(NodeId, Hlc)>, node: NodeId, hlc: Hlc) {
-    match seen.binary_search_by_key(&node, |(node, _)| *node) {
-        Ok(at) => seen[at].1 = seen[at].1.max(hlc),
-        Err(at) => seen.insert(at, (node, hlc)),
-    }
+    let mut token = Token { seen: std::mem::take(seen), ..Token::default() };
+    token.raise(node, hlc);
+    *seen = token.seen;
 }
 
 fn compacted(why: &str) -> Error {

@@ -7,7 +7,7 @@ from ._errors import invalid
 from ._forks import PerProcess
 from ._unsettled import Clock, Footprint, Unsettled
 
-_TOKEN = re.compile(r"[A-Za-z0-9_-]+")
+_TOKEN = re.compile(r"[A-Za-z0-9_-]+|(put|add)\.[A-Za-z0-9_.-]+")
 _AFTER = re.compile(r"after\.([0-9]{1,19})")
 _ALL_KEYS = Footprint(prefixes=(b"",))
 
@@ -47,6 +47,13 @@ class Session:
             with self._lock.get():
                 self._answers = self._answers - covered | tokens
                 self._watches = {watch: token for watch, token in self._watches.items() if token not in covered}
+
+    def unanswered(self, footprint: Footprint, limit: int, namespace: str) -> None:
+        """Remembers a write that is stamped before a limit, or never."""
+        if not footprint.commutes:
+            self.unsettled.remember(footprint, limit)
+        with self._lock.get():
+            self._answers = self._answers | footprint.tokens(limit, namespace)
 
     def watched(self, watch: object, token: str) -> None:
         with self._lock.get():

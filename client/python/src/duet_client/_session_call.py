@@ -100,15 +100,13 @@ class SessionCall(Call):
     def _prepare_write(self) -> Operation[None]:
         """Numbers the write, and makes sure that it cannot run before the client knows the cluster's time."""
         clock = self._nodes.clock
-        footprint = self._request.footprint
-        if footprint is None or self.sent:
+        if self._request.footprint is None or self.sent:
             return
 
-        needs_time = clock.is_stale and (not footprint.commutes or self._session.unsettled.limit(footprint))
         if self._request.repeat == "numbered":
             self._number = self._cleanup.enter_context(self._writes.number())
-            self._position = self._writes.position or (NO_POSITION if needs_time else None)
-        elif needs_time:
+            self._position = self._writes.position or (NO_POSITION if clock.is_stale else None)
+        elif clock.is_stale:
             yield from self._empty_batch([])
 
     def _shorten(self, tokens: set[str]) -> Operation[set[str]]:
@@ -140,7 +138,7 @@ class SessionCall(Call):
             raise
         finally:
             if request.footprint and limit and not is_settled:
-                self._session.unsettled.remember(request.footprint, limit)
+                self._session.unanswered(request.footprint, limit, self._namespace.path.rpartition("/")[2])
 
     def _complete(self, tokens: set[str]) -> tuple[Request, int | None]:
         """Returns the request for this attempt, and the time before which the node must stamp it."""
@@ -161,7 +159,7 @@ class SessionCall(Call):
                 method = "POST"
             if after := self._session.unsettled.limit(request.footprint):
                 tokens = tokens | {f"after.{after}"}
-            if not self._position and not request.footprint.commutes:
+            if not self._position:
                 limit = max(now, after) + self._window_ms
                 headers["duet-before-ms"] = str(limit)
 

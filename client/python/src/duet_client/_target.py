@@ -68,7 +68,11 @@ class Target:
     ) -> Operation[httpx.Response]:
         key = to_key(key)
         query = {"key": key, **query, "copies": self.tuning.copies}
-        footprint = Footprint(keys=(key,), commutes=commutes)
+        stored = (key,) if method in ("PUT", "POST") else ()
+        if path in ("counters/", "sets/", "maps/"):
+            footprint = Footprint(keys=(key,), additions=stored, commutes=commutes)
+        else:
+            footprint = Footprint(keys=(key,), puts=stored)
         return self.send(Request(method, path, query, headers or {}, to_bytes(body), repeat, footprint))
 
     def _absolute(self, request: Request) -> Request:

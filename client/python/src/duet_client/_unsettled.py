@@ -6,6 +6,7 @@ So each write has a limit: the node stamps it before that time, or refuses it. T
 Limits are times of the cluster, in milliseconds.
 """
 
+import base64
 import math
 import threading
 import time
@@ -19,6 +20,10 @@ _MEMORY_MS = 60_000
 """The time for which a write is remembered after its limit. By then, every correct clock gives later stamps."""
 _HORIZON_MS = 600_000
 """A limit that is further ahead comes from a damaged text or from another cluster."""
+_NAMED_KEYS = 16
+"""The most keys of one write that a session names."""
+_NAMED_BYTES = 64
+"""The length at which a node takes a named key as a prefix."""
 _TRUSTED = 60.0
 """The seconds for which the cluster's time is estimated without a new answer."""
 
@@ -52,8 +57,21 @@ class Footprint:
 
     keys: tuple[bytes, ...] = ()
     prefixes: tuple[bytes, ...] = ()
+    puts: tuple[bytes, ...] = ()
+    """The keys that get a plain value."""
+    additions: tuple[bytes, ...] = ()
+    """The counters, sets and maps that get an element."""
     commutes: bool = False
-    """Whether the write only adds to numbers, and so needs no limit."""
+    """Whether the write only adds to numbers, and so cannot undo a later one."""
+
+    def tokens(self, limit: int, namespace: str) -> set[str]:
+        """Returns the tokens that tell a node of this write, so that no later removal misses it."""
+        tokens = set()
+        for kind, keys in (("put", self.puts), ("add", self.additions)):
+            for key in keys if len(keys) <= _NAMED_KEYS else [b""]:
+                name = base64.urlsafe_b64encode(key[:_NAMED_BYTES]).decode().rstrip("=")
+                tokens.add(f"{kind}.{limit}.{name}.{namespace}")
+        return tokens
 
 
 class Unsettled:
@@ -88,11 +106,6 @@ class Unsettled:
                 if is_below or prefix.startswith(footprint.prefixes):
                     limits.append(limit)
             return max(limits, default=0)
-
-    def keys_below(self, prefix: bytes) -> list[bytes]:
-        with self._lock.get():
-            self._sweep()
-            return [key for key in self._keys if key.startswith(prefix)]
 
     def _sweep(self) -> None:
         now = self._clock.now()

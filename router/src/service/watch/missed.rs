@@ -5,7 +5,7 @@ use duet_proto::{Consistency, EpochId, Error, Token, WatchCursor, WatchPage, Wat
 use duet_store::Commit;
 use tokio::time::Instant;
 
-use super::{Resumed, Run, compacted, covers};
+use super::{Resumed, Run, compacted};
 
 impl Run<'_> {
     /// Returns the changes after the frontier of a cursor, or its position in the feed if there are none.
@@ -70,7 +70,9 @@ impl Run<'_> {
         self.catch_up(Some(seen), Consistency::Local, deadline).await?;
 
         match self.end()? {
-            (end, WatchPosition::Frontier(here)) if departed.iter().all(|seen| covers(&here, *seen)) => {
+            (end, WatchPosition::Frontier(here))
+                if departed.iter().all(|(node, hlc)| *hlc <= here.time_of(*node)) =>
+            {
                 Ok((end, here))
             }
             _ => Err(compacted("the watcher may know writes that were given up with their member")),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_client::NewNamespace;
 use duet_proto::{Mode, NodeId};
 use rand::{Rng, SeedableRng};
@@ -29,6 +30,8 @@ pub enum SessionCase {
     PrefixDeletes,
     /// A put that the client has given up, and that a proxy delivers after the next one.
     LatePuts,
+    /// Deletes of a prefix after a put whose answer was lost.
+    UnansweredPuts,
 }
 
 /// Runs one seed, and returns the number of judged reads.
@@ -84,6 +87,7 @@ impl Session {
             let key = format!("{number}/cart");
             let written = match case {
                 SessionCase::LatePuts => self.put_beside_late_one(&key, number).await,
+                SessionCase::UnansweredPuts => self.put_without_answer(&key, number).await,
                 _ => self.send(Call::Put(key.clone(), number)).await,
             };
             if written.is_none() {
@@ -97,7 +101,7 @@ impl Session {
                     let steps = json!([{"get": {"key": key}}, {"put": {"key": "order", "value": ""}}]);
                     self.batch(steps).await.map(|answer| answer["results"][0]["value"].is_string())
                 }
-                SessionCase::PrefixDeletes => {
+                SessionCase::PrefixDeletes | SessionCase::UnansweredPuts => {
                     let answer = self.batch(json!([{"delete_prefix": {"prefix": format!("{number}/")}}])).await;
                     self.deleted.extend(answer.map(|_| key));
                     continue;
@@ -130,6 +134,20 @@ impl Session {
         };
         let (_, reply) = futures::join!(late, self.ways.send(&second, Call::Put(key.into(), number)));
         reply.ok().inspect(|reply| self.token.clone_from(&reply.session))
+    }
+
+    /// Begins a session that knows only the deadline of a put, and sometimes its key.
+    async fn put_without_answer(&mut self, key: &str, number: u64) -> Option<Reply> {
+        self.token.clear();
+        let route = self.route();
+        let before_ms = self.ways.time_ms(route.machine).await? + 100;
+        let route = Route { way: Way::Http, before_ms: Some(before_ms), ..route };
+        let reply = self.ways.send(&route, Call::Put(key.into(), number)).await.ok()?;
+
+        let name = if self.rng.random() { URL_SAFE_NO_PAD.encode(key) } else { String::new() };
+        self.token = format!("after.{before_ms},put.{before_ms}.{name}.carts");
+        // A node turns that into a token.
+        self.batch(json!([])).await.map(|_| reply)
     }
 
     async fn batch(&mut self, steps: Json) -> Option<Json> {

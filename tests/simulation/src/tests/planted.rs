@@ -108,6 +108,7 @@ planted! {
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
+    a_delete_that_misses_an_unanswered_put: unanswered_puts, Router::UnansweredWritesMissed, ["has survived"];
     an_abandoned_http_put_that_wins: late_puts, WayIn::HttpStampsLate, ["in its session"];
     a_watch_that_skips_missed_pages: lasting_watches, Router::OnePageOfMissed, ["the watcher has"];
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];

@@ -139,6 +139,7 @@ simulations! {
     restored_answers, first 1, all 4: |seed, bug| sim::run_restored_answers(seed, bug).map(scripted), [];
     late_retry: |seed, bug| sim::run_late_try(seed, bug).map(scripted), [];
     abandoned_write: |seed, bug| sim::run_abandoned(seed, bug).map(scripted), [];
+    unanswered_puts, first 1, all 6: |seed, bug| sessions(seed, SessionCase::UnansweredPuts, bug), [];
     late_puts, first 1, all 6: |seed, bug| sessions(seed, SessionCase::LatePuts, bug), [];
     lasting_watches, first 2, all 8: |seed, bug| sim::run_lasting_watches(seed, bug).map(scripted), [];
     locks_beside_data, first 2, all 4: |seed, bug| sim::run_locks_beside_data(seed, bug).map(scripted), [];
