@@ -6,6 +6,7 @@ mod contexts;
 mod deferred;
 mod disasters;
 pub(crate) mod help;
+mod invitations;
 mod ns;
 mod placement;
 pub(crate) mod reference;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     contexts::Context,
     deferred::{Deferred, Deferring, WithDeferred},
     disasters::Recover,
+    invitations::{Clients, Invitations, InviteNode, Join, Terms},
     ns::{Ns, Switch, Verify},
     placement::{Balance, Node, Place},
     teams::{
@@ -143,9 +145,17 @@ pub(crate) enum Command {
     Role(UserRole),
     /// Show, follow or verify the audit log: changes of the cluster, and refusals
     Audit(Audit),
-    /// Manage the nodes of the cluster: list, add, drain, replace, remove, stoppable
+    /// Manage the nodes of the cluster: invite, list, add, drain, replace, remove, stoppable
     #[command(subcommand)]
     Node(Node),
+    /// Invite, list and revoke the clients whose certificates renew themselves
+    #[command(subcommand)]
+    Client(Clients),
+    /// List and revoke the invitations for nodes and clients
+    #[command(subcommand)]
+    Invitation(Invitations),
+    /// Use an invitation: create a context, or the files for a service
+    Join(Join),
     /// Show, hold or resume the moves of replicas and leaders; the exit code is 5 if some are blocked
     Balance(Balance),
     /// Show the state of all nodes and replicas; the exit code is 5 if there is a problem
@@ -521,6 +531,9 @@ pub(crate) struct Issue {
     /// Write OUT.pem and OUT.key [default: DIR/node-ID or DIR/client-NAME]
     #[arg(long, value_name = "OUT")]
     pub(crate) out: Option<PathBuf>,
+    /// Replace the files of an earlier certificate for the same node or client
+    #[arg(long)]
+    pub(crate) replace: bool,
 }
 
 /// How long a namespace keeps earlier values: a time, or a number of revisions. `None` is `off`.

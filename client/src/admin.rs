@@ -148,6 +148,14 @@ impl Admin {
         self.info(proto::Admin::SetCopies { name: NamespaceName::new(name)?, copies }).await
     }
 
+    /// Lets the cluster give a namespace this number of replicas, on nodes of its choice. This needs feature level 5.
+    ///
+    /// # Errors
+    /// [`ClientError`]; `InvalidRequest` for fewer replicas than copies.
+    pub async fn set_replicas(&self, name: impl AsRef<str>, replicas: u32) -> Result<NamespaceInfo, ClientError> {
+        self.info(proto::Admin::SetReplicas { name: NamespaceName::new(name)?, replicas }).await
+    }
+
     /// Switches a namespace to another mode while it is in use. This returns when the catalog has
     /// the switch, and [`Admin::switch`] reports its progress. The switch does not wait for the
     /// members in `without`. A second call during a switch changes this list.

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use duet_proto::{Certificate, CertificateEnd, CertificateStatus, readable};
 use duet_store::{NodeClock, SystemClock, WallClock};
-use duet_transport::Tls;
+use duet_transport::{CertificateAuthority, Tls};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     collector::Collector,
@@ -28,6 +28,9 @@ struct State {
     ends: Vec<CertificateEnd>,
     renewed: u64,
     refused: u64,
+    /// The authority for which this node signs.
+    authority: Option<Arc<CertificateAuthority>>,
+    renewal_fault: Option<String>,
 }
 
 impl fmt::Debug for Certificates {
@@ -55,6 +58,23 @@ impl Certificates {
         let mut state = self.lock();
         state.status.fault = Some(why);
         state.refused += 1;
+    }
+
+    pub(crate) fn set_authority(&self, authority: Option<CertificateAuthority>) {
+        self.lock().authority = authority.map(Arc::new);
+    }
+
+    pub(crate) fn authority(&self) -> Option<Arc<CertificateAuthority>> {
+        self.lock().authority.clone()
+    }
+
+    pub(crate) fn set_renewal_fault(&self, fault: Option<String>) {
+        self.lock().renewal_fault = fault;
+    }
+
+    /// Returns the reason why certificates are not renewed, although they should be.
+    pub(crate) fn renewal_fault(&self) -> Option<String> {
+        self.lock().renewal_fault.clone()
     }
 
     pub(crate) fn status(&self) -> CertificateStatus {
@@ -160,6 +180,11 @@ impl Collector for Certificates {
                 "certificate_fault",
                 "1 if the certificates in the files cannot be used and the node keeps the previous ones",
                 u64::from(status.fault.is_some()),
+            ),
+            (
+                "certificate_renewal_fault",
+                "1 while the automatic renewal fails",
+                self.renewal_fault().is_some().into(),
             ),
             ("certificates_revoked", "Entries in the list of revoked certificates", status.revoked),
         ] {

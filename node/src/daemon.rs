@@ -13,16 +13,16 @@ use std::{
 };
 
 use duet_engine_strong::Offload;
-use duet_proto::Build;
+use duet_proto::{Build, CertificateEnd};
 use duet_store::{
     Committer, Store, StoreError, SystemClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
-use duet_transport::{Part, Revoked, Tls, TlsError, Udp};
+use duet_transport::{CertificateAuthority, Part, PkiError, Revoked, Tls, TlsError, Udp, enrolment::Presented};
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
-    sync::{oneshot, watch},
+    sync::{Notify, oneshot, watch},
     time::{Instant, sleep_until},
 };
 
@@ -33,6 +33,7 @@ use crate::{
     files, http,
     log::Level,
     memory::{self, Budget},
+    renewal,
     rotate::{self, Rotation},
     systemd,
 };
@@ -42,7 +43,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The commit of this build, or `unknown`.
 pub const COMMIT: &str = env!("DUET_COMMIT");
 /// The data directory of the installed systemd unit.
-const STATE_DIRECTORY: &str = "/var/lib/duet";
+pub(crate) const STATE_DIRECTORY: &str = "/var/lib/duet";
 /// The time for which a stopped daemon waits until nothing uses the store any more.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -169,6 +170,9 @@ pub enum CheckError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
+    /// The authority's key cannot be used.
+    #[error("`tls.ca_key`: {0}")]
+    Authority(#[from] PkiError),
     /// The certificates or passwords for etcd clients cannot be used.
     #[error("[etcd] {0}")]
     Etcd(#[from] duet_front::FrontError),
@@ -186,6 +190,17 @@ pub enum CheckError {
         /// The output of the check.
         why: String,
     },
+    /// The store of a node that was set up is missing.
+    #[error(
+        "`data_dir` = {path:?} has no store, although this machine is node {node}. Mount its disk. If the disk is lost, \
+         run `duet node invite --replace {node}`, and here the command that it prints; a cluster of one node needs a snapshot"
+    )]
+    NoStore {
+        /// The path.
+        path: std::path::PathBuf,
+        /// The node.
+        node: duet_proto::NodeId,
+    },
     /// `data_dir` is not a directory.
     #[error("`data_dir` = {path:?} exists but is not a directory")]
     NoDirectory {
@@ -202,6 +217,13 @@ pub fn certificates(config: &Resolved) -> Result<Tls, CertificateError> {
     let TlsFiles { ca, cert, key, revoked, origin } = &config.tls;
     let tls = Tls::load(ca, cert, key)
         .and_then(|tls| tls.expect_cluster(&config.cluster).map(|()| tls))
+        .and_then(|tls| match Presented::of(&tls).left_s() {
+            left @ ..0 if !config.renewal.is_on => {
+                let CertificateEnd { from, until, .. } = tls.ends()[0];
+                Err(TlsError::NotNow { part: Part::Certificate, from, until, now: until - left })
+            }
+            _ => Ok(tls),
+        })
         .and_then(|tls| match revoked {
             Some(path) => tls.revoking(Revoked::load(path)?),
             None => Ok(tls),
@@ -228,6 +250,9 @@ pub fn certificates(config: &Resolved) -> Result<Tls, CertificateError> {
 pub fn check(config: &Resolved) -> Result<String, CheckError> {
     let tls = certificates(config)?;
     directory(config)?;
+    if let Some(path) = &config.renewal.authority_key {
+        CertificateAuthority::of_signer(&tls, path)?;
+    }
     if let Some(etcd) = &config.etcd {
         etcd.check()?;
     }
@@ -249,8 +274,7 @@ pub fn check(config: &Resolved) -> Result<String, CheckError> {
 /// # Errors
 /// If this check fails or cannot be started.
 pub fn check_as_daemon(config: &Resolved) -> Result<(), CheckError> {
-    let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    let Some((uid, gid)) = daemon_user(config).filter(|(uid, _)| is_root && *uid != 0) else { return Ok(()) };
+    let Some((uid, gid)) = daemon_user(config).filter(|(uid, _)| is_root() && *uid != 0) else { return Ok(()) };
     let failed = |why: String| CheckError::DaemonUser { uid, why };
     let program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
     let check = Command::new(program).args(std::env::args_os().skip(1)).uid(uid).gid(gid).output();
@@ -268,14 +292,31 @@ fn daemon_user(config: &Resolved) -> Option<(u32, u32)> {
     if let Ok(directory) = fs::metadata(&config.data_dir) {
         return Some((directory.uid(), directory.gid()));
     }
-    let users = fs::read_to_string("/etc/passwd").ok().filter(|_| config.data_dir == Path::new(STATE_DIRECTORY))?;
+    package_user().filter(|_| config.data_dir == Path::new(STATE_DIRECTORY))
+}
+
+pub(crate) fn is_root() -> bool {
+    fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
+}
+
+/// Returns the user `duet` and its group, if they exist.
+pub(crate) fn package_user() -> Option<(u32, u32)> {
+    let users = fs::read_to_string("/etc/passwd").ok()?;
     let mut ids = users.lines().find_map(|line| line.strip_prefix("duet:"))?.split(':').skip(1);
     Some((ids.next()?.parse().ok()?, ids.next()?.parse().ok()?))
 }
 
-fn directory(config: &Resolved) -> Result<(), CheckError> {
+/// Returns whether a data directory has a store, or may have one that this user cannot see.
+pub(crate) fn has_store(data_dir: &Path) -> bool {
+    data_dir.join("db/CURRENT").try_exists().unwrap_or(true)
+}
+
+pub(crate) fn directory(config: &Resolved) -> Result<(), CheckError> {
     if config.data_dir.exists() && !config.data_dir.is_dir() {
         return Err(CheckError::NoDirectory { path: config.data_dir.clone() });
+    }
+    if config.needs_store && !has_store(&config.data_dir) {
+        return Err(CheckError::NoStore { path: config.data_dir.clone(), node: config.node });
     }
     Ok(())
 }
@@ -473,8 +514,12 @@ async fn supervise(
     let mut next = Instant::now();
     let mut known = String::new();
     let mut next_check = Instant::now();
+    let renewed = Notify::new();
+    let mut renewals = Box::pin(renewal::run(node, &renewed));
     loop {
         tokio::select! {
+            never = &mut renewals => match never {},
+            () = renewed.notified() => rotation.check(node),
             stop = signals.next() => {
                 if stop {
                     return Ok(());

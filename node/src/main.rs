@@ -3,7 +3,7 @@
 //! | exit code | meaning |
 //! | --- | --- |
 //! | 0 | stopped cleanly |
-//! | 1 | failed, at the start or later |
+//! | 1 | failed, at the start or later; or `init` or `join` has failed |
 //! | 2 | the command line, the configuration, a certificate or the data directory cannot be used, so a restart does not help |
 
 use std::{
@@ -11,10 +11,12 @@ use std::{
     process::ExitCode,
 };
 
+use clap::FromArgMatches;
 use duet_node::{
     config::{self, Resolved},
     daemon, log,
     probe::probe,
+    setup::Setup,
 };
 
 /// RocksDB allocates from it, too. It gives a quarter more puts per second than glibc's allocator.
@@ -24,6 +26,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let matches = config::command(daemon::VERSION.into()).get_matches();
+    if let Ok(setup) = Setup::from_arg_matches(&matches) {
+        return match setup.run() {
+            Ok(summary) => say(io::stdout(), &summary, ExitCode::SUCCESS),
+            Err(failure) => say(io::stderr(), &format!("duetd: {failure}"), ExitCode::FAILURE),
+        };
+    }
     if matches.get_flag("print-config") {
         return say(io::stdout(), config::example().trim_end(), ExitCode::SUCCESS);
     }

@@ -26,7 +26,7 @@ use duet_store::{
     Committer, DiskGuard, DiskLatencies, Feeds, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node,
     pausable, stored_size,
 };
-use duet_transport::{Endpoint, Network, Peers, TimeSource, Tls};
+use duet_transport::{CertificateAuthority, Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared, join},
@@ -48,7 +48,7 @@ use crate::{
     quic, scrub,
     service::{Forwarder, Service},
     settings::{self, Settings},
-    signals, wiring,
+    signals, signer, wiring,
 };
 
 /// If one sync takes longer than this, the node is sick: clients should use a better one, but a restart is too early.
@@ -366,6 +366,8 @@ impl Node {
             async move { committer.failed().await.to_string() }
         });
         node.run("the scrubber", scrub::run(node.inner.eventual.clone(), node.inner.config.timing.scrub));
+        node.run("the revoked keys", refuse_revoked_keys(node.clone()));
+        node.run("the signer", signer::run(node.clone()).map(|()| "it ended unexpectedly".into()));
         node.run("the client service", quic::accept(node.clone()).map(|()| "it ended unexpectedly".into()));
         let address = node.inner.config.advertise.as_str();
         tracing::info!(node = node.inner.config.node.0, boot = boot.0, listen = %node.listen(), address, "serving");
@@ -603,6 +605,12 @@ impl Node {
         Ok(())
     }
 
+    /// Lets the node issue certificates with an authority, or no longer.
+    pub fn sign_with(&self, authority: Option<CertificateAuthority>) {
+        self.inner.endpoint.accept_applicants(authority.is_some());
+        self.inner.certificates.set_authority(authority);
+    }
+
     /// Returns the service for clients.
     #[must_use]
     pub fn service(&self) -> Service<'_> {
@@ -795,6 +803,10 @@ async fn keep_out_old_builds(node: Node) -> String {
         }
     };
     tokio::select! { biased; why = peers.outdated() => why, why = follow => why }
+}
+
+async fn refuse_revoked_keys(node: Node) -> String {
+    match node.router().keys().follow_refused(|keys| node.endpoint().refuse_keys(keys)).await {}
 }
 
 /// Ends the process if another process with the identity of this node is running and the catalog

@@ -78,7 +78,7 @@ fi
 echo "installed $(bin/duet -V) in $prefix"
 case :$PATH: in *:"$prefix/bin":*) ;; *) echo "add $prefix/bin to your PATH" ;; esac
 if [ -n "$systemd" ]; then
-    echo "next: write /etc/duet/duetd.toml (see $prefix/share/doc/duet/docs/install.md), then: systemctl enable --now duetd"
+    echo "next: duetd init --advertise HOST, or duetd join; see $prefix/share/doc/duet/docs/install.md"
 else
     echo "try: duet demo"
 fi

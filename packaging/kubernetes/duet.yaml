@@ -10,6 +10,8 @@ metadata:
     app.kubernetes.io/component: node
 spec:
   maxUnavailable: 1
+  # Otherwise pods that crash could never get a corrected setting.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: duet

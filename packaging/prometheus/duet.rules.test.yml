@@ -526,6 +526,27 @@ tests:
         eval_time: 25m
         exp_samples: []
 
+  # Node a reaches no signer for twenty minutes.
+  - name: DuetCertificateRenewalFails
+    interval: 1m
+    input_series:
+      - series: 'duet_certificate_renewal_fault{job="duet", instance="a:7401"}'
+        values: '1+0x20 0+0x9'
+      - series: 'duet_certificate_renewal_fault{job="duet", instance="b:7401"}'
+        values: '0+0x30'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetCertificateRenewalFails", alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetCertificateRenewalFails", alertstate="firing", severity="warning", job="duet", instance="a:7401"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetCertificateRenewalFails", alertstate="firing"}'
+        eval_time: 5m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="DuetCertificateRenewalFails", alertstate="firing"}'
+        eval_time: 25m
+        exp_samples: []
+
   # Until the thirtieth minute, a tenth of the requests to orders finds no quorum. Half of the requests to carts are failed
   # comparisons.
   - name: DuetRequestsRefused

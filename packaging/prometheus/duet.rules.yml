@@ -197,6 +197,16 @@ groups:
           summary: "The {{ $labels.certificate }}'s certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "After that, neither clients nor nodes can connect to this node. `duet status` names the certificate. Issue another one now (`duet pki issue --node ID`) and put it where `tls.cert` and `tls.key` say, readable by the daemon's user (install -g duet -m 640); it is taken up without a restart. If a tool renews certificates, look at its log. An authority needs a new one in `tls.ca` of every node and client beside the old one first."
 
+      # A renewal is due after half of the lifetime, so this comes long before the two alerts above.
+      - alert: DuetCertificateRenewalFails
+        expr: duet_certificate_renewal_fault == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew certificates"
+          description: "`duet status` shows the reason, such as no running signer, an unreadable `tls.ca_key`, or a folder of `tls.cert` to which the daemon cannot write. The node keeps trying, also after its certificate has expired."
+
       - alert: DuetCertificateFault
         expr: duet_certificate_fault == 1
         for: 10m

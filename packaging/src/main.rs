@@ -43,6 +43,7 @@ fn write(folder: &Path) -> io::Result<()> {
     let man = |section: &str| fs::create_dir_all(folder.join(section)).map(|()| folder.join(section));
     manual::client(duet(), &man("man1")?)?;
     fs::write(man("man8")?.join("duetd.8"), manual::daemon(duetd())?)?;
+    manual::setup(duetd(), &man("man8")?)?;
     fs::write(man("man5")?.join("duetd.toml.5"), manual::configuration()?)?;
     for (shell, name) in [(Shell::Bash, "bash"), (Shell::Zsh, "zsh"), (Shell::Fish, "fish")] {
         complete(&folder.join(name), shell, "duet", duet())?;

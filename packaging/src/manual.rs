@@ -30,6 +30,16 @@ fn command_page(command: &Command, source: &str, folder: &Path) -> io::Result<()
     page.generate_to(folder).map(|_| ())
 }
 
+/// Writes `duetd-init(8)` and `duetd-join(8)`.
+pub(crate) fn setup(mut daemon: Command, folder: &Path) -> io::Result<()> {
+    let source = format!("duetd {}", duet_node::daemon::VERSION);
+    daemon.build();
+    for command in daemon.get_subcommands() {
+        Man::new(command.clone()).section("8").date(DATE).source(&source).manual(MANUAL).generate_to(folder)?;
+    }
+    Ok(())
+}
+
 /// Returns `duetd(8)`.
 pub(crate) fn daemon(command: Command) -> io::Result<Vec<u8>> {
     let mut page = Vec::new();

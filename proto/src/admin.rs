@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Mode, NamespaceName, NodeId, Pattern, RightsChange, SettingsPatch, recovery::RecoveryRequest,
-    snapshot::SnapshotRequest,
+    Mode, NamespaceName, NodeId, Pattern, RightsChange, SettingsPatch, enrolment::EnrolmentAdmin,
+    recovery::RecoveryRequest, snapshot::SnapshotRequest,
 };
 
 /// A request for administration.
@@ -224,6 +224,15 @@ pub enum Admin {
         /// The new limits.
         patch: Box<SettingsPatch>,
     },
+    /// Lets the cluster give a namespace this number of members.
+    SetReplicas {
+        /// The namespace.
+        name: NamespaceName,
+        /// The number of members.
+        replicas: u32,
+    },
+    /// Lists or changes invitations and enrolled keys.
+    Enrolment(Box<EnrolmentAdmin>),
 }
 
 impl Admin {
@@ -242,6 +251,7 @@ impl Admin {
             | Admin::ReplaceNode { .. }
             | Admin::Snapshot(_)
             | Admin::Recovery(_)
+            | Admin::Enrolment(_)
             | Admin::ChangeDefaultQuota { .. }
             | Admin::NoteBackup { .. } => None,
             Admin::ChangeRights { name, .. } | Admin::ShowRights { name } | Admin::ListUngranted { name } => {
@@ -252,6 +262,7 @@ impl Admin {
             | Admin::DeleteNamespace { name }
             | Admin::SetMembers { name, .. }
             | Admin::SetCopies { name, .. }
+            | Admin::SetReplicas { name, .. }
             | Admin::SwitchMode { name, .. }
             | Admin::AbortSwitch { name }
             | Admin::Forget { name, .. }
@@ -277,6 +288,9 @@ impl Admin {
         use SnapshotRequest::{Describe, Frontier, Open, Read, Supplement};
         if let Admin::Snapshot(request) = self {
             return !matches!(**request, Describe | Supplement | Frontier(_) | Open { .. } | Read(_));
+        }
+        if let Admin::Enrolment(request) = self {
+            return **request != EnrolmentAdmin::List;
         }
         !matches!(
             self,

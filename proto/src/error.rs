@@ -160,7 +160,7 @@ pub enum Error {
         mode: Mode,
     },
     /// A change of the mode or members delays the request.
-    #[error("namespace {namespace} is changing: {why}")]
+    #[error("{}: {why}", changing(.namespace))]
     Changing {
         /// The namespace.
         namespace: NamespaceName,
@@ -379,6 +379,14 @@ fn state_of(found: Option<Stamp>) -> String {
         None => "does not exist".into(),
         Some(stamp) if stamp == Stamp::default() => "has a value from a deferred write".into(),
         Some(stamp) => format!("has version {stamp}"),
+    }
+}
+
+fn changing(namespace: &NamespaceName) -> String {
+    if namespace.is_system() {
+        "this is not possible yet".into()
+    } else {
+        format!("namespace {namespace} is changing")
     }
 }
 

@@ -19,6 +19,7 @@ mod bounded;
 mod conflict;
 pub mod deferred;
 mod digest;
+pub mod enrolment;
 mod error;
 pub mod founding;
 pub mod frame;

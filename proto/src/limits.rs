@@ -50,6 +50,14 @@ pub const NODES: usize = 64;
 pub const FOUNDER_ID: u32 = 1_000_000;
 /// Members of one namespace.
 pub const MEMBERS: usize = 9;
+/// Members of a namespace by default, as soon as there are enough nodes.
+pub const DEFAULT_MEMBERS: usize = 3;
+/// Invitations that the catalog lists.
+pub const INVITATIONS: usize = 1000;
+/// Keys whose certificates a cluster renews.
+pub const ENROLLED_KEYS: usize = 10_000;
+/// The longest life of an invitation, and of a certificate that renews itself, in seconds.
+pub const ENROLMENT_S: u64 = 365 * 86_400;
 /// Returns of former members to an eventual namespace in one epoch. Each makes tokens and pushes 13 bytes longer.
 pub const RETURNS: u32 = 400;
 /// Requests of one client connection that may wait for their answers. Beyond that, the node stops

@@ -40,6 +40,12 @@ tagged! {
         optional 14 => outboxes: Vec<OutboxStatus>,
         /// If it is cut off, the time of its last contact with a majority, in milliseconds since 1970.
         optional 15 => cut_off_since_ms: Option<u64>,
+        /// The namespaces that should have more members than they have, each with that number.
+        optional 16 => wanted_members: Vec<(NamespaceName, u32)>,
+        /// Whether it can issue certificates.
+        optional 17 => signs: bool,
+        /// The reason why it cannot renew certificates, although it should.
+        optional 18 => renewal_fault: Option<String>,
     }
 }
 

@@ -100,6 +100,8 @@ pub enum Response {
     Report(Box<NodeReport>),
     /// To `Outbox`.
     Outbox(OutboxPage),
+    /// To `Enrolment`.
+    Enrolments(Box<crate::enrolment::Enrolments>),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterName, DefaultQuota, Digest, Epoch, Error, History, Hlc, LeaseId, Mode, NamespaceId, NamespaceInfo,
     NamespaceName, NamespacePolicy, NodeId, Outcome, Record, RightsTable, SessionId, Stamp, Summary, Token, Zone,
-    recovery::Recovered, tagged::tagged,
+    enrolment::{EnrolledKey, Fingerprint},
+    recovery::Recovered,
+    tagged::tagged,
 };
 
 /// A restore that is not renewed for this long is given up, in milliseconds.
@@ -41,6 +43,10 @@ tagged! {
         mandatory 2 => has_answers: bool,
         /// The namespaces that defer writes.
         optional 3 => deferred: Vec<NamespaceName>,
+        /// The fingerprints of the clients' enrolled and revoked keys.
+        optional 4 => clients: Vec<(Fingerprint, EnrolledKey)>,
+        /// The fingerprint of their authority.
+        optional 5 => authority: Option<Fingerprint>,
     }
 }
 

@@ -16,7 +16,7 @@ use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    catalog::{NamespaceRecord, NamespaceState, View},
+    catalog::{NamespaceRecord, NamespaceState, View, plan::enrolment},
     fallback::{self, Fallback},
 };
 
@@ -191,7 +191,7 @@ impl Export {
         mut covers: Vec<NodeId>,
         time_ms: u64,
     ) -> SavedNamespace {
-        covers.retain(|node| record.owed.iter().all(|(owed, _)| owed != node));
+        covers.retain(|node| !record.is_owed(*node));
         let present = view.settings_of(record.id);
         let settings = Settings {
             replication: record.replication(),
@@ -212,8 +212,9 @@ impl Export {
         let has_served = |node: &NodeId| {
             record.members.contains(node) || record.before().iter().any(|earlier| earlier.nodes.contains(node))
         };
-        let may_lack =
-            record.involved().into_iter().filter(|node| has_served(node) && !covers.contains(node)).collect();
+        let mut writers = record.owed_outside();
+        writers.extend(record.involved().into_iter().filter(has_served));
+        let may_lack = writers.into_iter().filter(|node| !covers.contains(node)).collect();
         SavedNamespace {
             name: name.clone(),
             mode,
@@ -341,6 +342,8 @@ pub(crate) fn supplement(view: &View) -> Supplement {
         protected: names(|settings| settings.protected),
         deferred: names(|settings| settings.deferred),
         has_answers: has_answers(view),
+        clients: enrolment::clients(view).collect(),
+        authority: enrolment::signers(view).first().map(|signer| signer.authority),
         ..Supplement::default()
     }
 }

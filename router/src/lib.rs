@@ -49,8 +49,8 @@ mod placement;
 mod planted;
 mod service;
 
-pub use catalog::{Entry, NamespaceState, Secret, View};
+pub use catalog::{Entry, NamespaceState, Secret, View, plan::enrolment::Newcomer};
 pub use duet_gate::Planted as GatePlanted;
 pub use dump::{DiskError, save_disk};
 pub use planted::Planted;
-pub use service::{Config, Founder, Metrics, PeerLink, Router, Sensors};
+pub use service::{Config, Founder, KeyRegistry, Metrics, PeerLink, Router, Sensors};

@@ -82,6 +82,12 @@ pub enum Planted {
     ReadQuorumTooSmall,
     /// Lets a removal run without the unanswered writes of its session.
     UnansweredWritesMissed,
+    /// Renews the certificate of a revoked key.
+    RevokedKeysRenew,
+    /// Accepts an invitation after its expiry.
+    InvitationsLast,
+    /// Deletes the replica of a former member that has late writes.
+    OwedReplicaRemoved,
     /// Keeps each conflict on the member that has found it.
     ConflictsNotSpread,
     /// Takes each node with the name of the cluster for a peer.

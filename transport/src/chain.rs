@@ -26,6 +26,8 @@ pub(crate) struct Authorities {
     pub(crate) facts: Vec<Facts>,
     /// When another set of authorities is valid: one of these expires, or a later one begins.
     pub(crate) next: Option<i64>,
+    /// The certificates themselves.
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Authorities {
@@ -34,12 +36,14 @@ impl Authorities {
     pub(crate) fn read(source: &Source<'_>) -> Result<Authorities, TlsError> {
         let mut roots = RootCertStore::empty();
         let mut valid = Vec::new();
+        let mut certificates = Vec::new();
         let mut next = None;
         let mut ignored = None;
         for authority in source.certificates()? {
             let facts = Facts::read(&authority).map_err(|why| source.invalid(why))?;
             match in_time(source.part, &facts) {
                 Ok(()) => {
+                    certificates.push(authority.clone());
                     roots.add(authority).map_err(|why| source.invalid(why))?;
                     next = [next, Some(facts.until + 1)].into_iter().flatten().min();
                     valid.push(facts);
@@ -53,7 +57,7 @@ impl Authorities {
         }
         match ignored {
             Some(error) if roots.is_empty() => Err(error),
-            _ => Ok(Authorities { roots: Arc::new(roots), facts: valid, next }),
+            _ => Ok(Authorities { roots: Arc::new(roots), facts: valid, next, certificates }),
         }
     }
 
@@ -69,7 +73,7 @@ impl Authorities {
 pub(crate) fn in_time(part: Part, facts: &Facts) -> Result<(), TlsError> {
     let from = facts.from;
     let until = facts.until;
-    let now = unix_now();
+    let now = if facts.is_authority { unix_now() } else { facts.checked_at() };
     if (from..=until).contains(&now) { Ok(()) } else { Err(TlsError::NotNow { part, from, until, now }) }
 }
 
@@ -122,7 +126,7 @@ impl Chain {
         let is_node = self.facts[0].identity().is_ok_and(|identity| identity.node_id().is_some());
         for side in [Side::Client, Side::Server] {
             if matches!(side, Side::Client) || is_node {
-                let verified = self.verify(&authorities.roots, provider, side, unix_now());
+                let verified = self.verify(&authorities.roots, provider, side, self.facts[0].checked_at());
                 verified.map_err(|error| self.explain(&error, side, is_node, authorities, (ca, cert)))?;
             }
         }
@@ -132,19 +136,20 @@ impl Chain {
     /// Returns the certificates whose expiry ends the use of this chain: the first one of the
     /// chain, and that of the authority.
     pub(crate) fn ends(&self, authorities: &Authorities, provider: &Arc<CryptoProvider>) -> [CertificateEnd; 2] {
+        let now = self.facts[0].checked_at();
         // An intermediate authority that is trusted as well still belongs to the chain.
         let elsewhere = |root: &Facts| self.facts.iter().all(|facts| facts.key_info != root.key_info);
         let at_end = |roots: &Arc<RootCertStore>, at| self.verify(roots, provider, Side::Client, at).is_ok();
-        let roots = authorities.only(elsewhere).filter(|roots| at_end(roots, unix_now()));
+        let roots = authorities.only(elsewhere).filter(|roots| at_end(roots, now));
         let roots = roots.unwrap_or_else(|| authorities.roots.clone());
-        let mut ends: Vec<_> = self.facts.iter().filter(|facts| facts.until >= unix_now()).collect();
+        let mut ends: Vec<_> = self.facts.iter().filter(|facts| facts.until >= now).collect();
         ends.sort_by_key(|facts| facts.until);
         let own = &self.facts[0];
         let first = ends.into_iter().find(|facts| !at_end(&roots, facts.until + 1)).unwrap_or(own);
         // Which authority issued it: trusting that one alone is enough.
         let issuers = authorities.facts.iter().filter(|issuer| {
             let alone = authorities.only(|facts| facts.key_info == issuer.key_info);
-            alone.is_some_and(|alone| at_end(&alone, unix_now()))
+            alone.is_some_and(|alone| at_end(&alone, now))
         });
         let authority = issuers.max_by_key(|facts| facts.until).unwrap_or(own);
         let end = |certificate, facts: &Facts| CertificateEnd {
@@ -231,7 +236,7 @@ impl Chain {
                 ca.argument()
             ));
         }
-        if same_name.all(|root| is_signed_by(der, root) == Some(false)) {
+        if same_name.all(|root| is_signed_by(der, &root.key_info) == Some(false)) {
             return Some(format!(
                 "{name:?} was issued by an authority named {issuer:?}, but the trusted authority of that name in {} \
                  has another key. Use the file of the authority that issued the certificate",

@@ -189,6 +189,18 @@ impl Connector {
         Ok(())
     }
 
+    /// Returns the certificates in use.
+    #[must_use]
+    pub fn tls(&self) -> Tls {
+        self.0.tls.read().clone()
+    }
+
+    /// Returns a dialer on the same network.
+    #[must_use]
+    pub fn dialer(&self) -> crate::enrolment::Dialer {
+        crate::enrolment::Dialer { network: self.0.network.clone(), seed: self.0.seed }
+    }
+
     /// Disconnects and refuses the lost nodes of a generation, unless a later one is known.
     pub fn fence(&self, generation: &Generation) {
         self.0.known.send_if_modified(|known| known.advance(generation));

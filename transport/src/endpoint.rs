@@ -1,10 +1,17 @@
 //! The UDP port of a node. It checks each new connection, and hands it to the peers or to the
 //! client service.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use duet_proto::{
     Build,
+    enrolment::Fingerprint,
     frame::{ALPN_CLIENT, ALPN_PEER, version_of},
     recovery::Generation,
 };
@@ -16,6 +23,7 @@ use tokio::{
 
 use crate::{
     ClientConnection, Config, Disk, Identity, Limits, Peers, Principal, Refusal, Stats, Tls, TlsError, config,
+    enrolment::{Applicant, Dialer, Reception, is_enrolment},
     peers::{PeerTls, PeersConfig},
     service::{self, ClientService},
     stats::{Counters, add},
@@ -63,6 +71,7 @@ pub enum StartError {
 pub struct Endpoint {
     shared: Arc<Shared>,
     clients: Mutex<mpsc::Receiver<ClientConnection>>,
+    applicants: Mutex<mpsc::Receiver<Applicant>>,
 }
 
 /// The state that all handshakes share.
@@ -75,6 +84,9 @@ struct Shared {
     peer_tls: Arc<PeerTls>,
     peers: Peers,
     service: ClientService,
+    reception: Reception,
+    /// The keys that get no connection as clients.
+    refused_keys: parking_lot::Mutex<BTreeSet<Fingerprint>>,
     /// Closed once the endpoint accepts no further connections.
     handshakes: Arc<Semaphore>,
     most_handshakes: usize,
@@ -116,7 +128,10 @@ impl Endpoint {
         .map_err(failed)?;
         let counters = Arc::new(Counters::default());
         let (accepted, clients) = mpsc::channel(MAX_WAITING_CLIENTS);
+        let (reception, applicants) = Reception::new(&tls, Dialer { network: network.clone(), seed: rng_seed })?;
         let shared = Arc::new(Shared {
+            reception,
+            refused_keys: parking_lot::Mutex::default(),
             peers: Peers::new(PeersConfig {
                 me: node,
                 cluster: me.cluster.clone(),
@@ -142,7 +157,7 @@ impl Endpoint {
             accepted: Some(accepted).into(),
         });
         tokio::spawn(accept_all(shared.clone()));
-        Ok(Endpoint { shared, clients: Mutex::new(clients) })
+        Ok(Endpoint { shared, clients: Mutex::new(clients), applicants: Mutex::new(applicants) })
     }
 
     /// Returns the address of the port.
@@ -162,6 +177,35 @@ impl Endpoint {
     /// Returns the next client, or `None` once the endpoint is closed.
     pub async fn accept(&self) -> Option<ClientConnection> {
         self.clients.lock().await.recv().await
+    }
+
+    /// Begins or ceases to accept requests for certificates.
+    pub fn accept_applicants(&self, accept: bool) {
+        self.shared.reception.is_open.store(accept, Ordering::Relaxed);
+    }
+
+    /// Returns the next request for a certificate.
+    pub async fn applicant(&self) -> Option<Applicant> {
+        self.applicants.lock().await.recv().await
+    }
+
+    /// Returns the certificates in use.
+    #[must_use]
+    pub fn tls(&self) -> Tls {
+        self.shared.peer_tls.current()
+    }
+
+    /// Disconnects and refuses the clients with these keys. A removed node may still connect as a peer, to learn of its removal.
+    pub fn refuse_keys(&self, keys: BTreeSet<Fingerprint>) {
+        let shared = &self.shared;
+        if *shared.refused_keys.lock() == keys {
+            return;
+        }
+        *shared.refused_keys.lock() = keys;
+        for connection in shared.service.connections().iter().filter(|connection| shared.refuses_key(connection)) {
+            shared.counters.refused(Refusal::Revoked);
+            Refusal::Revoked.close(connection);
+        }
     }
 
     /// Returns the counters of the endpoint.
@@ -186,6 +230,7 @@ impl Endpoint {
             tracing::warn!("{warning}");
         }
         shared.peer_tls.renew(tls, &shared.limits, shared.peers.build())?;
+        shared.reception.renew(tls)?;
         shared.endpoint.set_server_config(Some(server));
         for connection in shared.peers.connections().into_iter().chain(shared.service.connections()) {
             if tls::is_revoked(&connection, tls.revoked()) {
@@ -228,6 +273,13 @@ impl Endpoint {
         self.shared.accepted.lock().take();
         self.shared.peers.stop();
         self.shared.endpoint.close(Refusal::Stopping.code(), Refusal::Stopping.to_string().as_bytes());
+    }
+}
+
+impl Shared {
+    fn refuses_key(&self, connection: &Connection) -> bool {
+        let keys = self.refused_keys.lock();
+        !keys.is_empty() && tls::remote_chain(connection).first().is_some_and(|own| keys.contains(&own.key()))
     }
 }
 
@@ -289,9 +341,18 @@ async fn accept_connection(shared: Arc<Shared>, incoming: quinn::Incoming, permi
 
 async fn complete_handshake(shared: &Shared, incoming: quinn::Incoming) -> Result<(), Refusal> {
     let handshake = |e: quinn::ConnectionError| Refusal::of(&e).unwrap_or(Refusal::Interrupted);
-    let connecting = incoming.accept().map_err(handshake)?;
+    let is_applicant = is_enrolment(&incoming);
+    let connecting = match is_applicant {
+        true => incoming.accept_with(shared.reception.config().ok_or(Refusal::Interrupted)?),
+        false => incoming.accept(),
+    };
+    let connecting = connecting.map_err(handshake)?;
     let connection = timeout(shared.patience, connecting).await.map_err(|_| Refusal::Timeout)?.map_err(handshake)?;
-    let admitted = timeout(shared.patience, admit(shared, &connection)).await.unwrap_or(Err(Refusal::Timeout));
+
+    let admit = async {
+        if is_applicant { shared.reception.admit(&connection).await } else { admit(shared, &connection).await }
+    };
+    let admitted = timeout(shared.patience, admit).await.unwrap_or(Err(Refusal::Timeout));
     if let Err(refusal) = admitted {
         refusal.close(&connection);
     }
@@ -314,13 +375,16 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
             if identity.node_id().is_some_and(|node| generation.is_lost(node)) {
                 return Err(Refusal::Lost);
             }
+            if shared.refuses_key(connection) {
+                return Err(Refusal::Revoked);
+            }
             let fields = shared.peers.greeting_fields();
             let client = service::admit(&shared.service, connection, identity, version, &generation, &fields).await?;
             if shared.peers.generation() != generation {
                 return Err(Refusal::Recovered);
             }
             // `renew` does not see clients whose greeting was still under way.
-            if tls::is_revoked(connection, &shared.peer_tls.revoked()) {
+            if tls::is_revoked(connection, &shared.peer_tls.revoked()) || shared.refuses_key(connection) {
                 return Err(Refusal::Revoked);
             }
             if shared.handshakes.is_closed() {

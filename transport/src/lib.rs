@@ -20,7 +20,9 @@
 //! connection lasts. The engines repeat messages that still matter. Between client and node, frames
 //! have ids that this crate does not read.
 //!
-//! This crate never decodes a payload and stores nothing on disk. It does not decide about
+//! Newcomers and expired certificates use the same port with a handshake of their own: [`enrolment`].
+//!
+//! Apart from that, this crate decodes no payload and stores nothing. It does not decide about
 //! membership either: every authenticated node may send messages, and the engines check them. Time
 //! comes from tokio and randomness from a seed ([`Config::rng_seed`]), so under [`sim`] the same
 //! seed gives the same packets. The formats are in `specs/wire-protocol.md`.
@@ -34,6 +36,7 @@ mod congestion;
 mod connect;
 mod departure;
 mod endpoint;
+pub mod enrolment;
 mod identity;
 mod known_cluster;
 mod net;
@@ -63,7 +66,7 @@ pub use endpoint::{Endpoint, StartError};
 pub use identity::{CLIENT_NAME, Identity, InvalidIdentity, Principal};
 pub use net::{BoxFuture, Network, Udp};
 pub use peers::{Lane, Peers, SendError};
-pub use pki::{CertificateAuthority, Issued, PkiError, Validity};
+pub use pki::{CertificateAuthority, Issued, PkiError, PrivateKey, Validity};
 /// The sockets of a [`Network`], and the runtime of its tasks and timers.
 pub use quinn::{AsyncUdpSocket, Runtime};
 pub use refusal::Refusal;

@@ -6,17 +6,22 @@
 
 use std::{net::IpAddr, time::SystemTime};
 
-use duet_proto::ClusterName;
+use duet_proto::{ClusterName, enrolment::Fingerprint};
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, SanType, SerialNumber,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use time::{Duration, OffsetDateTime};
 
-use crate::{Identity, Part, Principal, source::Source, x509::Facts};
+use crate::{
+    Identity, Part, Principal, Tls,
+    enrolment::Presented,
+    source::{self, Source},
+    x509::{LINEAGE_BYTES, RENEWABLE, is_signed_by},
+};
 
 /// The reason why a certificate was not issued.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +69,13 @@ impl Validity {
         Validity { from: now - 3600, until: now + i64::from(days) * 86_400 }
     }
 
+    /// Returns a period of `seconds` from now on. It begins an eighth of that ago, but at most an hour.
+    #[must_use]
+    pub fn seconds(seconds: u32) -> Validity {
+        let now = unix_now();
+        Validity { from: now - i64::from(seconds / 8).min(3600), until: now + i64::from(seconds) }
+    }
+
     /// From 2000 to 2100, for simulations with a clock of their own.
     pub const CENTURY: Validity = Validity { from: 946_684_800, until: 4_102_444_800 };
 }
@@ -80,6 +92,49 @@ pub struct Issued {
     pub cert: String,
     /// Its private key (PKCS #8). Only its owner may read it.
     pub key: String,
+}
+
+/// The private key of a newcomer, which has no certificate yet.
+#[derive(Debug)]
+pub struct PrivateKey {
+    pub(crate) pair: KeyPair,
+    own: Presented,
+}
+
+impl PrivateKey {
+    /// Creates a key. A seed is only for simulations.
+    ///
+    /// # Errors
+    /// [`PkiError::Make`].
+    pub fn generate(seed: Option<u64>) -> Result<PrivateKey, PkiError> {
+        PrivateKey::of(new_key(seed.map(ChaCha20Rng::seed_from_u64).as_mut())?)
+    }
+
+    /// Reads the text of [`PrivateKey::pem`].
+    ///
+    /// # Errors
+    /// [`PkiError::Make`].
+    pub fn from_pem(text: &str) -> Result<PrivateKey, PkiError> {
+        PrivateKey::of(KeyPair::from_pem(text)?)
+    }
+
+    fn of(pair: KeyPair) -> Result<PrivateKey, PkiError> {
+        let own = params("Duet newcomer".into(), Validity::CENTURY, None).self_signed(&pair)?;
+        let own = Presented::read(own.der().clone()).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        Ok(PrivateKey { pair, own })
+    }
+
+    /// Returns the key in PEM. Only its owner may read it.
+    #[must_use]
+    pub fn pem(&self) -> String {
+        self.pair.serialize_pem()
+    }
+
+    /// Returns the self-signed certificate that carries the public key.
+    #[must_use]
+    pub fn certificate(&self) -> &Presented {
+        &self.own
+    }
 }
 
 /// The authority of one cluster.
@@ -126,16 +181,28 @@ impl CertificateAuthority {
     /// # Errors
     /// [`PkiError::NotAnAuthority`] if these are not the certificate and key of one authority.
     pub fn load(cert: &str, key: &str) -> Result<Self, PkiError> {
+        Self::read(cert, &Source { part: Part::Key, path: None, bytes: key.as_bytes() })
+    }
+
+    /// Loads the one of a node's trusted authorities whose key is in a file.
+    ///
+    /// # Errors
+    /// [`PkiError::NotAnAuthority`].
+    pub fn of_signer(tls: &Tls, path: &std::path::Path) -> Result<Self, PkiError> {
+        let bytes =
+            source::read(Part::Key, path).map_err(|error| PkiError::NotAnAuthority { why: error.to_string() })?;
+        Self::read(&crate::enrolment::authorities(tls), &Source { part: Part::Key, path: Some(path), bytes: &bytes })
+    }
+
+    fn read(cert: &str, key: &Source<'_>) -> Result<Self, PkiError> {
         let not = |why: String| PkiError::NotAnAuthority { why };
-        let source = |part, bytes| Source { part, path: None, bytes };
-        let certificates = source(Part::Authority, cert.as_bytes()).certificates().map_err(|e| not(e.to_string()))?;
-        let keys = source(Part::Key, key.as_bytes()).keys().map_err(|e| not(e.to_string()))?;
-        let der = &certificates[0];
+        let certificates = Source { part: Part::Authority, path: None, bytes: cert.as_bytes() };
+        let certificates = certificates.certificates().map_err(|e| not(e.to_string()))?;
+        let keys = key.keys().map_err(|e| not(e.to_string()))?;
         let key = KeyPair::try_from(&keys[0]).map_err(|e| not(format!("key: {e}")))?;
-        let facts = Facts::read(der).map_err(not)?;
-        if facts.public_key != key.public_key_raw() {
-            return Err(not("the key does not belong to the certificate".into()));
-        }
+        let all: Vec<_> = certificates.into_iter().map(Presented::read).collect::<Result<_, _>>().map_err(not)?;
+        let own = all.iter().find(|one| one.facts.public_key == key.public_key_raw());
+        let Presented { der, facts } = own.ok_or_else(|| not("the key does not belong to the certificate".into()))?;
         let cluster = facts.uris.iter().find_map(|uri| uri.strip_prefix("duet://")?.strip_suffix("/authority"));
         let cluster = cluster
             .ok_or_else(|| not("the certificate does not contain the identity duet://CLUSTER/authority".into()))?;
@@ -168,6 +235,47 @@ impl CertificateAuthority {
     /// # Errors
     /// [`PkiError`] if the identity belongs to another cluster, or a name is not valid.
     pub fn issue(&mut self, identity: &Identity, validity: Validity, names: &[String]) -> Result<Issued, PkiError> {
+        let key = new_key(self.random.as_mut())?;
+        let mut params = self.describe(identity, validity, names)?;
+        params.serial_number = Some(serial(&[], self.random.as_mut()));
+        Ok(Issued { cert: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+    }
+
+    /// Issues a certificate that renews itself, for the key in another certificate. Returns it in PEM.
+    ///
+    /// # Errors
+    /// Those of [`CertificateAuthority::issue`].
+    pub fn certify(
+        &self,
+        owner: &Presented,
+        identity: &Identity,
+        validity: Validity,
+        names: &[String],
+    ) -> Result<String, PkiError> {
+        let mut params = self.describe(identity, validity, names)?;
+        params.distinguished_name.push(DnType::OrganizationalUnitName, RENEWABLE);
+        params.serial_number = Some(serial(&owner.key().0[..LINEAGE_BYTES], None));
+        Ok(params.signed_by(&SubjectPublicKeyInfo::from_der(&owner.facts.key_info)?, &self.issuer)?.pem())
+    }
+
+    /// Returns whether it has issued a certificate, which may have expired.
+    #[must_use]
+    pub fn has_issued(&self, certificate: &Presented) -> bool {
+        is_signed_by(&certificate.der, &self.issuer.key().subject_public_key_info()) == Some(true)
+    }
+
+    /// Returns the fingerprint of its key.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.issuer.key().subject_public_key_info())
+    }
+
+    fn describe(
+        &self,
+        identity: &Identity,
+        validity: Validity,
+        names: &[String],
+    ) -> Result<CertificateParams, PkiError> {
         if identity.cluster != self.cluster {
             let theirs = identity.cluster.clone();
             return Err(PkiError::OtherCluster { ours: self.cluster.clone(), theirs });
@@ -181,8 +289,7 @@ impl CertificateAuthority {
                 (format!("Duet {} client {name}", self.cluster), vec![ExtendedKeyUsagePurpose::ClientAuth])
             }
         };
-        let key = new_key(self.random.as_mut())?;
-        let mut params = params(name, validity, self.random.as_mut());
+        let mut params = params(name, validity, None);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
@@ -196,8 +303,7 @@ impl CertificateAuthority {
                 }
             });
         }
-        let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
+        Ok(params)
     }
 }
 
@@ -212,15 +318,21 @@ fn params(name: String, validity: Validity, random: Option<&mut ChaCha20Rng>) ->
     let at = |seconds| OffsetDateTime::UNIX_EPOCH + Duration::seconds(seconds);
     params.not_before = at(validity.from);
     params.not_after = at(validity.until);
-    // A first byte from 0x40 to 0x7f gives all serial numbers the same length in DER.
-    let mut serial = [0u8; 16];
+    params.serial_number = Some(serial(&[], random));
+    params
+}
+
+/// Returns a serial number with a beginning, and at least eight random bytes.
+fn serial(beginning: &[u8], random: Option<&mut ChaCha20Rng>) -> SerialNumber {
+    let mut serial = vec![0; 16.max(beginning.len() + 8)];
     match random {
         Some(random) => random.fill_bytes(&mut serial),
         None => rand::rng().fill_bytes(&mut serial),
     }
+    serial[..beginning.len()].copy_from_slice(beginning);
+    // A first byte from 0x40 to 0x7f gives serial numbers a fixed length in DER.
     serial[0] = 0x40 | (serial[0] & 0x3f);
-    params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params
+    SerialNumber::from_slice(&serial)
 }
 
 /// Makes an Ed25519 key in PKCS #8 version 1 (RFC 8410): a fixed header and 32 random bytes.

@@ -10,6 +10,7 @@
 //!   such chains. [`Revoked::remarks`] says so.
 //! - A short serial number revokes no authority. Some authorities number from 1 or 1000, so that an
 //!   authority and a client of it may have the same number.
+//! - A certificate that renews itself is revoked with all its predecessors and successors.
 //! - A list with a trusted authority is refused.
 //!
 //! An expired CRL remains in use. A cluster that stopped with it would depend on a file that the
@@ -31,7 +32,7 @@ use crate::{
     serial::Serial,
     source::{self, Block, Content, Kind, Piece, Source, is_invisible},
     tls_error::date,
-    x509::{Facts, plain, readable},
+    x509::{Facts, LINEAGE_BYTES, plain, readable},
 };
 
 /// Serial numbers from this length on are random, so that one number means one certificate.
@@ -190,9 +191,16 @@ impl Revoked {
 impl List {
     /// Returns whether it has a certificate, whose serial number counts from a length on.
     fn names(&self, facts: &Facts, length: usize) -> bool {
-        self.certificates.get(&facts.issuer).is_some_and(|serials| serials.contains(&facts.serial))
+        let lists =
+            |serials: &BTreeSet<Vec<u8>>| match facts.serial.get(..LINEAGE_BYTES).filter(|_| facts.is_renewable) {
+                Some(lineage) => {
+                    serials.range(lineage.to_vec()..).next().is_some_and(|next| next.starts_with(lineage))
+                }
+                None => serials.contains(&facts.serial),
+            };
+        self.certificates.get(&facts.issuer).is_some_and(lists)
             || self.authorities.iter().any(|authority| authority.revoked && authority.key_info == facts.key_info)
-            || (facts.serial.len() >= length && self.serials.contains(&facts.serial))
+            || (facts.serial.len() >= length && lists(&self.serials))
     }
 
     fn names_authority(&self, facts: &Facts) -> bool {

@@ -13,6 +13,7 @@ use std::{
     path::Path,
 };
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer,
     pem::{PemObject, SectionKind},
@@ -216,6 +217,12 @@ impl Piece<'_> {
             Piece::Text(..) => None,
         }
     }
+}
+
+/// Returns a certificate in PEM.
+pub(crate) fn to_pem(certificate: &CertificateDer<'_>) -> String {
+    let lines = String::from_iter(certificate.chunks(48).map(|line| STANDARD.encode(line) + "\n"));
+    format!("{BEGIN}CERTIFICATE{DASHES}\n{lines}{END}CERTIFICATE{DASHES}\n")
 }
 
 /// Undoes the encoding of a file.

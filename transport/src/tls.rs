@@ -1,7 +1,10 @@
 //! The configuration of TLS: only version 1.3, and both sides present a certificate of a trusted
 //! authority.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use duet_proto::{CertificateEnd, ClusterName};
 use quinn::crypto::{
@@ -34,15 +37,17 @@ use crate::{
 /// Certificates, checked and ready to use. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
     revoked: Revoked,
+    /// The file of the certificate, unless that has the key or the authorities, too.
+    pub(crate) file: Option<Arc<PathBuf>>,
 }
 
-struct Inner {
+pub(crate) struct Inner {
     identity: Identity,
-    authorities: Authorities,
-    chain: Chain,
-    key: PrivateKeyDer<'static>,
+    pub(crate) authorities: Authorities,
+    pub(crate) chain: Chain,
+    pub(crate) key: PrivateKeyDer<'static>,
     ends: [CertificateEnd; 2],
     provider: Arc<CryptoProvider>,
 }
@@ -55,6 +60,9 @@ impl std::fmt::Debug for Tls {
 
 impl Tls {
     /// Reads the three files. Certificate and key may be in the same file.
+    ///
+    /// A client renews a certificate that comes from an invitation, even after its expiry. It stores the new one in
+    /// `cert`, if it may write there and the key has a file of its own.
     ///
     /// # Errors
     /// [`TlsError`] says which file, and what is wrong with it.
@@ -98,7 +106,9 @@ impl Tls {
         chain.check(&authorities, &provider, (ca, cert))?;
         let ends = chain.ends(&authorities, &provider);
         let inner = Inner { identity, authorities, chain, key, ends, provider };
-        Ok(Tls { inner: Arc::new(inner), revoked: Revoked::default() })
+        let file = cert.path.filter(|_| cert.keys().is_err() && cert.bytes != ca.bytes);
+        let file = file.and_then(|path| std::path::absolute(path).ok()).map(Arc::new);
+        Ok(Tls { inner: Arc::new(inner), revoked: Revoked::default(), file })
     }
 
     /// Returns the same certificates with a list of revoked ones. Connections with certificates on
@@ -331,15 +341,15 @@ pub(crate) fn is_revoked(connection: &quinn::Connection, revoked: &Revoked) -> b
 
 /// Reads the certificates that the other end sent, its own first. There is none if one of them
 /// cannot be read: it could be the one that is revoked.
-fn remote_chain(connection: &quinn::Connection) -> Vec<Facts> {
+pub(crate) fn remote_chain(connection: &quinn::Connection) -> Vec<Facts> {
     remote_certificates(connection).iter().map(Facts::read).collect::<Result<_, _>>().unwrap_or_default()
 }
 
-fn remote_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+pub(crate) fn remote_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     connection.peer_identity().and_then(|chain| chain.downcast().ok()).map_or(Vec::new(), |chain| *chain)
 }
 
-fn invalid(part: Part, why: impl ToString) -> TlsError {
+pub(crate) fn invalid(part: Part, why: impl ToString) -> TlsError {
     TlsError::Invalid { part, why: why.to_string() }
 }
 

@@ -1,12 +1,19 @@
 //! The fields of a certificate that Duet uses.
 
+use std::net::IpAddr;
+
+use duet_proto::enrolment::Fingerprint;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Name};
 
-use crate::{Identity, InvalidIdentity};
+use crate::{Identity, InvalidIdentity, pki::unix_now};
 
 /// Longest name in a message, in characters.
 const NAME: usize = 100;
+/// The organizational unit of a certificate that its cluster renews.
+pub(crate) const RENEWABLE: &str = "renewed by Duet";
+/// The serial numbers of such certificates begin with so many bytes that depend only on the key.
+pub(crate) const LINEAGE_BYTES: usize = 11;
 
 /// The fields of a certificate that Duet uses.
 #[derive(Clone, Debug)]
@@ -18,6 +25,10 @@ pub(crate) struct Facts {
     /// Without leading zeros.
     pub(crate) serial: Vec<u8>,
     pub(crate) uris: Vec<String>,
+    /// Its host names and IP addresses.
+    pub(crate) hosts: Vec<String>,
+    /// Whether its cluster renews it.
+    pub(crate) is_renewable: bool,
     /// The bits of the public key.
     pub(crate) public_key: Vec<u8>,
     /// The public key and its algorithm, in DER.
@@ -60,6 +71,8 @@ impl Facts {
                 _ => readable(cert.subject()),
             },
             uris,
+            hosts: names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect(),
+            is_renewable: cert.subject().iter_organizational_unit().any(|unit| unit.as_str() == Ok(RENEWABLE)),
             public_key: cert.public_key().subject_public_key.data.to_vec(),
             key_info: cert.public_key().raw.to_vec(),
             subject: cert.subject().as_raw().to_vec(),
@@ -83,16 +96,36 @@ impl Facts {
         }
     }
 
+    pub(crate) fn key(&self) -> Fingerprint {
+        Fingerprint::of(&self.key_info)
+    }
+
+    /// Returns the time at which its owner checks it. After its expiry, a renewable certificate still gets a successor.
+    pub(crate) fn checked_at(&self) -> i64 {
+        if self.is_renewable { unix_now().min(self.until) } else { unix_now() }
+    }
+
     /// Returns whether it is its own issuer, as the root of an authority is.
     pub(crate) fn is_root(&self) -> bool {
         self.subject == self.issuer
     }
 }
 
-/// Returns whether `issuer` signed a certificate. `None` if the algorithm is not supported.
-pub(crate) fn is_signed_by(der: &CertificateDer<'_>, issuer: &Facts) -> Option<bool> {
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).into()),
+        GeneralName::IPAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            Some(short.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether a key signed a certificate. `None` if the algorithm is not supported.
+pub(crate) fn is_signed_by(der: &CertificateDer<'_>, key_info: &[u8]) -> Option<bool> {
     let (_, cert) = X509Certificate::from_der(der).ok()?;
-    let (_, key) = SubjectPublicKeyInfo::from_der(&issuer.key_info).ok()?;
+    let (_, key) = SubjectPublicKeyInfo::from_der(key_info).ok()?;
     match cert.verify_signature(Some(&key)) {
         Ok(()) => Some(true),
         Err(x509_parser::error::X509Error::SignatureVerificationError) => Some(false),

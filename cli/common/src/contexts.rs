@@ -4,6 +4,7 @@
 
 use std::{env, fmt, fs, io, path::PathBuf, str::FromStr};
 
+use duet_transport::enrolment::{Access, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -86,7 +87,8 @@ impl Contexts {
     pub fn save(&self, name: &ContextName, context: &Context) -> Result<(), Failure> {
         let text = toml::to_string(context).map_err(|error| Failure::failed(error.to_string()))?;
         fs::create_dir_all(&self.0).map_err(about(&self.0))?;
-        replace(&self.path(name), text.as_bytes())
+        let path = self.path(name);
+        replace_file(&path, text.as_bytes(), Access::PUBLIC).map_err(about(&path))
     }
 
     /// Deletes a context.
@@ -115,6 +117,36 @@ impl Contexts {
         replace(&self.0.join(CURRENT), format!("{name}\n").as_bytes())
     }
 
+    /// Returns a name like this one that no context has.
+    pub fn free_name(&self, like: &str) -> Result<ContextName, Failure> {
+        let taken = self.names()?;
+        let stem = like.parse::<ContextName>().ok().filter(|_| like.len() < 60).map_or("duet".into(), |name| name.0);
+        let numbered = (2..).map(|number| format!("{stem}-{number}"));
+        let mut names = [stem.clone()].into_iter().chain(numbered).map(ContextName);
+        Ok(names.find(|name| !taken.contains(name)).expect("the numbers do not end"))
+    }
+
+    /// Returns the folder of all keys that were made for contexts.
+    pub fn keys(&self) -> PathBuf {
+        self.0.with_file_name("keys")
+    }
+
+    /// Saves the addresses of a cluster's nodes in a context that `init` or `join` has made. Its first nodes may go some day.
+    pub fn follow_nodes(&self, globals: &Globals, addresses: Vec<String>) -> Result<(), Failure> {
+        let Some(name) = &globals.context else { return Ok(()) };
+        let mut context = self.read(name)?;
+        let is_in_use = context.endpoints == globals.endpoints && context.cert.starts_with(self.keys());
+        if !is_in_use || addresses.iter().all(|address| context.endpoints.contains(address)) {
+            return Ok(());
+        }
+
+        // The first address may be a shorter way to a node on this machine.
+        context.endpoints.truncate(1);
+        context.endpoints.retain(|first| !addresses.contains(first));
+        context.endpoints.extend(addresses);
+        self.save(name, &context)
+    }
+
     fn path(&self, name: &ContextName) -> PathBuf {
         self.0.join(format!("{name}.toml"))
     }
@@ -136,7 +168,7 @@ pub fn apply(mut globals: Globals) -> Result<Globals, Failure> {
     globals.cacert.get_or_insert(cacert);
     globals.cert.get_or_insert(cert);
     globals.private_key.get_or_insert(key);
-    Ok(Globals { zone: globals.zone.or(zone), ..globals })
+    Ok(Globals { zone: globals.zone.or(zone), context: Some(name), ..globals })
 }
 
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

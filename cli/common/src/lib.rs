@@ -16,6 +16,7 @@ pub mod contexts;
 pub mod entries;
 pub mod failure;
 pub mod files;
+pub mod invitation;
 pub mod moment;
 pub mod output;
 pub mod pki;

@@ -1,6 +1,6 @@
 //! The files of a certificate authority, and of the certificates that it issues.
 //!
-//! Only their owner can read the key files. No existing file is overwritten, because a lost
+//! Only their owner can read the key files. No existing file is overwritten unasked, because a lost
 //! authority would make all its certificates useless.
 
 use std::{
@@ -11,7 +11,10 @@ use std::{
 };
 
 use duet_proto::{ClusterName, NodeId, Role};
-use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
+use duet_transport::{
+    CertificateAuthority, Identity, Tls, Validity,
+    enrolment::{Access, Presented, replace_file},
+};
 
 use crate::{
     failure::{Failure, about},
@@ -38,6 +41,8 @@ pub struct Written {
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
+    /// The end of the certificate, in milliseconds since 1970.
+    pub expires_ms: u64,
 }
 
 /// Creates an authority: `dir/ca.pem` and `dir/ca.key`.
@@ -45,21 +50,29 @@ pub struct Written {
 /// # Errors
 /// If the files exist or cannot be written.
 pub fn init(dir: &Path, cluster: &ClusterName, days: u32) -> Result<Written, Failure> {
-    let authority = CertificateAuthority::generate(cluster, Validity::days(days)).map_err(failed)?;
+    let validity = Validity::days(days);
+    let authority = CertificateAuthority::generate(cluster, validity).map_err(failed)?;
     fs::create_dir_all(dir).map_err(about(dir))?;
-    write(&dir.join("ca"), format!("duet://{cluster}/authority"), authority.cert(), &authority.key())
+    let written = Written::at(&dir.join("ca"), format!("duet://{cluster}/authority"), validity);
+    written.check_free("a new authority needs another --dir")?;
+    written.create(authority.cert(), &authority.key())
+}
+
+/// Loads the authority in a folder.
+pub fn authority(dir: &Path) -> Result<CertificateAuthority, Failure> {
+    let read = |name: &str| {
+        let path = dir.join(name);
+        fs::read_to_string(&path).map_err(about(&path))
+    };
+    CertificateAuthority::load(&read("ca.pem")?, &read("ca.key")?).map_err(failed)
 }
 
 /// Issues a certificate by the authority in `dir`: `out.pem` and `out.key`.
 ///
 /// # Errors
-/// If the authority is missing, a name is invalid, or a file exists.
-pub fn issue(dir: &Path, whom: &Whom, days: u32, out: &Path) -> Result<Written, Failure> {
-    let read = |name: &str| {
-        let path = dir.join(name);
-        fs::read_to_string(&path).map_err(about(&path))
-    };
-    let mut authority = CertificateAuthority::load(&read("ca.pem")?, &read("ca.key")?).map_err(failed)?;
+/// If the authority is missing, a name is invalid, or a file exists that it may not `replace`.
+pub fn issue(dir: &Path, whom: &Whom, days: u32, out: &Path, replace: bool) -> Result<Written, Failure> {
+    let mut authority = authority(dir)?;
     let cluster = authority.cluster().clone();
     let (identity, names) = match whom {
         Whom::Node(NodeId(0), _) => return Err(Failure::usage("the node id must be 1 or higher")),
@@ -81,21 +94,43 @@ pub fn issue(dir: &Path, whom: &Whom, days: u32, out: &Path) -> Result<Written, 
             "the certificate can be used for only {left} instead of {days} days, because its authority expires then"
         ));
     }
-    write(out, identity.to_string(), &issued.cert, &issued.key)
+
+    let written = Written::at(out, identity.to_string(), validity);
+    if !replace {
+        written.check_free("to renew a certificate under its name, add --replace")?;
+        return written.create(&issued.cert, &issued.key);
+    }
+    let old = Presented::parse(&fs::read(&written.cert).unwrap_or_default()).unwrap_or_default();
+    if old.first().and_then(Presented::identity) != Some(identity) {
+        written.check_free("--replace replaces only a certificate with the same identity")?;
+    }
+    replace_file(&written.key, issued.key.as_bytes(), Access::PRIVATE).map_err(about(&written.key))?;
+    replace_file(&written.cert, issued.cert.as_bytes(), Access::PUBLIC).map_err(about(&written.cert))?;
+    Ok(written)
 }
 
-fn write(out: &Path, identity: String, cert: &str, key: &str) -> Result<Written, Failure> {
-    let with = |extension: &str| {
-        let mut path = out.as_os_str().to_owned();
-        path.push(extension);
-        PathBuf::from(path)
-    };
-    let written = Written { identity, cert: with(".pem"), key: with(".key") };
-    create(&written.key, key, 0o600)?;
-    // A key without its certificate would stop the next attempt, or be used with another
-    // certificate.
-    create(&written.cert, cert, 0o644).inspect_err(|_| drop(fs::remove_file(&written.key)))?;
-    Ok(written)
+impl Written {
+    fn at(out: &Path, identity: String, validity: Validity) -> Written {
+        let with = |extension: &str| {
+            let mut path = out.as_os_str().to_owned();
+            path.push(extension);
+            PathBuf::from(path)
+        };
+        Written { identity, cert: with(".pem"), key: with(".key"), expires_ms: validity.until as u64 * 1000 }
+    }
+
+    fn check_free(&self, advice: &str) -> Result<(), Failure> {
+        let taken = [&self.key, &self.cert].into_iter().find(|path| path.exists());
+        taken.map_or(Ok(()), |path| Err(failed(format!("{} exists already; {advice}", path.display()))))
+    }
+
+    fn create(self, cert: &str, key: &str) -> Result<Written, Failure> {
+        create(&self.key, key, 0o600)?;
+        // A key without its certificate would stop the next attempt, or be used with another
+        // certificate.
+        create(&self.cert, cert, 0o644).inspect_err(|_| drop(fs::remove_file(&self.key)))?;
+        Ok(self)
+    }
 }
 
 /// Writes a new file. Removes it again if that fails halfway.

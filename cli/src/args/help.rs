@@ -10,13 +10,13 @@ const SHOWN_EXAMPLES: usize = 3;
 const DETAILS: &str = include_str!("details.txt");
 
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
-    ("Getting started", &["playground", "demo", "context", "completion", "version"]),
+    ("Getting started", &["playground", "demo", "join", "context", "completion", "version"]),
     ("Data", &["put", "get", "del", "scan", "expire", "add", "set", "map", "watch", "conflicts", "deferred"]),
     ("Coordination", &["cas", "txn", "lock", "timestamp"]),
     ("Cluster", &["ns", "node", "balance", "upgrade"]),
     ("Monitoring", &["status", "top", "web", "bench"]),
     ("Backup and recovery", &["rewind", "import", "export", "snapshot", "backup", "restore", "recover"]),
-    ("Security", &["whoami", "user", "role", "grant", "revoke", "audit", "pki"]),
+    ("Security", &["whoami", "client", "invitation", "user", "role", "grant", "revoke", "audit", "pki"]),
 ];
 
 /// Adds details and examples to all commands below one, whose full name is `path`.

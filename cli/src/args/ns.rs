@@ -97,6 +97,13 @@ pub(crate) enum Ns {
         #[arg(required = true, value_delimiter = ',', value_name = "ID")]
         members: Vec<NodeId>,
     },
+    /// Set the number of replicas; the cluster chooses the nodes from now on
+    SetReplicas {
+        /// Name of the namespace
+        name: NamespaceName,
+        /// Number of replicas, from 1 to 9
+        replicas: u32,
+    },
     /// Set how long a strong namespace keeps its history; without TIME, print it
     SetHistory {
         /// Name of the namespace

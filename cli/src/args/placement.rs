@@ -5,6 +5,8 @@ use duet_proto::{NamespaceName, NodeId, Zone};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
+    /// Print the command with which a server joins the cluster
+    Invite(super::InviteNode),
     /// List all nodes
     List,
     /// Register a new node and print its id

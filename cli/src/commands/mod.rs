@@ -10,6 +10,8 @@ mod context;
 mod deferred;
 mod del;
 mod get;
+mod invitations;
+mod join;
 mod lock;
 mod node;
 mod ns;
@@ -57,6 +59,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
             let document = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "build": env!("DUET_BUILD") });
             return printer.answer(&document, || concat!("duet ", env!("DUET_BUILD")).into()).map(|()| Exit::Done);
         }
+        Command::Join(args) => return join::run(&args, globals, printer).await.map(|()| Exit::Done),
         Command::Pki(command) => return pki::run(command, printer),
         Command::Playground(options) => return playground::run(&options, printer).await,
         Command::Demo(options) => return demo::run(&options, globals).await,
@@ -73,6 +76,7 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
     }
     let globals = &contexts::apply(globals.clone())?;
     let client = connect(globals).await?;
+    join::keep_current(&client, globals).await;
     let session = match (&globals.session, command.namespace()) {
         (Some(file), Some(namespace)) if !globals.no_session => {
             Some(Session::resume(file, namespace.clone(), &client)?)
@@ -112,6 +116,8 @@ pub(crate) async fn with_cluster(
         Command::Snapshot(args) => Box::pin(snapshot::run(client, &args, printer)).await,
         Command::Recover(args) => Box::pin(recover::run(client, &args, printer)).await,
         Command::Node(args) => return node::run(client, args, printer).await,
+        Command::Client(args) => invitations::clients(client, args, printer).await,
+        Command::Invitation(args) => invitations::run(client, args, printer).await,
         Command::Balance(args) => return balance::run(client, &args, printer).await,
         Command::Grant(args) => rights::grant(client, *args, printer).await,
         Command::Revoke(args) => rights::revoke(client, args, printer).await,
@@ -133,6 +139,7 @@ pub(crate) async fn with_cluster(
         Command::Bench(args) => return bench::run(client, &args, globals, printer).await,
         // `run` has handled them.
         Command::Pki(_)
+        | Command::Join(_)
         | Command::Context(_)
         | Command::Version
         | Command::Playground(_)

@@ -24,6 +24,12 @@ const NOTICE_TIME: Duration = Duration::from_secs(15);
 /// Runs the command.
 pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result<Exit, Failure> {
     let done = match args {
+        Node::Invite(args) => {
+            if let Some(node) = args.replace {
+                warn_of_deferred(client, node, args.yes).await?;
+            }
+            super::invitations::invite_node(client, &args, printer).await
+        }
         Node::List => {
             let topology = client.topology().await?;
             let list = &topology.nodes;

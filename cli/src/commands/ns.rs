@@ -101,6 +101,13 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
             super::balance::warn_of_drains(client, &members).await;
             brief(&admin.set_members(name.as_str(), members).await?, printer)
         }
+        Ns::SetReplicas { name, replicas } => {
+            let info = admin.set_replicas(name.as_str(), replicas).await?;
+            if info.members.len() != replicas as usize {
+                say("the cluster changes one replica at a time; to wait for that: duet balance --wait");
+            }
+            brief(&info, printer)
+        }
         Ns::SetCopies { name, copies } => brief(&admin.set_copies(name.as_str(), copies).await?, printer),
         Ns::Delete { name, yes } => {
             if !yes {

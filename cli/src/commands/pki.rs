@@ -2,7 +2,7 @@
 
 use duet_cli_common::{
     failure::{Exit, Failure},
-    output::Printer,
+    output::{Printer, moment},
     pki::{self, Whom},
 };
 
@@ -21,13 +21,20 @@ pub(super) fn run(command: args::Pki, printer: Printer) -> Result<Exit, Failure>
                 }
                 (None, None) => return Err(Failure::usage("add --node ID or --client NAME")),
             };
-            pki::issue(&issue.dir, &whom, issue.days, &issue.out.unwrap_or_else(|| issue.dir.join(name)))?
+            pki::issue(
+                &issue.dir,
+                &whom,
+                issue.days,
+                &issue.out.unwrap_or_else(|| issue.dir.join(name)),
+                issue.replace,
+            )?
         }
     };
     let rows = [
         ("identity", written.identity.clone()),
         ("certificate", written.cert.display().to_string()),
         ("key", written.key.display().to_string()),
+        ("expires", format!("{} UTC", moment(written.expires_ms))),
     ];
     printer.answer(&written, || rows.map(|(name, value)| format!("{name:<12} {value}\n")).concat())?;
     Ok(Exit::Done)

@@ -23,7 +23,7 @@ pub fn render(balance: &Balance, problems: &[String]) -> String {
         vec![
             node.id.to_string(),
             node.site.zone.as_ref().map_or_else(dash, ToString::to_string),
-            state(node),
+            state(node, *replicas == 0),
             if node.voter { "voter" } else { "learner" }.into(),
             count(*replicas),
             size(*bytes),
@@ -117,7 +117,7 @@ pub fn obstacles<'a>(blocked: impl IntoIterator<Item = &'a BlockedMove>) -> Vec<
 }
 
 /// Describes the health, the phase and the duty of a node.
-pub(crate) fn state(node: &NodeFacts) -> String {
+pub(crate) fn state(node: &NodeFacts, is_empty: bool) -> String {
     let health = match node.silent_ms {
         None => "up".into(),
         Some(0) => "silent".into(),
@@ -125,6 +125,7 @@ pub(crate) fn state(node: &NodeFacts) -> String {
     };
     let phase = match node.phase {
         NodePhase::Serving => String::new(),
+        NodePhase::Draining if is_empty => ", drained".into(),
         NodePhase::Draining => ", draining".into(),
         NodePhase::ReplacedBy(successor) => format!(", being replaced by node {successor}"),
         NodePhase::Leaving => ", being removed".into(),

@@ -13,6 +13,7 @@ mod deferred;
 mod eventual;
 mod links;
 mod quotas;
+mod redundancy;
 mod summary;
 mod zones;
 
@@ -31,6 +32,7 @@ pub use self::{
     deferred::DeferredCounts,
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},
+    redundancy::Redundancy,
     zones::ZoneRow,
 };
 use crate::{
@@ -50,6 +52,9 @@ pub struct Report {
     pub nodes: Vec<NodeRow>,
     pub namespaces: Vec<NamespaceRow>,
     pub zones: Vec<ZoneRow>,
+    pub redundancy: Redundancy,
+    /// The nodes that answer and can issue certificates.
+    pub signers: Vec<NodeId>,
     /// The time at which the last complete snapshot began, in milliseconds since 1970.
     pub last_snapshot_ms: Option<u64>,
     /// The number of listed conflicts in each namespace that has some.
@@ -227,6 +232,8 @@ impl Report {
             nodes,
             namespaces,
             zones: Vec::new(),
+            redundancy: Redundancy::default(),
+            signers: Vec::new(),
             last_snapshot_ms: None,
             conflicts: BTreeMap::new(),
             deferred: BTreeMap::new(),
@@ -345,7 +352,7 @@ impl Report {
             text += &eventual::render(rest);
         }
         text.push('\n');
-        self.notes.iter().for_each(|note| text += &format!("· {note}\n"));
+        self.redundancy.lines().iter().chain(&self.notes).for_each(|note| text += &format!("· {note}\n"));
         if self.healthy {
             text += &format!("cluster {} is healthy\n", self.cluster);
         } else {

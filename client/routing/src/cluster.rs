@@ -264,6 +264,14 @@ impl Cluster {
         connector.renew(tls).map_err(|error| ClientError::Configuration { why: error.to_string() })
     }
 
+    /// Waits for the renewal of the certificate, if one is due. A short process would end before it.
+    ///
+    /// # Errors
+    /// The reason why the client keeps its certificate.
+    pub async fn await_renewal(&self) -> Result<(), String> {
+        self.pool.clone().renew_certificate().await.map_err(|error| error.to_string())
+    }
+
     /// Sends nothing to other clusters with the same name.
     pub fn belong_to(&self, founding: &Founding) {
         if let Some(connector) = &self.pool.connector {

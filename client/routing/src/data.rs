@@ -145,8 +145,7 @@ async fn prepare_removal(
     let preparation = || namespace.state.with(|state| state.unsettled.unseen.preparation_for(op));
     if let Some(time) = preparation().complete_before {
         // The answer adds the writes to the session's token, for which the removal waits.
-        let mut options = RequestOptions::default();
-        options.complete_before = time;
+        let options = RequestOptions { complete_before: time, ..RequestOptions::default() };
         run_before(namespace, Op::Batch { actions: Vec::new() }, Some(options), policy.deadline).await?;
         namespace.state.with(|state| state.saw_writes_before(time));
     }

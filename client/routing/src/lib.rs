@@ -31,6 +31,7 @@ mod past;
 mod plan;
 mod pool;
 mod released;
+mod renewal;
 mod retry;
 mod room;
 mod run;

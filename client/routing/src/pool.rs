@@ -9,7 +9,7 @@ use std::{
 };
 
 use duet_proto::{Error, NodeId, NodeInfo, Request, Response};
-use duet_transport::{ConnectError, Connection, Connector, Refusal};
+use duet_transport::{ConnectError, Connection, Connector, Refusal, enrolment::EnrolError};
 use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
@@ -20,6 +20,7 @@ use tokio::{
 use crate::{
     connection::NodeConnection,
     local::LocalNode,
+    renewal::{Need, Renewal},
     retry::{Candidate, Health, Target},
 };
 
@@ -54,6 +55,7 @@ pub(crate) struct Pool {
     pub(crate) connector: Option<Connector>,
     local: Option<(NodeId, Arc<dyn LocalNode>)>,
     targets: Mutex<Targets>,
+    renewal: Renewal,
 }
 
 type Targets = BTreeMap<Target, TargetState>;
@@ -117,7 +119,7 @@ impl Pool {
             (Target::Node(node), TargetState { connection, ..TargetState::default() })
         });
         let targets = Mutex::new(endpoints.iter().enumerate().map(endpoint).chain(own).collect());
-        Pool { connector, local, targets }
+        Pool { connector, local, targets, renewal: Renewal::default() }
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Targets) -> T) -> T {
@@ -224,12 +226,50 @@ impl Pool {
     async fn connect(self: Arc<Self>, target: Target, address: Arc<str>) {
         let Some(connector) = &self.connector else { return };
         let expected = if let Target::Node(node) = target { Some(node) } else { None };
-        let result = match connector.connect(&address, expected).await {
+        let result = match self.prepare_certificate().await {
+            Ok(()) => self.open(connector, expected, address).await,
+            Err(error) => Err(ConnectFailure {
+                address,
+                why: format!("the client's certificate has expired, and cannot be renewed: {error}"),
+                refused: matches!(*error, EnrolError::Refused(_)),
+                unresolved: false,
+            }),
+        };
+        for waiter in self.with(|targets| store_result(targets, target, &result)) {
+            waiter.send(result.clone()).ok();
+        }
+    }
+
+    /// Renews the certificate if that is due, but waits only if a handshake could fail otherwise.
+    async fn prepare_certificate(self: &Arc<Self>) -> Result<(), Arc<EnrolError>> {
+        match self.connector.as_ref().map_or(Need::None, Need::of) {
+            Need::None => {}
+            Need::Soon => drop(tokio::spawn(self.clone().renew_certificate())),
+            Need::Now => self.clone().renew_certificate().await?,
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn renew_certificate(self: Arc<Self>) -> Result<(), Arc<EnrolError>> {
+        let Some(connector) = &self.connector else { return Ok(()) };
+        let nodes = self.with(|targets| {
+            Vec::from_iter(targets.values().flat_map(|state| &state.addresses).map(ToString::to_string))
+        });
+        self.renewal.run(connector, &nodes).await
+    }
+
+    async fn open(
+        self: &Arc<Self>,
+        connector: &Connector,
+        expected: Option<NodeId>,
+        address: Arc<str>,
+    ) -> ConnectResult {
+        match connector.connect(&address, expected).await {
             Ok(connection) => match connection.server().node_id() {
                 Some(node) => {
                     let goodbye = connection.goodbye();
                     let connection = Arc::new(NodeConnection::start(connection, node, address));
-                    tokio::spawn(keep_young(Arc::downgrade(&self), Arc::downgrade(&connection), goodbye));
+                    tokio::spawn(keep_young(Arc::downgrade(self), Arc::downgrade(&connection), goodbye));
                     Ok(connection)
                 }
                 None => Err(ConnectFailure {
@@ -257,9 +297,6 @@ impl Pool {
                     address,
                 })
             }
-        };
-        for waiter in self.with(|targets| store_result(targets, target, &result)) {
-            waiter.send(result.clone()).ok();
         }
     }
 
@@ -378,7 +415,9 @@ async fn connect_again(pool: &Weak<Pool>, connection: &Weak<NodeConnection>) -> 
     loop {
         let pool = pool.upgrade()?;
         let old = connection.upgrade().filter(|old| !old.is_closed())?;
-        if let Ok(connection) = pool.connector.as_ref()?.connect(&old.address, Some(old.node)).await {
+        if pool.prepare_certificate().await.is_ok()
+            && let Ok(connection) = pool.connector.as_ref()?.connect(&old.address, Some(old.node)).await
+        {
             return Some(connection);
         }
         drop((pool, old));

@@ -70,6 +70,10 @@ impl ElectionTimer {
 /// A pre-vote protects a leader from candidates with a higher term. The first term that a group elects is never higher, so
 /// distant voters save that round trip.
 pub(super) fn campaign(raw: &mut RawNode<Log>, is_distant: bool) -> raft::Result<()> {
+    // raft-rs would let a learner win.
+    if !raw.raft.promotable() {
+        return Ok(());
+    }
     // A candidate is about to get its votes. A new campaign would only delay that.
     if raw.raft.state == StateRole::Candidate {
         if is_distant {

@@ -15,7 +15,7 @@ use super::{
 pub(super) fn impossible(layers: &Layers) -> Vec<Fault> {
     let set = Set(layers);
     let mut faults: Vec<Fault> =
-        [heartbeat, no_quorum_time, token_wait, same_file, etcd_pair, etcd_users, web_pair, api_pair]
+        [heartbeat, no_quorum_time, token_wait, same_file, renewal, etcd_pair, etcd_users, web_pair, api_pair]
             .iter()
             .filter_map(|check| check(&set))
             .collect();
@@ -138,6 +138,15 @@ fn same_file(set: &Set<'_>) -> Option<Fault> {
     let revoked = set.text("tls.revoked")?;
     let same = ["tls.ca", "tls.cert", "tls.key"].into_iter().find(|key| set.text(key) == Some(revoked))?;
     set.conflict("tls.revoked", same, format!("{revoked:?} is also the file of `{same}`; use a separate file"))
+}
+
+/// Refuses a signer that does not renew, and a renewal that would overwrite a key.
+fn renewal(set: &Set<'_>) -> Option<Fault> {
+    if set.text("tls.renew")? == "off" {
+        return set.conflict("tls.ca_key", "tls.renew", "a signer needs `tls.renew` on, but that is off".into());
+    }
+    let same = ["tls.ca", "tls.key"].into_iter().find(|key| set.text(key) == set.text("tls.cert"))?;
+    set.conflict("tls.renew", same, format!("a renewal replaces `tls.cert`, which is also the file of `{same}`"))
 }
 
 fn etcd_pair(set: &Set<'_>) -> Option<Fault> {

@@ -145,7 +145,7 @@ const fn key(path: &'static str, kind: Kind, unset: Unset, help: &'static str) -
 
 /// Texts of the example file and the manual about the tables that contain keys.
 pub(super) const SECTIONS: &[(&str, &str)] = &[
-    ("tls", "Certificates, as created by `duet pki init` and `duet pki issue`"),
+    ("tls", "Certificates, as created by `duetd init` and `duetd join`, or by `duet pki`"),
     (
         "etcd",
         "The API of etcd, for programs that were written for it. Each namespace answers as an etcd of its own; see \
@@ -194,6 +194,13 @@ pub(super) const KEYS: &[Key] = &[
          (systemctl edit duetd)",
     ),
     key(
+        "empty_data_dir",
+        Kind::Choice(&["accept", "refuse"]),
+        Default("accept"),
+        "Whether the node starts without a store in `data_dir`. A sole founder whose disk is not mounted would \
+         found a second cluster",
+    ),
+    key(
         "zone",
         Kind::Zone,
         Absent("paris"),
@@ -238,6 +245,25 @@ pub(super) const KEYS: &[Key] = &[
         Absent("revoked"),
         "File with revoked certificates: serial numbers, certificates or revocation lists (CRL). Changes of this file \
          and of the three above take effect without a restart",
+    ),
+    key(
+        "tls.renew",
+        Kind::Choice(&["on", "off"]),
+        Default("off"),
+        "Let the cluster renew `tls.cert`. The daemon must be able to write to its folder; see docs/certificates.md",
+    ),
+    key(
+        "tls.ca_key",
+        Kind::Path,
+        Absent("pki/ca.key"),
+        "PEM file with the private key of the authority. It makes this node a signer, which enrols newcomers and \
+         renews certificates",
+    ),
+    key(
+        "tls.lifetime_s",
+        number("s", super::SHORTEST_LIFETIME_S, limits::ENROLMENT_S),
+        Default("7776000"),
+        "Lifetime of the certificates that a signer issues. Their owners renew them after half of it",
     ),
     key(
         "founders",

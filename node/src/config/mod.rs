@@ -36,6 +36,9 @@ pub use self::{
 use self::{keys::KEYS, layers::Layers, values::Value};
 use crate::ApiUsers;
 
+/// A shorter certificate could expire before the HTTP API has read its successor.
+pub(crate) const SHORTEST_LIFETIME_S: u64 = 30;
+
 /// The checked configuration of one node.
 #[derive(Clone, Debug)]
 pub struct Resolved {
@@ -51,10 +54,14 @@ pub struct Resolved {
     pub site: Site,
     /// The data directory. The simulation does not use it.
     pub data_dir: PathBuf,
+    /// Whether the data directory must have a store already.
+    pub needs_store: bool,
     /// The address of `/healthz`, `/readyz` and `/metrics`.
     pub http: Option<SocketAddr>,
     /// The files with its certificates. The simulation has its own certificates.
     pub tls: TlsFiles,
+    /// The renewal of certificates.
+    pub renewal: Renewal,
     /// The nodes that found the cluster, with their addresses.
     pub founders: BTreeMap<NodeId, String>,
     /// The settings of etcd's API, if the node serves it.
@@ -97,6 +104,17 @@ pub struct TlsFiles {
     pub revoked: Option<PathBuf>,
     /// The place where `cert` was set, for messages.
     pub origin: String,
+}
+
+/// The renewal of certificates.
+#[derive(Clone, Debug)]
+pub struct Renewal {
+    /// Whether the cluster renews the certificate of this node.
+    pub is_on: bool,
+    /// The file with the authority's key, if this node signs.
+    pub authority_key: Option<PathBuf>,
+    /// The lifetime of the certificates that it issues, in seconds.
+    pub lifetime_s: u32,
 }
 
 /// Limits for requests of clients.
@@ -178,7 +196,9 @@ impl Resolved {
             site: Site::default(),
             data_dir: PathBuf::new(),
             http: None,
+            needs_store: false,
             tls: TlsFiles::default(),
+            renewal: read.renewal(),
             founders,
             etcd: None,
             web: None,
@@ -202,6 +222,11 @@ impl Resolved {
     /// All faults of the configuration.
     pub fn load(matches: &ArgMatches) -> Result<Resolved, ConfigError> {
         Resolved::from_layers(gather(matches)?, matches.get_one::<PathBuf>("config").and_then(|path| path.parent()))
+    }
+
+    /// Reads the text of a file alone, without variables and flags.
+    pub(crate) fn of_file(path: &Path, text: &str) -> Result<Resolved, ConfigError> {
+        Resolved::from_layers(Layers::gather(Some((path, text)), None), path.parent())
     }
 
     /// Relative paths are relative to `base`, the folder of the file. The folder can therefore be
@@ -247,7 +272,6 @@ pub fn command(version: String) -> Command {
     let switch =
         |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let command = Command::new("duetd")
-        .about("Run one node of a Duet cluster")
         .version(version)
         .long_version(env!("DUET_BUILD"))
         .after_help("A flag takes precedence over its variable, and a variable over the configuration file.")
@@ -274,7 +298,8 @@ pub fn command(version: String) -> Command {
                 "Ask the running node at its `http` address, and exit with 0 if it has this state, otherwise with 1",
             ),
         );
-    layers::flags(command)
+    let command = layers::flags(command).args_conflicts_with_subcommands(true).disable_help_subcommand(true);
+    <crate::setup::Setup as clap::Subcommand>::augment_subcommands(command).about("Run one node of a Duet cluster")
 }
 
 /// Reads values that have been checked.
@@ -314,6 +339,8 @@ impl Reader<'_> {
                 tie_breaker: self.text("tie_breaker")? == "on",
             },
             data_dir: path("data_dir")?,
+            needs_store: self.text("empty_data_dir")? == "refuse",
+            renewal: Renewal { authority_key: self.file(base, "tls.ca_key")?, ..self.renewal() },
             http: self.socket("http")?,
             tls: TlsFiles {
                 ca: path("tls.ca")?,
@@ -464,6 +491,14 @@ impl Reader<'_> {
             in_flight: self.number("limits.in_flight") as usize,
             memory_bytes: self.optional("limits.memory_bytes"),
             fair: self.text("limits.fairness").is_ok_and(|word| word == "on"),
+        }
+    }
+
+    fn renewal(&self) -> Renewal {
+        Renewal {
+            is_on: self.text("tls.renew").is_ok_and(|word| word == "on"),
+            authority_key: None,
+            lifetime_s: self.number("tls.lifetime_s") as u32,
         }
     }
 

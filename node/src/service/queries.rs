@@ -59,6 +59,9 @@ async fn report(node: &Node) -> NodeReport {
         held_back: router.held_back(),
         outboxes: router.outboxes(),
         cut_off_since_ms: node.cut_off_since_ms(),
+        wanted_members: router.wanted_members(),
+        signs: node.certificates().authority().is_some(),
+        renewal_fault: node.certificates().renewal_fault(),
         unknown: Default::default(),
     }
 }
@@ -89,6 +92,9 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         conflicts,
         held_back,
         outboxes,
+        wanted_members,
+        signs: _,
+        renewal_fault: _,
         cut_off_since_ms: _,
         problems: _,
         upgrade: _,
@@ -105,6 +111,7 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
     }
     usage.retain(|usage| client.sees(&usage.namespace));
     storage.retain(|storage| client.sees(&storage.namespace));
+    wanted_members.retain(|(name, _)| client.sees(name));
     held_back.retain(|(name, _)| client.sees(name));
     outboxes.retain(|outbox| client.sees(&outbox.namespace));
     conflicts.retain(|(name, _)| client.sees(name));

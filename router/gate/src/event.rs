@@ -5,6 +5,7 @@ use duet_proto::{
     Action, Admin, Change, DefaultQuota, Grant, Grantee, KeyRange, LeaseChange, NamespaceSettings, Op, Quota,
     Retention, RightsChange, SettingGroup,
     audit::AuditEvent,
+    enrolment::EnrolmentAdmin,
     readable::{counted, span},
 };
 
@@ -131,6 +132,8 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
             ("replace node", format!("{node}, at {}", address.as_deref().unwrap_or("the same address")))
         }
         Admin::Snapshot(_) => (if admin.is_write() { "restore snapshot" } else { "save snapshot" }, String::new()),
+        Admin::SetReplicas { replicas, .. } => ("set replicas", replicas.to_string()),
+        Admin::Enrolment(request) => describe_enrolment(request),
         Admin::Recovery(_) => ("recover", String::new()),
         Admin::ListNamespaces
         | Admin::ShowBalance
@@ -150,6 +153,19 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
     };
     // A request that is refused may have arguments of any size.
     (action, (!detail.is_empty()).then(|| detail.chars().take(KEY_BYTES).collect()))
+}
+
+fn describe_enrolment(request: &EnrolmentAdmin) -> (&'static str, String) {
+    match request {
+        EnrolmentAdmin::List => ("show", String::new()),
+        EnrolmentAdmin::Invite { invitation, invitee, uses, .. } => {
+            ("invite", format!("{}: {invitee}, {}", invitation.id(), counted((*uses).into(), "use")))
+        }
+        EnrolmentAdmin::Restore { clients, .. } => ("restore clients", counted(clients.len() as u64, "key")),
+        EnrolmentAdmin::RevokeInvitation(id) => ("revoke invitation", id.clone()),
+        EnrolmentAdmin::RevokeClient { name, key: None } => ("revoke client", name.clone()),
+        EnrolmentAdmin::RevokeClient { name, key: Some(key) } => ("revoke client", format!("{name}, key {key}")),
+    }
 }
 
 /// Returns the action and the detail for a change that has given a group these settings.

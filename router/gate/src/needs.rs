@@ -159,6 +159,8 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::ReplaceNode { .. }
         | Admin::Snapshot(_)
         | Admin::Recovery(_)
+        | Admin::Enrolment(_)
+        | Admin::SetReplicas { .. }
         | Admin::ChangeRights { name: None, .. }
         | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
         Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,

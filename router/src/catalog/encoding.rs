@@ -6,7 +6,10 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    DefaultQuota, History, NamespacePolicy, NamespaceSettings, RightsTable, Safeguards, frame, recovery::Generation,
+    DefaultQuota, History, NamespacePolicy, NamespaceSettings, RightsTable, Safeguards,
+    enrolment::{EnrolledKey, Invitation},
+    frame,
+    recovery::Generation,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -95,9 +98,11 @@ impl CatalogRecord for u64 {}
 impl CatalogRecord for BuildRecord {}
 impl CatalogRecord for ClusterLevel {}
 impl CatalogRecord for Counters {}
+impl CatalogRecord for EnrolledKey {}
 impl CatalogRecord for Generation {}
 impl CatalogRecord for HeldLocks {}
 impl CatalogRecord for History {}
+impl CatalogRecord for Invitation {}
 impl CatalogRecord for LastRevision {}
 impl CatalogRecord for NamespacePolicy {}
 impl CatalogRecord for NamespaceSettings {}

@@ -26,6 +26,8 @@ impl Runner for Codec {
             Key::Settings(_) => show::<NamespaceSettings>,
             Key::Predecessor(_) => show::<Predecessor>,
             Key::HeldLocks(_) => show::<super::HeldLocks>,
+            Key::Invitation(_) => show::<duet_proto::enrolment::Invitation>,
+            Key::Enrolled(_) => show::<duet_proto::enrolment::EnrolledKey>,
             Key::Next => show::<Counters>,
             Key::Node(_) => show::<NodeRecord>,
             Key::Namespace(_) => show::<NamespaceRecord>,

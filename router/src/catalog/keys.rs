@@ -3,7 +3,7 @@
 //! Every build ignores the keys that it does not know.
 
 use bytes::Bytes;
-use duet_proto::{NamespaceId, NamespaceName, NodeId};
+use duet_proto::{NamespaceId, NamespaceName, NodeId, enrolment::Fingerprint};
 
 /// A key of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +52,10 @@ pub(crate) enum Key {
     Predecessor(NamespaceName),
     /// `l/…`.
     HeldLocks(NamespaceName),
+    /// `v/…`.
+    Invitation(Fingerprint),
+    /// `e/…`.
+    Enrolled(Fingerprint),
 }
 
 impl Key {
@@ -78,6 +82,8 @@ impl Key {
             Key::Generation => Bytes::from_static(b"c/generation"),
             Key::Predecessor(name) => format!("f/{name}").into(),
             Key::HeldLocks(name) => format!("l/{name}").into(),
+            Key::Invitation(secret) => format!("v/{secret}").into(),
+            Key::Enrolled(key) => format!("e/{key}").into(),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
             Key::Build(node) => format!("u/{node:010}").into(),
@@ -108,6 +114,8 @@ impl Key {
             ("c/", "generation") => Key::Generation,
             ("f/", name) => Key::Predecessor(name.parse().ok()?),
             ("l/", name) => Key::HeldLocks(name.parse().ok()?),
+            ("v/", secret) => Key::Invitation(secret.parse().ok()?),
+            ("e/", key) => Key::Enrolled(key.parse().ok()?),
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,
             ("u/", id) => Key::Build(NodeId(id.parse().ok()?)),

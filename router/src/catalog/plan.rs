@@ -5,6 +5,7 @@
 //! or remove a node also compare and rewrite `i/next`, so that they exclude each other. Otherwise a
 //! node could be removed while it gets a replica.
 
+pub(crate) mod enrolment;
 pub(crate) mod level;
 mod members;
 pub(crate) mod nodes;
@@ -21,7 +22,7 @@ use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Change, Compare, Error, Expect, Level, Mode, Mutation, NamespaceId, NamespaceName, NodeId, NodePhase, Op,
-    Resource, Stamp, limits, revision,
+    Resource, Stamp, limits, revision, snapshot::Replication,
 };
 pub(crate) use members::{MAX_EARLIER, MembershipReport, report_membership, waits_for_others};
 pub(crate) use nodes::{Registration, Started, another_disk, register};
@@ -191,6 +192,8 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         Admin::HoldBalance { hold } => placement::hold(view, *hold),
         Admin::DrainNode { node, drain } => nodes::drain(view, *node, *drain),
         Admin::ReplaceNode { node, address } => nodes::replace(view, *node, address.as_deref(), away),
+        Admin::SetReplicas { name, replicas } => placement::set_replicas(view, name, *replicas),
+        Admin::Enrolment(request) => enrolment::administer(view, request, wall_ms),
         Admin::SetCopies { name, copies } => members::set_copies(view, name, *copies),
         Admin::SwitchMode { name, to, without } => {
             safeguards::unless_pinned(switch::request(view, name, *to, without)?, view, name)
@@ -272,7 +275,9 @@ fn create(
     members::check_copies(copies, &members)?;
     let is_restored = view.stored_safeguards(name).restoring;
     let id = if is_restored { restore::first_id(&next.record, now_ms) } else { next.record.namespace };
-    let record = NamespaceRecord::new(id, mode, members, copies);
+    let mut record = NamespaceRecord::new(id, mode, members, copies);
+    let is_short = automatic && replicas.is_none() && record.members.len() < limits::DEFAULT_MEMBERS;
+    record.extension.wanted = is_short.then_some(Replication { members: limits::DEFAULT_MEMBERS as u32, copies });
     let after = Counters { namespace: NamespaceId(record.id.0 + 1), ..*next.record };
     let plan = Plan::new(Goal::Namespace(name.clone()));
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);
@@ -314,9 +319,6 @@ fn set_members(
     members: &[NodeId],
 ) -> Result<Plan, Error> {
     let to = checked_members(view, members)?;
-    if let Some((node, _)) = entry.record.owed.iter().find(|(node, _)| !to.contains(node)) {
-        return Err(invalid(owes(name, *node)));
-    }
     if entry.record.mode == Mode::Eventual {
         return members::set_members(view, name, entry, to);
     }

@@ -167,7 +167,7 @@ pub struct Extension {
     pub returns: BTreeMap<NodeId, u32>,
     /// The place of two settings below feature level 5. Read them from [`View::settings_of`](super::View::settings_of).
     pub(super) placement: Placement,
-    /// The redundancy to which it returns as nodes are added, after a recovery or a restore on too few.
+    /// The redundancy that the placement driver gives it, while it has another number of members.
     pub wanted: Option<Replication>,
     /// Its beginning, if it comes from a snapshot.
     pub restored: Option<Restored>,
@@ -464,6 +464,26 @@ impl NamespaceRecord {
     #[must_use]
     pub fn replication(&self) -> Replication {
         self.extension.wanted.unwrap_or(Replication { members: self.target().len() as u32, copies: self.copies })
+    }
+
+    /// Returns the number of members that it should have. Fixed members only make up for a recovery or a restore.
+    #[must_use]
+    pub fn wanted_members(&self, is_automatic: bool) -> usize {
+        let wanted = self.replication().members as usize;
+        let may_grow = is_automatic || self.extension.restored.is_some() || !self.extension.recoveries.is_empty();
+        if may_grow { wanted } else { wanted.min(self.target().len()) }
+    }
+
+    /// Returns whether a node may still deliver late writes.
+    #[must_use]
+    pub fn is_owed(&self, node: NodeId) -> bool {
+        self.owed.iter().any(|(owed, _)| *owed == node)
+    }
+
+    /// Returns the nodes that may have late writes, and have lost their place to a repair.
+    #[must_use]
+    pub fn owed_outside(&self) -> BTreeSet<NodeId> {
+        self.owed.iter().map(|(node, _)| *node).filter(|node| !self.members.contains(node)).collect()
     }
 
     /// Returns the writes up to `last`, as far as the epochs that have ended contain them. An eventual replica adds its frontier.

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
     DefaultQuota, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId,
-    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp, recovery::Generation,
+    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp,
+    enrolment::{EnrolledKey, Fingerprint, Invitation},
+    recovery::Generation,
 };
 use imbl::OrdMap;
 
@@ -70,6 +72,10 @@ pub struct View {
     pub predecessors: OrdMap<NamespaceName, Entry<Predecessor>>,
     /// The locks of deleted and replaced namespaces, from feature level 5 on.
     pub held_locks: OrdMap<NamespaceName, Entry<HeldLocks>>,
+    /// The invitations, by the fingerprints of their secrets, from feature level 5 on.
+    pub invitations: OrdMap<Fingerprint, Entry<Invitation>>,
+    /// The keys whose certificates the cluster renews or has renewed, from feature level 5 on.
+    pub enrolled: OrdMap<Fingerprint, Entry<EnrolledKey>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
     /// The generation of the cluster, after a recovery.
@@ -147,6 +153,8 @@ impl View {
             Key::Restore(first) => set_in(&mut self.restores, first, value),
             Key::Predecessor(name) => set_in(&mut self.predecessors, name, value),
             Key::HeldLocks(name) => set_in(&mut self.held_locks, name, value),
+            Key::Invitation(secret) => set_in(&mut self.invitations, secret, value),
+            Key::Enrolled(key) => set_in(&mut self.enrolled, key, value),
             Key::Rights(id) => self.replace_rights(id, value),
             Key::BalanceHeld => {
                 self.balance_held = value.is_some();

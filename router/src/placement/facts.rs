@@ -13,6 +13,8 @@ pub(crate) struct Facts {
     pub(crate) nodes: Nodes,
     /// All namespaces except the catalog.
     pub(crate) namespaces: Vec<Namespace>,
+    /// Whether all nodes keep their late writes when they lose their place as members.
+    pub(crate) keeps_late_writes: bool,
 }
 
 /// The nodes that have started at least once.
@@ -64,6 +66,11 @@ pub(crate) struct Namespace {
 impl Node {
     pub(crate) fn is_silent(&self) -> bool {
         self.health >= Health::Silent
+    }
+
+    /// Returns whether the node is silent, and not expected back.
+    pub(super) fn is_lost(&self) -> bool {
+        self.health == Health::Dead || self.is_silent() && self.phase != NodePhase::Serving
     }
 
     /// Returns whether the node is well enough to get a replica or a leadership.

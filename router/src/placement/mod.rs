@@ -40,6 +40,7 @@ pub(crate) struct Step {
     pub(crate) namespace: usize,
     /// Node 0, which does not exist, if the namespace gains a member.
     pub(crate) from: NodeId,
+    /// Node 0 if the namespace gains none.
     pub(crate) to: NodeId,
     pub(crate) reason: Reason,
 }
@@ -48,10 +49,13 @@ pub(crate) struct Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     Missing,
+    StuckSwitch,
     Dead,
     CopyFailed,
     Replaced,
     Drained,
+    LateWrites,
+    Surplus,
     Returned,
     Zones,
     LeaderZone,
@@ -68,6 +72,9 @@ impl fmt::Display for Reason {
             Reason::CopyFailed => "the node cannot complete its copy",
             Reason::Replaced => "the node is being replaced",
             Reason::Drained => "the node is being drained",
+            Reason::StuckSwitch => "the switch waits for a lost node, and keeps the namespace from its repair",
+            Reason::LateWrites => "the node has returned, and may have late writes",
+            Reason::Surplus => "the namespace has too many members",
             Reason::Returned => "the node has returned",
             Reason::Zones => "to spread the members over zones",
             Reason::LeaderZone => "the namespace prefers that zone for its leader",

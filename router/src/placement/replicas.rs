@@ -1,7 +1,8 @@
 //! The moves of replicas: first away from nodes that must go, then back to nodes that have returned, then to better zones,
 //! and last to lighter nodes.
 //!
-//! A move exchanges one member for a live node, so it never lowers the number of live copies.
+//! A move exchanges one member for a live node, so it never lowers the number of live copies. Only a namespace with more
+//! members than it wants loses one.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -27,9 +28,18 @@ pub(super) fn plan(facts: &Facts, horizon: Horizon) -> (Vec<Step>, Vec<BlockedMo
     let mut optional = Vec::new();
     for (at, namespace) in facts.namespaces.iter().enumerate() {
         planner.note_awaited_writes(namespace);
+        if let Some(step) = planner.for_late_writes(at) {
+            planner.take(step);
+            continue;
+        }
+        if let Some(step) = planner.surplus(at) {
+            planner.count(namespace, step.from, -1);
+            planner.steps.push(step);
+            continue;
+        }
         match planner.must_leave(namespace) {
             Some((reason, from)) => necessary.push((reason, namespace.current.len(), at, from)),
-            None if lacks_members(namespace) => {
+            None if planner.lacks_members(namespace) => {
                 necessary.push((Reason::Missing, namespace.current.len(), at, NodeId(0)))
             }
             None if planner.may_improve(namespace) => optional.push(at),
@@ -40,6 +50,9 @@ pub(super) fn plan(facts: &Facts, horizon: Horizon) -> (Vec<Step>, Vec<BlockedMo
     necessary.sort();
     for (reason, _, at, from) in necessary {
         match planner.substitute(&facts.namespaces[at], from, reason) {
+            Ok(_) if planner.has_stuck_switch(&facts.namespaces[at]) => {
+                planner.steps.push(Step { namespace: at, from, to: NodeId(0), reason: Reason::StuckSwitch });
+            }
             Ok(to) => planner.take(Step { namespace: at, from, to, reason }),
             Err(why) => planner.block(&facts.namespaces[at], from, false, why),
         }
@@ -67,6 +80,7 @@ pub(super) fn slots(namespace: &Namespace) -> u64 {
 struct Planner<'a> {
     namespaces: &'a [Namespace],
     horizon: Horizon,
+    keeps_late_writes: bool,
     /// The weight of one request per second, in bytes.
     request_weight: f64,
     shares: BTreeMap<NodeId, Share<'a>>,
@@ -113,6 +127,7 @@ impl<'a> Planner<'a> {
         let mut planner = Planner {
             namespaces: &facts.namespaces,
             horizon,
+            keeps_late_writes: facts.keeps_late_writes,
             request_weight: bytes as f64 / load.max(BUSY_LOAD * facts.nodes.len() as u64) as f64,
             shares: facts.nodes.iter().map(share).collect(),
             slots: 0,
@@ -152,11 +167,74 @@ impl<'a> Planner<'a> {
             (NodePhase::ReplacedBy(_), _) => Some(Reason::Replaced),
             (NodePhase::Draining | NodePhase::Leaving, _) => Some(Reason::Drained),
         };
-        let movable =
-            self.of(record.target()).filter(|member| record.owed.iter().all(|(owed, _)| *owed != member.id));
+        let movable = self.of(record.target()).filter(|member| self.is_movable(namespace, member));
         let leaving = movable.filter_map(|member| Some((reason(member)?, member.id)));
         // A dead member that an operator has fixed must not hold up the drain of another one.
         leaving.min_by_key(|(reason, _)| (*reason == Reason::Dead && !namespace.rules.automatic, *reason))
+    }
+
+    /// Returns whether a member may leave. One with late writes delivers them first, unless it is lost.
+    fn is_movable(&self, namespace: &Namespace, member: &Share<'_>) -> bool {
+        !namespace.record.is_owed(member.id) || self.keeps_late_writes && member.node.is_lost()
+    }
+
+    /// Returns whether a namespace is ready for one more member. A cluster that is simply small has no move to wait for.
+    fn lacks_members(&self, Namespace { record, rules, .. }: &Namespace) -> bool {
+        let wanted = record.wanted_members(rules.automatic);
+        let is_small = wanted <= limits::DEFAULT_MEMBERS
+            && record.extension.recoveries.is_empty()
+            && self
+                .shares
+                .values()
+                .all(|share| record.members.contains(&share.id) || share.node.phase != NodePhase::Serving);
+        record.state == NamespaceState::Stable && wanted > record.members.len() && !is_small
+    }
+
+    /// Returns the step that takes the least useful member from a namespace with too many.
+    fn surplus(&self, at: usize) -> Option<Step> {
+        let namespace = &self.namespaces[at];
+        let record = &namespace.record;
+        let is_due = record.state == NamespaceState::Stable
+            && (record.replication().members as usize) < record.members.len()
+            && namespace.source().is_some()
+            && self.of(&record.members).all(|member| self.is_movable(namespace, member));
+        let leaver = self.of(&record.members).filter(|_| is_due).max_by_key(|member| {
+            let has_stood_in = |(of, by): (&NodeId, &NodeId)| *by == member.id && record.members.contains(of);
+            (
+                !namespace.current.contains(&member.id),
+                member.node.phase != NodePhase::Serving,
+                Drawbacks::of(member.node, &self.others(namespace, member.id), namespace),
+                record.extension.displaced.iter().any(has_stood_in),
+                namespace.leader != Some(member.id),
+                member.weight,
+            )
+        })?;
+        Some(Step { namespace: at, from: leaver.id, to: NodeId(0), reason: Reason::Surplus })
+    }
+
+    /// Returns the step that makes a returned node a member again, because only a member can deliver late writes.
+    fn for_late_writes(&self, at: usize) -> Option<Step> {
+        let namespace = &self.namespaces[at];
+        let record = &namespace.record;
+        let is_back = |id: &NodeId| {
+            self.shares
+                .get(id)
+                .is_some_and(|share| share.node.is_fit(Horizon::All) && share.free / 2 >= namespace.bytes)
+        };
+        let to = record.owed_outside().into_iter().find(is_back)?;
+        let is_due = record.state == NamespaceState::Stable && namespace.source().is_some();
+        let substitute = record.members.iter().rfind(|member| !record.is_owed(**member));
+        let from = substitute.filter(|_| record.members.len() == limits::MEMBERS).copied().unwrap_or(NodeId(0));
+        is_due.then_some(Step { namespace: at, from, to, reason: Reason::LateWrites })
+    }
+
+    /// Returns whether a switch to strong cannot end without lost nodes.
+    fn has_stuck_switch(&self, Namespace { record, .. }: &Namespace) -> bool {
+        let (NamespaceState::Switching(switch), Mode::Eventual) = (&record.state, record.mode) else { return false };
+        let awaited = self.of(&record.members).filter(|member| !switch.without.contains(&member.id));
+        let lost = awaited.filter(|member| member.node.is_lost()).count();
+        let absent = lost + switch.without.len();
+        lost > 0 && (absent >= record.copies as usize || 2 * absent >= record.members.len())
     }
 
     /// Returns the node that takes the place of a member, or the obstacle.
@@ -166,7 +244,10 @@ impl<'a> Planner<'a> {
         if reason == Reason::Dead && !namespace.rules.automatic {
             return Err(format!("it is dead, but the members are fixed; to move them: duet node drain {from}"));
         }
-        if matches!(record.state, NamespaceState::Switching(_)) || record.before().len() >= MAX_EARLIER {
+        if matches!(record.state, NamespaceState::Switching(_)) && !self.has_stuck_switch(namespace) {
+            return Err("a switch must end first; see duet ns show, or: duet ns switch NAME --abort".into());
+        }
+        if record.before().len() >= MAX_EARLIER {
             return Err("another change must end first; see duet ns show".into());
         }
         if namespace.source().is_none() {
@@ -191,7 +272,8 @@ impl<'a> Planner<'a> {
                 to.node.load,
             )
         });
-        best.map(|to| to.id).ok_or_else(|| "no other node runs and has room; add one: duet node add".into())
+        let advice = "add one (duet node invite, or duet node add), or want fewer: duet ns set-replicas";
+        best.map(|to| to.id).ok_or_else(|| format!("no other node runs and has room; {advice}"))
     }
 
     /// Returns whether a namespace can afford a move that is not necessary.
@@ -314,9 +396,7 @@ impl<'a> Planner<'a> {
         awaited.sort();
         awaited.dedup();
         for id in awaited {
-            let is_lost =
-                |node: &Node| node.health == Health::Dead || node.is_silent() && node.phase != NodePhase::Serving;
-            if self.shares.get(&id).is_some_and(|share| is_lost(share.node)) {
+            if self.shares.get(&id).is_some_and(|share| share.node.is_lost()) {
                 self.block(
                     namespace,
                     id,
@@ -341,11 +421,6 @@ impl<'a> Planner<'a> {
     fn others(&self, namespace: &Namespace, leaver: NodeId) -> Vec<&'a Node> {
         self.of(namespace.record.target()).filter(|member| member.id != leaver).map(|member| member.node).collect()
     }
-}
-
-/// Returns whether a namespace is ready for one of the members that a recovery has taken from it.
-fn lacks_members(Namespace { record, .. }: &Namespace) -> bool {
-    record.state == NamespaceState::Stable && record.replication().members as usize > record.members.len()
 }
 
 /// Returns whether a node can become a member, now or soon. A copy needs twice its size until it is compacted.

@@ -28,7 +28,10 @@ impl Model {
             ..Node::default()
         };
         let nodes = (1..).map(NodeId).zip(zones.chars().map(node)).collect();
-        Model { facts: Facts { nodes, namespaces: Vec::new() }, rng: ChaCha8Rng::seed_from_u64(seed) }
+        Model {
+            facts: Facts { nodes, namespaces: Vec::new(), keeps_late_writes: true },
+            rng: ChaCha8Rng::seed_from_u64(seed),
+        }
     }
 
     fn node(&mut self, id: u32) -> &mut Node {
@@ -310,4 +313,31 @@ fn a_node_that_returns_gets_its_replica_back() {
 
     model.node(3).health = Health::Live;
     assert_eq!((model.settle(), model.members(0)), (1, vec![1, 2, 3]));
+}
+
+#[test]
+fn drained_and_dead_nodes_give_up_their_votes() {
+    // Nodes serve, are drained, are silent or are dead.
+    for (states, expected) in [
+        ("sssd", &[1, 2, 3][..]),
+        ("sxsxs", &[1, 3, 5]),
+        ("ds", &[2]),
+        ("sds", &[1, 2, 3]),
+        // Without the drained nodes, no majority would run.
+        ("s--dd", &[1, 2, 3, 4, 5]),
+    ] {
+        let mut model = Model::new(&"-".repeat(states.len()), 0);
+        for (node, state) in model.facts.nodes.values_mut().zip(states.chars()) {
+            match state {
+                'd' => *node = Node { phase: NodePhase::Draining, is_empty: true, ..Node::default() },
+                '-' => node.health = Health::Silent,
+                'x' => node.health = Health::Dead,
+                _ => {}
+            }
+        }
+        let nodes = &model.facts.nodes;
+        let away = Vec::from_iter(nodes.keys().copied().filter(|id| nodes[id].is_silent()));
+        let voters = choose_voters(nodes, &nodes.keys().copied().collect(), NodeId(1), &away);
+        assert_eq!(Vec::from_iter(voters), ids(expected), "{states}");
+    }
 }

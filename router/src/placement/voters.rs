@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duet_proto::{NodeId, NodePhase};
 
-use super::{Health, Node, Nodes, same_zone};
+use super::{Node, Nodes, same_zone};
 
 /// The greatest number of voters.
 pub(crate) const VOTERS: usize = 5;
@@ -32,7 +32,8 @@ pub(crate) fn choose_voters(
         rest.sort_by_key(|(id, node)| {
             let is_outgoing = node.phase != NodePhase::Serving;
             (
-                node.health == Health::Dead,
+                node.is_lost(),
+                is_retired(node),
                 in_zone(chosen, node),
                 node.is_silent(),
                 is_outgoing,
@@ -41,7 +42,15 @@ pub(crate) fn choose_voters(
             )
         });
     }
-    order.truncate(VOTERS);
+
+    // A third voter never lowers the number of failures that two survive, so it may be a retired one.
+    let serving = order.iter().filter(|(_, node)| !is_retired(node)).count();
+    let wanted = if serving == 1 { 1 } else { serving.clamp(3, VOTERS) };
+    let has_majority = |count: &usize| {
+        2 * order.iter().take(*count).filter(|(id, _)| !away.contains(id)).count() > order.len().min(*count)
+    };
+    order.truncate((wanted..VOTERS).find(has_majority).unwrap_or(VOTERS));
+
     // With nodes in the zones a, a, a, b and c, three voters survive the loss of any zone, and five do not.
     let survive_any_zone =
         |voters: &[(&NodeId, &Node)]| voters.iter().all(|(_, node)| 2 * in_zone(voters, node) < voters.len());
@@ -49,4 +58,9 @@ pub(crate) fn choose_voters(
         order.truncate(3);
     }
     order.into_iter().map(|(id, _)| *id).collect()
+}
+
+/// Returns whether a node is dead, or may be stopped for good at any moment.
+fn is_retired(node: &Node) -> bool {
+    node.is_lost() || node.phase != NodePhase::Serving && node.is_empty
 }

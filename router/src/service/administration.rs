@@ -75,6 +75,11 @@ async fn await_own_work(router: &RouterState, admin: &Admin, deadline: Instant) 
             };
             router.catalog.view.until(now + half.min(FIRST_LEVELS + 10 * router.catalog.margin()), is_settled).await;
         }
+        // The first node of a new cluster is about to report that it signs.
+        Admin::Enrolment(_) => {
+            let has_signer = |view: &View| !plan::enrolment::signers(view).is_empty();
+            router.catalog.view.until(now + half.min(2 * FIRST_LEVELS), has_signer).await;
+        }
         Admin::SwitchMode { name, .. } => {
             let is_moved = |view: &View| {
                 let Some(entry) = view.namespace(name) else { return false };

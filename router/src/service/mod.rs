@@ -20,6 +20,7 @@
 //! | `monitor`, `survey` | the facts about nodes and replicas, for the planner |
 //! | `placement_driver`, `tie_breaker` | move replicas and leaders |
 //! | `admission` | decides whether a node without a catalog may take part |
+//! | `enrolment` | invitations, and the keys whose certificates the cluster renews |
 //! | `snapshots`, `captures`, `staging` | save and restore snapshots |
 //! | `held_locks`, `replaced` | the locks and the last writes of a namespace that has ended |
 //! | `fallbacks` | keeps the data of an outdated replica until the new one is complete |
@@ -42,6 +43,7 @@ mod config;
 mod conflicts;
 mod direct_reports;
 mod dispatch;
+mod enrolment;
 mod epoch_check;
 mod fallbacks;
 mod feature_level;
@@ -88,6 +90,7 @@ use self::timestamps::TimestampRequest;
 pub use self::{
     admission::PeerLink,
     config::{Config, Founder},
+    enrolment::KeyRegistry,
     metrics::Metrics,
     monitor::Sensors,
     router::Router,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use duet_proto::{
-    Admin, Balance, Error, Level, Move, NamespaceId, NodeId, NodeShare, Phase, audit::AuditEvent, planted_bug,
-    readable::size,
+    Admin, Balance, BlockedMove, Error, Level, Move, NamespaceId, NodeId, NodeShare, Phase, audit::AuditEvent,
+    planted_bug, readable::size,
 };
 use tokio::time::{Instant, sleep};
 
@@ -17,12 +17,12 @@ use super::{
     RouterState, audit,
     calls::{self, Question},
     monitor,
-    reconcile::{PLAN_TIMEOUT, execute},
+    reconcile::PLAN_TIMEOUT,
     storage, survey, voters,
 };
 use crate::{
     catalog::{NamespaceState, View, phase, plan},
-    placement::{self, Facts, Horizon, Moves, Namespace, Step},
+    placement::{self, Facts, Horizon, Moves, Namespace, Reason, Step},
 };
 
 /// The pause between two rounds while something moves. It grows with the namespaces, as the cost of a round does.
@@ -77,18 +77,25 @@ impl Driver<'_> {
                 self.transfers.get(&namespace.record.id).is_some_and(|(to, _)| namespace.leader != Some(*to));
             planted_bug!(router, FixedMembersMove, namespace.rules.automatic = true);
         }
-        let (facts, moves) = plan_moves(router, facts, Horizon::Now).await?;
+        let (facts, mut moves) = plan_moves(router, facts, Horizon::Now).await?;
+        for blocked in take_forgotten(router, view, &mut moves) {
+            forget(router, &blocked).await?;
+        }
         router.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
-        planted_bug!(router, DeadMembersForgotten, forget_blocked(router, &moves).await);
         self.transfer(&facts, &moves.leaders).await?;
         for step in &moves.replicas {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
             let _turn = router.catalog.turn().await;
-            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step) else {
+            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step, router.clock.now_ms())
+            else {
                 continue;
             };
-            if audit::execute_as(router, &plan, self.event(&facts, step, "move replica")).await? {
+            if step.reason == Reason::StuckSwitch {
+                if audit::execute_as(router, &plan, self.event(&facts, step, "abort switch")).await? {
+                    tracing::warn!(namespace = %name, reason = %step.reason, "aborted a switch");
+                }
+            } else if audit::execute_as(router, &plan, self.event(&facts, step, "move replica")).await? {
                 tracing::info!(namespace = %name, from = %step.from, to = %step.to, reason = %step.reason, "moving a replica");
                 router.metrics.count(|metrics| metrics.replica_moves += 1);
             }
@@ -122,10 +129,10 @@ impl Driver<'_> {
             self.router,
             Some(&facts.namespaces[*namespace].name),
             action,
-            if from.0 == 0 {
-                format!("to node {to}: {reason}")
-            } else {
-                format!("from node {from} to node {to}: {reason}")
+            match (from.0, to.0) {
+                (0, _) => format!("to node {to}: {reason}"),
+                (_, 0) => format!("without node {from}: {reason}"),
+                _ => format!("from node {from} to node {to}: {reason}"),
             },
         )
     }
@@ -140,14 +147,18 @@ async fn plan_moves(router: &RouterState, facts: Facts, horizon: Horizon) -> Res
     .await
 }
 
-/// Gives up the writes for which moves wait. Only a planted bug does that.
-async fn forget_blocked(router: &RouterState, moves: &Moves) {
-    for blocked in &moves.blocked {
-        let forget = Admin::Forget { name: blocked.namespace.clone(), node: blocked.node };
-        if let Ok(plan) = plan::plan(&router.view(), &forget, router.clock.now_ms(), &[]) {
-            execute(router, &plan).await;
-        }
-    }
+/// Removes and returns the moves that wait for writes which an administrator has given up in advance.
+fn take_forgotten(router: &RouterState, view: &View, moves: &mut Moves) -> Vec<BlockedMove> {
+    let mut forgotten = plan::enrolment::forgotten(view);
+    planted_bug!(router, DeadMembersForgotten, forgotten.extend(view.started()));
+    moves.blocked.extract_if(.., |blocked| blocked.awaits_writes && forgotten.contains(&blocked.node)).collect()
+}
+
+async fn forget(router: &RouterState, BlockedMove { namespace, node, .. }: &BlockedMove) -> Result<(), Error> {
+    let forget = Admin::Forget { name: namespace.clone(), node: *node };
+    let Ok(plan) = plan::plan(&router.view(), &forget, router.clock.now_ms(), &[]) else { return Ok(()) };
+    let detail = format!("node {node}, as the invitation of its successor says");
+    audit::execute_as(router, &plan, audit::own_event(router, Some(namespace), "forget", detail)).await.map(drop)
 }
 
 /// Returns the plan and the progress. Any node can compute them.
@@ -157,7 +168,8 @@ pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Bala
     plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
     let inventories = survey::ask_all(router, &view).await;
     let answered = BTreeSet::from_iter(inventories.keys().copied());
-    let (facts, moves) = plan_moves(router, survey::facts_of(router, &view, inventories), Horizon::All).await?;
+    let (facts, mut moves) = plan_moves(router, survey::facts_of(router, &view, inventories), Horizon::All).await?;
+    take_forgotten(router, &view, &mut moves);
 
     let mut shares = BTreeMap::new();
     for mut node in monitor::describe(router, &facts.nodes) {
@@ -180,7 +192,7 @@ pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Bala
         namespace: facts.namespaces[step.namespace].name.clone(),
         leadership,
         from: Vec::from_iter((step.from.0 > 0).then_some(step.from)),
-        to: vec![step.to],
+        to: Vec::from_iter((step.to.0 > 0).then_some(step.to)),
         why: step.reason.to_string(),
     };
     let waiting = BTreeSet::from_iter(moves.blocked.iter().map(|blocked| &blocked.namespace));

@@ -57,9 +57,10 @@ pub(super) async fn all_writes_before(
     planted_bug!(router, UnansweredWritesMissed, is_complete = true);
 
     // The tombstones of removals apply to late writes.
-    let is_owed = |node: &NodeId| record.owed.iter().any(|(owed, _)| owed == node);
-    let asked =
-        record.involved().into_iter().filter(|node| *node == router.config.me || !is_complete && !is_owed(node));
+    let asked = record
+        .involved()
+        .into_iter()
+        .filter(|node| *node == router.config.me || !is_complete && !record.is_owed(*node));
     let deadline = deadline.min(Instant::now() + PATIENCE + router.catalog.margin());
     let ask = async |node| {
         (node, calls::ask(router, node, Question::FrontierAfter(id.namespace, id.epoch, time), deadline).await)
@@ -110,7 +111,7 @@ async fn ask_members(
         (node, calls::ask(router, node, Question::Frontier(record.id, record.epoch), deadline).await)
     };
     // The frontier of a member does not have its late writes yet.
-    let asked = record.involved().into_iter().filter(|node| record.owed.iter().all(|(owed, _)| owed != node));
+    let asked = record.involved().into_iter().filter(|node| !record.is_owed(*node));
     let mut replies = FuturesUnordered::from_iter(Vec::from_iter(asked.map(ask)));
     let mut joined = Frontier::default();
     let mut answered = BTreeSet::new();
@@ -143,9 +144,12 @@ async fn ask_members(
 /// Returns whether some nodes have each acknowledged write, also those from before a change that is not complete.
 fn is_quorum(record: &NamespaceRecord, answered: &BTreeSet<NodeId>, slack: usize) -> bool {
     record.before().iter().chain([&record.electorate()]).all(|electorate| {
-        let mut missing = electorate.nodes.iter().filter(|node| !answered.contains(node));
+        let mut nodes = record.owed_outside();
+        nodes.extend(&electorate.nodes);
+        let mut missing = nodes.difference(answered);
         // An operator may have given up the others.
         missing.clone().count() < electorate.copies.max(1) as usize + slack
-            || missing.all(|node| record.left.contains(node) && !record.members.contains(node))
+            || missing
+                .all(|node| record.left.contains(node) && !record.members.contains(node) && !record.is_owed(*node))
     })
 }

@@ -218,6 +218,10 @@ async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut T
         }
     }
     if !record.holds(me) {
+        // A repair has taken its place. The placement driver makes it a member again, so that it can deliver its late writes.
+        if record.is_owed(me) && !router.config.has_planted(crate::Planted::OwedReplicaRemoved) {
+            return Ok(Pace::Settled);
+        }
         if !may_remove(router, &view, id).await {
             return Ok(Pace::Later);
         }

@@ -17,8 +17,9 @@ use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    Config, Founder, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity, monitor, outbox,
-    placement_driver, recovery, reservations, snapshots, storage, switch_status, tie_breaker, timestamps::Timestamps,
+    Config, Founder, KeyRegistry, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity,
+    monitor, outbox, placement_driver, recovery, reservations, snapshots, storage, switch_status, tie_breaker,
+    timestamps::Timestamps,
 };
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
@@ -202,6 +203,12 @@ impl Router {
                 Ok(Response::Snapshot(answer.into()))
             }
             Admin::Recovery(request) => Box::pin(recovery::answer(state, requester, request, deadline)).await,
+            Admin::Enrolment(request) => {
+                if !is_local {
+                    self.administer_catalog(requester, &admin, None, deadline).await?;
+                }
+                Ok(Response::Enrolments(self.keys().answer(request).into()))
+            }
             Admin::Recount { name } => self.recount(name).await,
             _ if is_local => {
                 let goal = plan::plan(&self.view(), &admin, state.clock.now_ms(), &[])?.goal;
@@ -312,6 +319,23 @@ impl Router {
     #[must_use]
     pub fn held_back(&self) -> Vec<(NamespaceName, String)> {
         snapshots::held_back(&self.view())
+    }
+
+    /// Returns the namespaces that should have more members than they have, each with that number.
+    #[must_use]
+    pub fn wanted_members(&self) -> Vec<(NamespaceName, u32)> {
+        let view = self.view();
+        let lacking = view.namespaces.iter().filter_map(|(name, Entry { record, .. })| {
+            let wanted = record.wanted_members(view.settings_of(record.id).automatic);
+            (wanted > record.members.len()).then(|| (name.clone(), wanted as u32))
+        });
+        lacking.collect()
+    }
+
+    /// Returns the invitations and the enrolled keys.
+    #[must_use]
+    pub fn keys(&self) -> KeyRegistry<'_> {
+        KeyRegistry { router: &self.state }
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.

@@ -98,6 +98,14 @@ impl Link {
         self.others(node)?.into_iter().try_for_each(|other| self.drop_from(node, other))
     }
 
+    /// Drops the packets that arrive at a UDP port of a node, as a firewall does.
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn close_port(&self, node: u8, port: u16) -> Result<()> {
+        self.nft(node, &format!("add rule ip duet arrivals udp dport {port} drop"))
+    }
+
     /// Takes down the link of a node, which cuts it from everything.
     ///
     /// # Errors

@@ -31,6 +31,7 @@ mod programs;
 mod refusals;
 mod released;
 mod released_commands;
+mod setup;
 mod shipped;
 mod switch;
 mod teams;

@@ -120,6 +120,10 @@ impl PeerTls {
         self.lock().tls.revoked().clone()
     }
 
+    pub(crate) fn current(&self) -> Tls {
+        self.lock().tls.clone()
+    }
+
     /// Returns how often the certificates were replaced.
     pub(super) fn renewals(&self) -> u64 {
         self.lock().renewals
@@ -319,6 +323,11 @@ impl Inner {
         for to in addresses {
             let connecting = match self.config.endpoint.connect_with(self.config.tls.client(), to, "duet") {
                 Ok(connecting) => connecting,
+                Err(quinn::ConnectError::InvalidRemoteAddress(_)) if to.is_ipv6() => {
+                    why =
+                        format!("{to} is an IPv6 address, but `listen` is one of IPv4; listen on [::] to reach both");
+                    continue;
+                }
                 Err(error) => {
                     why = error.to_string();
                     continue;

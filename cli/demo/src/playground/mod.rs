@@ -672,14 +672,14 @@ fn certificates(dir: &Path, layout: &Layout) -> Result<(), Failure> {
     }
     for (name, role) in [("admin", Role::Admin), ("client", Role::Client)] {
         if !dir.join(format!("{name}.key")).exists() {
-            pki::issue(dir, &pki::Whom::Client(name.into(), role), 3650, &dir.join(name))?;
+            pki::issue(dir, &pki::Whom::Client(name.into(), role), 3650, &dir.join(name), false)?;
         }
     }
     for node in (1..=layout.ports.len() as u32).map(NodeId) {
         let home = dir.join(format!("node{node}"));
         fs::create_dir_all(&home).map_err(about(&home))?;
         if !home.join("node.key").exists() {
-            pki::issue(dir, &pki::Whom::Node(node, hosts()), 3650, &home.join("node"))?;
+            pki::issue(dir, &pki::Whom::Node(node, hosts()), 3650, &home.join("node"), false)?;
         }
     }
     Ok(())

@@ -151,7 +151,7 @@ impl Losses {
             )
         };
         format!(
-            "{gone}{back}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node add); \
+            "{gone}{back}the cluster serves again, with {}\nsave a snapshot now, and add nodes (duet node invite, or add); \
              the namespaces then get their replicas back",
             nodes(&self.survivors)
         )

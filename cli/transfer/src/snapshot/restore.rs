@@ -10,7 +10,8 @@ use duet_cli_common::{
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
     Error, Level, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
-    snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest},
+    enrolment::EnrolmentAdmin,
+    snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
@@ -23,6 +24,9 @@ use crate::{
     args::RestoreSnapshot,
     continuity::{accept_deferred, protect, reaches},
 };
+
+/// The keys of clients in one request.
+const KEYS_AT_ONCE: usize = 200;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printer) -> Result<(), Failure> {
@@ -121,6 +125,7 @@ impl Restorer<'_> {
                 },
             )
             .await?;
+            self.restore_clients(input.supplement()).await?;
         }
         let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.args.file, self.header) };
         for (done, new) in loaded.iter().enumerate() {
@@ -147,6 +152,19 @@ impl Restorer<'_> {
         self.report_rights(&loaded).await;
         self.announce(&loaded).await?;
         Ok(listing)
+    }
+
+    /// Restores the keys of clients before their data, so that a revoked one never sees it.
+    async fn restore_clients(&self, saved: &Supplement) -> Result<(), Failure> {
+        if self.drops_answers && !saved.clients.is_empty() {
+            say("warning: below feature level 5, the cluster neither renews nor refuses the keys of invited clients");
+            return Ok(());
+        }
+        for clients in saved.clients.chunks(KEYS_AT_ONCE) {
+            let request = EnrolmentAdmin::Restore { clients: clients.into(), authority: saved.authority };
+            self.admin.routing().run_repeatable(None, duet_proto::Admin::Enrolment(request.into())).await?;
+        }
+        Ok(())
     }
 
     /// Gives a namespace its name. The last request of an interrupted restore may have taken the name since this one began.

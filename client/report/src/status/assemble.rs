@@ -16,7 +16,10 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
 
     // A node that is cut off takes all others for silent.
     let heard = |report: &&NodeReport| report.nodes.iter().filter(|node| node.silent_ms.is_none()).count();
-    cluster.add_nodes(answered().max_by_key(heard).map_or(&[], |report| &report.nodes));
+    let nodes = answered().max_by_key(heard).map_or(&[][..], |report| &report.nodes);
+    cluster.add_nodes(nodes);
+    cluster.add_redundancy(nodes, newest(reports).map_or(&[], |report| &report.wanted_members));
+    cluster.add_renewals(reports);
     cluster.add_conflicts(answered().flat_map(|report| report.conflicts.clone()));
 
     let usage = parts(reports, |report| Ok(report.usage.clone()));

@@ -7,6 +7,20 @@ use duet_proto::{Certificate, CertificateEnd, CertificateStatus, NodeId, NodeSta
 use super::Report;
 
 impl Report {
+    /// Adds the signers, and the nodes that cannot renew certificates.
+    pub(super) fn add_renewals(&mut self, reports: &crate::Reports) {
+        for report in reports.values().flatten() {
+            let node = report.status.node;
+            self.signers.extend(report.signs.then_some(node));
+            self.add_problems(
+                report.renewal_fault.iter().map(|why| format!("node {node}: certificates are not renewed: {why}")),
+            );
+        }
+        if let ([only], [_, _, ..]) = (&self.signers[..], &self.nodes[..]) {
+            self.notes.push(format!("node {only} is the only running signer; without it, no certificate is renewed"));
+        }
+    }
+
     /// Adds what nodes say of their certificates, at a time in seconds since 1970. `ends` lacks the
     /// nodes of earlier versions.
     pub fn add_certificates(

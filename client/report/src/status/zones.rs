@@ -30,10 +30,12 @@ impl Report {
                 row.silent_ms = node.silent_ms;
             }
             if node.silent_ms.is_some() || node.phase != NodePhase::Serving {
+                let rows = self.namespaces.iter().filter(|row| row.name != NamespaceName::SYSTEM);
+                let is_empty = rows.flat_map(|row| &row.members).all(|member| member.node != node.id);
                 self.notes.push(format!(
                     "node {} is {}; duet balance shows what moves, and what waits for you",
                     node.id,
-                    balance::state(node)
+                    balance::state(node, is_empty)
                 ));
             }
         }

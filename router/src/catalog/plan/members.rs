@@ -65,6 +65,10 @@ pub(super) fn set_copies(view: &View, name: &NamespaceName, copies: u32) -> Resu
     let entry = find(view, name)?;
     let nodes = target(&entry.record).nodes;
     check_copies(copies, &nodes)?;
+    let wanted = entry.record.replication().members;
+    if copies > wanted {
+        return Err(invalid(format!("{copies} copies are requested, but the namespace shrinks to {wanted} members")));
+    }
     let mut record = copy(entry);
     record.extension.wanted.iter_mut().for_each(|wanted| wanted.copies = copies);
     let entry = &Entry { record: record.into(), ..*entry };
@@ -113,7 +117,7 @@ pub(super) fn may_change(name: &NamespaceName, record: &NamespaceRecord) -> Resu
 }
 
 /// Returns the members and copies that the current change leads to, or the current ones.
-fn target(record: &NamespaceRecord) -> Electorate {
+pub(super) fn target(record: &NamespaceRecord) -> Electorate {
     match &record.state {
         NamespaceState::Moving { to, .. } => Electorate { nodes: to.clone(), copies: record.copies },
         NamespaceState::Filling { to, copies, .. } => Electorate { nodes: to.clone(), copies: *copies },

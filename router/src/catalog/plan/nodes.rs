@@ -27,8 +27,8 @@ pub(super) fn add(view: &View, address: &str, lost: Option<NodeId>) -> Result<Pl
         Some((node, entry)) if entry.record.boot == Boot(0) => return Ok(Plan::new(Goal::Node(node))),
         Some((node, _)) => {
             let why = format!(
-                "node {node} already has the address {address}; if that node is lost, replace it (duet node replace {node}), or \
-                 remove it first: duet node remove {node}"
+                "node {node} already has the address {address}; if that node is lost, replace it (duet node invite --replace \
+                 {node}, or duet node replace {node}), or remove it first: duet node remove {node}"
             );
             return Err(invalid(why));
         }

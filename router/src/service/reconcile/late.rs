@@ -45,8 +45,7 @@ pub(super) async fn reconcile(
     if let Some(epoch) = epochs.find(|epoch| !record.owed.contains(&(me, *epoch))) {
         return drop_unexpected(router, name, record, epoch, &stashed).await;
     }
-    let owed = record.owed.iter().any(|(node, _)| *node == me);
-    if !stashed.is_empty() || owed {
+    if !stashed.is_empty() || record.is_owed(me) {
         return deliver(router, name, entry, stashed).await;
     }
     if let Some(group) = group.filter(|_| record.owed.is_empty()) {
@@ -75,7 +74,7 @@ async fn drop_unexpected(
         namespace = %name, %epoch, writes = stamps.len(), brought,
         "found late writes that the namespace does not wait for"
     );
-    let over = record.owed.iter().all(|(node, _)| *node != router.config.me);
+    let over = !record.is_owed(router.config.me);
     router.eventual.unstash(record.id, stamps, brought, over).await?;
     Ok(Pace::Now)
 }

@@ -291,11 +291,11 @@ impl Run {
     }
 }
 
-fn share(balance: &Balance, node: u32) -> NodeShare {
+pub(super) fn share(balance: &Balance, node: u32) -> NodeShare {
     balance.nodes.iter().find(|share| share.node.id.0 == node).cloned().unwrap_or_default()
 }
 
-fn voters(balance: &Balance) -> Vec<u32> {
+pub(super) fn voters(balance: &Balance) -> Vec<u32> {
     balance.nodes.iter().filter(|share| share.node.voter).map(|share| share.node.id.0).collect()
 }
 

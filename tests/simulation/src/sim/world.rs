@@ -60,7 +60,7 @@ pub struct World {
     ahead_ms: i64,
     pub(super) rng: ChaCha8Rng,
     cluster: ClusterName,
-    authority: CertificateAuthority,
+    pub(super) authority: CertificateAuthority,
     founders: BTreeMap<NodeId, String>,
     pub(super) machines: BTreeMap<u32, Machine>,
     pub(super) clients: u32,
@@ -89,7 +89,7 @@ pub(super) struct Machine {
     /// The founders in its configuration.
     founders: BTreeMap<NodeId, String>,
     pub(super) disk: Arc<MemoryStore>,
-    tls: Tls,
+    pub(super) tls: Tls,
     pub(super) clock: Arc<Clock>,
     pub(super) node: Option<Node>,
     starts: u64,
@@ -256,6 +256,8 @@ impl World {
         };
         let mut config =
             Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), machine.founders.clone());
+        // TLS reads the real date, and a node its simulated one. A certificate must be valid at both.
+        config.renewal.lifetime_s = u32::MAX;
         config.timing.dead_after = self.dead_after.unwrap_or(config.timing.dead_after);
         if let Some(zone) = self.zones.chars().cycle().nth(id as usize - 1) {
             config.site = Site { zone: zone.to_string().parse().ok(), tie_breaker: zone == 't' };
@@ -290,6 +292,7 @@ impl World {
             Err(_) if self.damaged_disks.contains(&id) => return Ok(()),
             Err(error) => return Err(format!("node {id} did not start: {error}")),
         };
+        node.sign_with(Some(CertificateAuthority::load(self.authority.cert(), &self.authority.key()).map_err(text)?));
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         let users = Arc::new(Users::new(Access::default()));
         self.http.lock().insert(id, Api::new(&node, users, ApiUsers::default(), Some(!seed)));
@@ -300,6 +303,12 @@ impl World {
     /// Starts a new machine with an empty disk, for a node that was added to the cluster.
     pub(super) async fn add(&mut self, id: u32, identity: NodeId) -> Result<(), String> {
         let tls = tls(&mut self.authority, &self.cluster, Principal::Node(identity))?;
+        self.add_with(id, tls).await
+    }
+
+    /// The same for a node that has its certificate.
+    pub(super) async fn add_with(&mut self, id: u32, tls: Tls) -> Result<(), String> {
+        let identity = tls.identity().node_id().ok_or("the certificate is not for a node")?;
         let (disk, clock, build) = (MemoryStore::new(), Clock::new(self.began, 0), Build::new("new"));
         self.disks.put(identity, disk.clone());
         let founders = self.founders.clone();

@@ -77,6 +77,9 @@ planted! {
     a_call_of_a_watch_that_is_not_checked: routes, Router::Gate(Gate::WatchesOutliveRights), ["is not refused"];
 
     a_history_beyond_the_quota: disk_quota, Router::HistoryNotCounted, ["no quota limits"];
+    an_invitation_that_never_expires: invitations, Router::InvitationsLast, ["expired invitation"];
+    a_revoked_key_that_renews: invitations, Router::RevokedKeysRenew, ["revoked key"];
+    a_repair_that_drops_late_writes: repair_after_switch, Router::OwedReplicaRemoved, ["is lost"];
     a_driver_that_gives_up_writes: dead_node, Router::DeadMembersForgotten, ["is lost"];
     a_driver_that_moves_fixed_members: dead_node, Router::FixedMembersMove, ["fixed members have moved"];
     a_voter_that_is_removed: removals, Router::RemovedWithVote, ["lost its majority"];

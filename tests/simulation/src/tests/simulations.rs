@@ -106,6 +106,9 @@ simulations! {
     choices, first 1, all 4: |seed, bug| sim::run_choices(seed, bug).map(scripted), [];
     missed_switches, first 1, all 4: |seed, _| sim::run_missed_switches(seed).map(scripted), [];
     routes, first 1, all 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
+    invitations, first 1, all 8: |seed, bug| sim::run_invitations(seed, bug).map(scripted), [];
+    from_one_node, first 1, all 4: |seed, bug| sim::run_growth(seed, bug).map(scripted), [];
+    repair_after_switch, first 2, all 6: |seed, bug| sim::run_repair_after_switch(seed, bug).map(scripted), [];
     dead_node, first 1, all 4: |seed, bug| sim::run_dead_node(seed, bug).map(scripted), [];
     removals, first 1, all 6: |seed, bug| sim::run_removals(seed, bug).map(scripted), [];
     returning_node: |seed, bug| sim::run_return(seed, bug).map(scripted), [];

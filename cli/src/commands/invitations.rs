@@ -1,0 +1,152 @@
+//! `duet node invite`, `duet client` and `duet invitation`.
+
+use std::{net::SocketAddr, time::Duration};
+
+use duet_cli_common::{
+    failure::Failure,
+    output::{Printer, counted, moment, say, span, table},
+};
+use duet_client::{Client, Identity};
+use duet_proto::{
+    Admin, Response,
+    enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee, KeyOwner},
+};
+use duet_report::status::word;
+use duet_routing::{AdminHandle, NodeAnswer, Routed};
+use duet_transport::enrolment::{Purpose, Token};
+use serde_json::{Value, json};
+
+use crate::args::{Clients, Invitations, InviteNode, Terms};
+
+/// The time in which a cluster that was just started can invite.
+const FIRST_START: Duration = Duration::from_secs(15);
+/// The most addresses in a token.
+const NAMED_SIGNERS: usize = 5;
+
+pub(super) async fn invite_node(client: &Client, args: &InviteNode, printer: Printer) -> Result<(), Failure> {
+    let signer = (args.signer || args.no_signer).then_some(args.signer);
+    invite(client, Invitee::Node { signer, replaces: args.replace, forgets: args.lost }, &args.terms, printer).await
+}
+
+/// Runs `duet client`.
+pub(super) async fn clients(client: &Client, args: Clients, printer: Printer) -> Result<(), Failure> {
+    match args {
+        Clients::Invite { name, role, terms } => {
+            let cluster = client.topology().await?.cluster.clone();
+            Identity::client(cluster, &name, role).map_err(|error| Failure::usage(error.why))?;
+            invite(client, Invitee::Client { name, role }, &terms, printer).await
+        }
+        Clients::List => list_clients(ask(client, EnrolmentAdmin::List).await?, printer),
+        Clients::Revoke { name, id } => {
+            ask(client, EnrolmentAdmin::RevokeClient { name: name.clone(), key: id.clone() }).await?;
+            printer.answer(&json!({ "revoked": name, "key": id }), String::new)
+        }
+    }
+}
+
+/// Runs `duet invitation`.
+pub(super) async fn run(client: &Client, args: Invitations, printer: Printer) -> Result<(), Failure> {
+    match args {
+        Invitations::List => list_invitations(ask(client, EnrolmentAdmin::List).await?, printer),
+        Invitations::Revoke { id } => {
+            // A whole token in the place of the id must not reach the logs.
+            let id = Token::find(id.as_bytes()).map_or(id, |token| Fingerprint::of(&token.secret.0).id());
+            if id.trim().len() != Fingerprint::default().id().len() {
+                return Err(Failure::usage("the id of an invitation has 12 characters; see duet invitation list"));
+            }
+            ask(client, EnrolmentAdmin::RevokeInvitation(id.clone())).await?;
+            printer.answer(&json!({ "revoked": id }), String::new)
+        }
+    }
+}
+
+async fn invite(client: &Client, invitee: Invitee, terms: &Terms, printer: Printer) -> Result<(), Failure> {
+    let (purpose, program) = match invitee {
+        Invitee::Node { replaces, .. } => (Purpose::Node(replaces), "duetd"),
+        Invitee::Client { .. } => (Purpose::Client, "duet"),
+    };
+    let secret = Token::new_secret();
+    let id = Fingerprint::of(&secret.0);
+    let lifetime_ms = terms.ttl.as_millis() as u64;
+    let all = ask(client, EnrolmentAdmin::Invite { invitation: id, invitee, uses: terms.uses, lifetime_ms }).await?;
+
+    let invitation = all.invitations.iter().find_map(|(other, invitation)| (*other == id).then_some(invitation));
+    let (invitation, latest) =
+        invitation.zip(all.signers.first()).ok_or_else(|| Failure::failed("the cluster has lost its last signer"))?;
+    let signers = all.signers.iter().filter(|signer| signer.authority == latest.authority);
+    let signers = Vec::from_iter(signers.take(NAMED_SIGNERS).map(|signer| signer.address.clone()));
+    let token = Token { purpose, signers, authority: latest.authority, secret };
+
+    let uses = counted(terms.uses.into(), "use");
+    say(format!(
+        "invitation {} for {}: {uses} within {}; keep it secret",
+        id.id(),
+        invitation.invitee,
+        span(lifetime_ms)
+    ));
+    if token.signers.iter().all(|address| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback()))
+    {
+        say(
+            "warning: it works only on this machine; for others, set `advertise` in duetd.toml, restart duetd, and invite again",
+        );
+    }
+
+    let command = format!("{program} join {token}");
+    let mut document = document(id, invitation, all.now_ms);
+    document["token"] = token.to_string().into();
+    document["command"] = command.clone().into();
+    printer.answer(&document, || command)
+}
+
+fn list_invitations(Enrolments { mut invitations, now_ms, .. }: Enrolments, printer: Printer) -> Result<(), Failure> {
+    invitations.sort_by_key(|(_, invitation)| invitation.expires_ms);
+    let documents = Vec::from_iter(invitations.iter().map(|(id, invitation)| document(*id, invitation, now_ms)));
+    let rows = invitations.iter().map(|(id, one)| {
+        vec![
+            id.id(),
+            word(one.state(now_ms)),
+            format!("{} of {}", one.used, one.uses),
+            moment(one.expires_ms),
+            one.invitee.to_string(),
+        ]
+    });
+    printer.answer(&json!({ "invitations": documents }), || {
+        table(&["ID", "STATE", "USED", "EXPIRES (UTC)", "FOR"], rows)
+    })
+}
+
+fn document(id: Fingerprint, invitation: &Invitation, now_ms: u64) -> Value {
+    let Invitation { invitee, uses, used, expires_ms, .. } = invitation;
+    let invitee = match invitee {
+        Invitee::Node { signer, replaces, forgets } => {
+            json!({ "kind": "node", "signer": signer, "replaces": replaces, "lost": forgets })
+        }
+        Invitee::Client { name, role } => json!({ "kind": "client", "name": name, "role": role.to_string() }),
+    };
+    json!({ "id": id.id(), "state": invitation.state(now_ms), "uses": uses, "used": used, "expires_ms": expires_ms, "for": invitee })
+}
+
+fn list_clients(Enrolments { mut clients, .. }: Enrolments, printer: Printer) -> Result<(), Failure> {
+    clients.sort_by_key(|(_, enrolled)| enrolled.since_ms);
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
+    for (key, enrolled) in clients {
+        let KeyOwner::Client { name, role } = enrolled.owner else { continue };
+        let role = role.to_string();
+        let invitation = enrolled.invitation.map(|invitation| invitation.id());
+        documents.push(json!({ "name": name, "role": role, "key": key.id(), "since_ms": enrolled.since_ms, "invitation": invitation }));
+        rows.push(vec![name, role, key.id(), moment(enrolled.since_ms), invitation.unwrap_or("–".into())]);
+    }
+    printer.answer(&json!({ "clients": documents }), || {
+        table(&["CLIENT", "ROLE", "KEY", "SINCE (UTC)", "INVITATION"], rows)
+    })
+}
+
+async fn ask(client: &Client, request: EnrolmentAdmin) -> Result<Enrolments, Failure> {
+    let admin =
+        AdminHandle { timeout: client.options().timeout.max(FIRST_START), ..AdminHandle::new(client.routing()) };
+    match admin.run(Admin::Enrolment(request.into())).await? {
+        NodeAnswer { response: Response::Enrolments(all), .. } => Ok(*all),
+        other => Err(other.unexpected().into()),
+    }
+}

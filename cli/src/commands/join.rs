@@ -1,0 +1,117 @@
+//! `duet join`: turns an invitation into a context, or into the files for a service.
+
+use std::{fs, path::Path};
+
+use duet_cli_common::{
+    args::Globals,
+    contexts::{Context, ContextName, Contexts},
+    failure::Failure,
+    files::{quoted, replace},
+    invitation::{ClientFiles, PendingKey},
+    output::{Printer, say},
+};
+use duet_client::{Client, Identity, Tls};
+use duet_proto::enrolment::Fingerprint;
+use duet_routing::Routed;
+use duet_transport::enrolment::{Purpose, Token};
+use serde_json::json;
+
+use crate::args::Join;
+
+const VARIABLES: &str = "client.env";
+
+/// Runs the command.
+pub(super) async fn run(args: &Join, globals: &Globals, printer: Printer) -> Result<(), Failure> {
+    let token = args.token.read()?;
+    if token.purpose != Purpose::Client {
+        return Err(Failure::usage("this invitation is for a server; use it with: duetd join"));
+    }
+
+    let Some(dir) = &args.dir else {
+        let (name, identity) = for_context(&token, args.name.clone(), globals).await?;
+        let document = json!({ "identity": identity.to_string(), "context": name });
+        return printer.answer(&document, || format!("you are {identity}; commands now use the context {name}"));
+    };
+    let identity = for_service(&token, dir).await?;
+    let variables = dir.join(VARIABLES);
+    printer.answer(&json!({ "identity": identity.to_string(), "variables": variables }), || {
+        format!("{} has the variables for {identity}", quoted(&variables))
+    })
+}
+
+/// Renews the certificate of a client that has joined if that is due, and saves new nodes in its context.
+pub(super) async fn keep_current(client: &Client, globals: &Globals) {
+    if let Err(why) = client.routing().await_renewal().await {
+        say(format!("warning: your certificate is not renewed: {why}"));
+    }
+    if let (Ok(contexts), Some(topology)) = (Contexts::of_user(), client.last_topology()) {
+        // A context on a read-only disk still works.
+        contexts.follow_nodes(globals, topology.nodes.iter().map(|node| node.address.clone()).collect()).ok();
+    }
+}
+
+async fn for_context(
+    token: &Token,
+    name: Option<ContextName>,
+    globals: &Globals,
+) -> Result<(ContextName, Identity), Failure> {
+    let contexts = Contexts::of_user()?;
+    let folder = contexts.keys().join(Fingerprint::of(&token.secret.0).id());
+    let names = contexts.names()?;
+    if let Some(known) =
+        names.iter().find(|name| contexts.read(name).is_ok_and(|context| context.cert.starts_with(&folder)))
+    {
+        contexts.choose(known)?;
+        return Ok((known.clone(), identity_in(&folder)?));
+    }
+    if let Some(name) = name.as_ref().filter(|name| names.contains(name)) {
+        return Err(Failure::failed(format!(
+            "the context {name} exists already; delete it, or choose another --name"
+        )));
+    }
+
+    let key = PendingKey::open(PendingKey::path(&contexts.keys(), token))?;
+    let (context, identity) = enrol(token, &key, &folder).await?;
+    let name = name.map_or_else(|| contexts.free_name(identity.cluster.as_str()), Ok)?;
+    contexts.save(&name, &Context { zone: globals.zone.clone(), ..context })?;
+    contexts.choose(&name)?;
+    key.finish().map(|()| (name, identity))
+}
+
+async fn for_service(token: &Token, dir: &Path) -> Result<Identity, Failure> {
+    let heading = format!("# From the invitation {}.\n", Fingerprint::of(&token.secret.0).id());
+    if fs::read_to_string(dir.join(VARIABLES)).is_ok_and(|text| text.starts_with(&heading)) {
+        return identity_in(dir);
+    }
+    let pending = PendingKey::path(dir, token);
+    let mut files = ClientFiles::NAMES.into_iter().chain([VARIABLES]).map(|name| dir.join(name));
+    if let Some(taken) = files.find(|path| path.exists() && !pending.exists()) {
+        return Err(Failure::failed(format!("{} exists already; choose another --dir", taken.display())));
+    }
+
+    let key = PendingKey::open(pending)?;
+    let (context, identity) = enrol(token, &key, dir).await?;
+    let endpoints = context.endpoints.join(",");
+    let variables = [
+        ("ENDPOINTS", Path::new(&endpoints)),
+        ("CACERT", &context.cacert),
+        ("CERT", &context.cert),
+        ("KEY", &context.key),
+    ];
+    let lines = variables.map(|(name, value)| format!("DUET_{name}={}\n", quoted(value)));
+    replace(&dir.join(VARIABLES), (heading + &lines.concat()).as_bytes())?;
+    key.finish().map(|()| identity)
+}
+
+async fn enrol(token: &Token, key: &PendingKey, folder: &Path) -> Result<(Context, Identity), Failure> {
+    let (tls, answer) = key.enrol(token, None).await?;
+    let endpoints = answer.nodes.into_iter().map(|(_, address)| address).collect();
+    let files =
+        ClientFiles { authorities: &answer.authorities, certificate: &answer.certificate, key: &key.key, endpoints };
+    Ok((files.write(folder)?, tls.identity().clone()))
+}
+
+fn identity_in(folder: &Path) -> Result<Identity, Failure> {
+    let [ca, cert, key] = ClientFiles::NAMES.map(|name| folder.join(name));
+    Ok(Tls::load(&ca, &cert, &key).map_err(|error| Failure::failed(error.to_string()))?.identity().clone())
+}

@@ -1,0 +1,58 @@
+//! The context of the person who sets up a signer. That person can read the authority's key anyway.
+
+use duet_cli_common::{
+    contexts::Contexts,
+    failure::Failure,
+    invitation::{self, ClientFiles},
+};
+use duet_proto::Role;
+use duet_transport::{
+    CertificateAuthority, Identity, PrivateKey, Tls, Validity,
+    enrolment::{self, Access},
+};
+
+use super::{failed, places::Places};
+use crate::{config::Resolved, daemon, renewal, signer::address_of};
+
+/// Gives the caller a context with the role admin, unless there is one. Returns a line for the summary.
+pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String>, Failure> {
+    let Some(key_file) = &config.renewal.authority_key else { return Ok(None) };
+    let tls = daemon::certificates(config).map_err(failed)?;
+    let authority = CertificateAuthority::of_signer(&tls, key_file).map_err(failed)?;
+    let contexts = Contexts::of_user()?;
+
+    for name in contexts.names()? {
+        let is_admin = contexts.read(&name).is_ok_and(|context| {
+            let own = Tls::load(&context.cacert, &context.cert, &context.key);
+            invitation::trusts(&context.cacert, authority.fingerprint())
+                && own.is_ok_and(|own| own.identity().role() == Some(Role::Admin))
+        });
+        if is_admin {
+            return Ok(Some(format!("  context        {name}, as before")));
+        }
+    }
+
+    let client = format!("admin@node-{}", config.node);
+    let identity = Identity::client(config.cluster.clone(), &client, Role::Admin).map_err(failed)?;
+    let key = PrivateKey::generate(None).map_err(failed)?;
+    let validity = Validity::seconds(config.renewal.lifetime_s);
+    let certificate = authority.certify(key.certificate(), &identity, validity, &[]).map_err(failed)?;
+    places.write(&renewal::new_admin_file(key_file), &certificate, Access::PUBLIC)?;
+
+    // A machine cannot always resolve or reach the address that it advertises.
+    let listen = config.listen;
+    let local =
+        if listen.ip().is_unspecified() { address_of("127.0.0.1", listen.port()) } else { listen.to_string() };
+    let mut endpoints =
+        Vec::from_iter([&local, &config.advertise].into_iter().chain(config.founders.values()).cloned());
+    endpoints.dedup();
+
+    let name = contexts.free_name(config.cluster.as_str())?;
+    let files =
+        ClientFiles { authorities: &enrolment::authorities(&tls), certificate: &certificate, key: &key, endpoints };
+    contexts.save(&name, &files.write(&contexts.keys().join(key.certificate().key().id()))?)?;
+    contexts.choose(&name)?;
+
+    let program = if daemon::is_root() && std::env::var_os("SUDO_USER").is_some() { "sudo duet" } else { "duet" };
+    Ok(Some(format!("  context        {name}, in which `{program}` is {client}")))
+}

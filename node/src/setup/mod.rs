@@ -1,0 +1,189 @@
+//! `duetd init` and `duetd join`: they write the files that an operator would otherwise write.
+//!
+//! ```text
+//!   a pending key ─► a certificate ─► pki/ ─► an empty store ─► duetd.toml ─► no pending key ─► a context ─► the start
+//! ```
+//!
+//! While the pending key exists, a repeated command does all steps again, with that key. Afterwards it does only the last two.
+//! So only the first run creates a store, and the configuration tells the daemon never to create one.
+
+mod admin;
+mod args;
+mod draft;
+mod places;
+mod start;
+
+use std::{fmt::Display, sync::Arc};
+
+use duet_cli_common::{
+    failure::Failure,
+    invitation::{self, PendingKey},
+    pki,
+};
+use duet_proto::{
+    ClusterName, NodeId,
+    enrolment::{Certified, Hidden, Machine},
+};
+use duet_transport::{
+    CertificateAuthority, Identity, Udp, Validity,
+    enrolment::{Dialer, Purpose},
+};
+
+pub use self::args::Setup;
+use self::{
+    args::{Init, Join, Options},
+    draft::Draft,
+    places::Places,
+};
+use crate::{
+    config::Resolved,
+    daemon,
+    signer::{address_of, hosts_of},
+};
+
+const PORT: u16 = 7400;
+const FOUNDER: NodeId = NodeId(1);
+const AUTHORITY_DAYS: u32 = 3650;
+
+impl Setup {
+    /// Sets up this machine, and returns a summary for the operator.
+    ///
+    /// # Errors
+    /// The reason why it has stopped. The command can be repeated.
+    pub fn run(&self) -> Result<String, Failure> {
+        let (Setup::Init(Init { options, .. }) | Setup::Join(Join { options, .. })) = self;
+        let places = Places::find(options)?;
+        let is_new = match self {
+            Setup::Init(args) => init(args, &places)?,
+            Setup::Join(args) => join(args, &places)?,
+        };
+
+        let (_, config) = places.read_config()?.ok_or_else(|| failed("the configuration has vanished"))?;
+        let mut lines = describe(&config, &places, is_new);
+        lines.extend(admin::set_up(&config, &places)?);
+        lines.push(start::start(&config, &places, options.no_start)?);
+        Ok(lines.join("\n"))
+    }
+}
+
+/// Returns `false` if the machine was set up before.
+fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
+    let pending = places.pki().join("pending.key");
+    if let Some((_, config)) = places.read_config()? {
+        draft::check_same("--cluster", args.cluster.as_ref(), Some(&config.cluster), places)?;
+        draft::check_same(
+            "--certificate-lifetime",
+            args.certificate_lifetime,
+            Some(config.renewal.lifetime_s),
+            places,
+        )?;
+        if args.authority.is_some() && !invitation::trusts(&config.tls.ca, authority_for(args)?.fingerprint()) {
+            return Err(failed("this machine is set up already, with another authority"));
+        }
+        return check_unchanged(&args.options, &config, places).map(|()| false);
+    }
+
+    let mut draft = Draft::new(&args.options, places, None)?;
+    draft.check_machine(places, pending.exists())?;
+    let authority = authority_for(args)?;
+    if !pending.exists() {
+        places.check_no_keys()?;
+    }
+    places.create_folders(&draft.resolved)?;
+
+    let key = PendingKey::open(pending)?;
+    let identity = Identity::node(authority.cluster().clone(), FOUNDER);
+    let address = address_of(draft.host.as_deref().unwrap_or("127.0.0.1"), draft.port);
+    let lifetime_s = args.certificate_lifetime.unwrap_or(draft.resolved.renewal.lifetime_s);
+    let certificate =
+        authority.certify(key.key.certificate(), &identity, Validity::seconds(lifetime_s), &hosts_of(&address));
+    let certified = Certified {
+        certificate: certificate.map_err(failed)?,
+        authorities: authority.cert().into(),
+        nodes: vec![(FOUNDER, address)],
+        authority_key: Some(Hidden(authority.key())),
+        lifetime_s: lifetime_s.into(),
+        ..Certified::default()
+    };
+
+    draft.complete(places, &identity, &certified)?;
+    places.install(&draft, &certified, key).map(|()| true)
+}
+
+/// Returns `false` if the machine was set up before.
+fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
+    let token = args.token.read()?;
+    let Purpose::Node(replaces) = token.purpose else {
+        return Err(failed("this invitation is for a client; use it with: duet join"));
+    };
+    let pending = PendingKey::path(&places.pki(), &token);
+    let existing = places.read_config()?;
+
+    match &existing {
+        Some((_, config)) if !invitation::trusts(&config.tls.ca, token.authority) => {
+            return Err(failed(format!(
+                "this machine is set up for another cluster than that of the invitation; to give that up, stop duetd, and \
+                 move these away: {}",
+                places.all(config)
+            )));
+        }
+        Some((_, config))
+            if daemon::has_store(&config.data_dir) && !pending.exists() && replaces != Some(config.node) =>
+        {
+            return check_unchanged(&args.options, config, places).map(|()| false);
+        }
+        None if !pending.exists() => places.check_no_keys()?,
+        _ => {}
+    }
+
+    let mut draft = Draft::new(&args.options, places, existing.as_ref())?;
+    draft.check_machine(places, pending.exists())?;
+    places.create_folders(&draft.resolved)?;
+
+    let key = PendingKey::open(pending)?;
+    let machine =
+        Machine { host: draft.host.clone(), port: draft.port, was: existing.map(|(_, config)| config.node) };
+    // The end of the runtime frees the port for the daemon.
+    let (tls, certified) = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let _port = Dialer { network: Arc::new(Udp), seed: None }.listen(draft.resolved.listen, &key.key)?;
+        key.enrol(&token, Some(machine)).await
+    })?;
+
+    draft.complete(places, tls.identity(), &certified)?;
+    places.install(&draft, &certified, key).map(|()| true)
+}
+
+fn authority_for(args: &Init) -> Result<CertificateAuthority, Failure> {
+    if let Some(dir) = &args.authority {
+        return pki::authority(dir);
+    }
+    let cluster = args.cluster.clone().map_or_else(|| ClusterName::new("duet"), Ok).map_err(failed)?;
+    CertificateAuthority::generate(&cluster, Validity::days(AUTHORITY_DAYS)).map_err(failed)
+}
+
+fn check_unchanged(options: &Options, config: &Resolved, places: &Places) -> Result<(), Failure> {
+    daemon::directory(config).map_err(failed)?;
+    draft::check_options(options, config, places)
+}
+
+fn describe(config: &Resolved, places: &Places, is_new: bool) -> Vec<String> {
+    let Resolved { node, cluster, advertise, .. } = config;
+    let when = if is_new { "now" } else { "already" };
+    let mut lines = vec![
+        format!("This machine is {when} node {node} of the cluster {cluster}, at {advertise} (UDP)."),
+        format!("  configuration  {}", places.config().display()),
+        format!("  data           {}", config.data_dir.display()),
+    ];
+    if let Some(key) = &config.renewal.authority_key {
+        lines.push(format!("  signing key    {}; its owner can create any certificate", key.display()));
+    }
+    if let Some(listener) = config.api.iter().filter(|api| api.tls.is_some()).find_map(|api| api.listeners.first()) {
+        let address = address_of(crate::signer::host_of(advertise), listener.address.port());
+        lines.push(format!("  HTTP API       https://{address}; clients trust {}", config.tls.ca.display()));
+    }
+    lines
+}
+
+fn failed(why: impl Display) -> Failure {
+    Failure::failed(why.to_string())
+}
