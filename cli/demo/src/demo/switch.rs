@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_cli_common::{args::Globals, failure::Failure, output::count};
 use duet_client::{Client, Namespace};
-use duet_proto::{Mode, NodeId};
+use duet_proto::{Mode, NamespaceName, NodeId};
 use duet_report::collect;
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -196,10 +196,13 @@ impl Show<'_> {
         self.switches.push(switch);
     }
 
-    /// Returns a node that leads no namespace. Step 3 has shown the loss of a leader.
+    /// Returns a node that leads neither the catalog nor a namespace under load. Step 3 has shown the loss of a leader.
     async fn bystander(&self) -> Result<NodeId, Failure> {
         let report = collect::report(self.client).await?;
-        let leaders: BTreeSet<NodeId> = report.namespaces.iter().filter_map(|row| row.leader).collect();
+        let system = NamespaceName::system();
+        let needed = [system.as_str(), strong::NAMESPACE, eventual::NAMESPACE];
+        let rows = report.namespaces.iter().filter(|row| needed.contains(&&*row.name));
+        let leaders: BTreeSet<NodeId> = rows.filter_map(|row| row.leader).collect();
         let rest = report.nodes.iter().map(|row| row.id).filter(|node| !leaders.contains(node));
         rest.max().ok_or_else(|| Failure::failed("every node is the leader of a namespace"))
     }
