@@ -193,7 +193,7 @@ pub enum CheckError {
     /// The store of a node that was set up is missing.
     #[error(
         "`data_dir` = {path:?} has no store, although this machine is node {node}. Mount its disk. If the disk is lost, \
-         run `duet node invite --replace {node}`, and here the command that it prints; a cluster of one node needs a snapshot"
+         run `duet node invite --replace {node} --lost`, and here the command that it prints; a cluster of one node needs a snapshot"
     )]
     NoStore {
         /// The path.
@@ -445,9 +445,9 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
     }
     let (stop_fronts, fronts_stopped) = watch::channel(false);
     let mut fronts = Vec::new();
-    let host = node.host();
+    let refused = node.endpoint().refused_keys();
     if let Some(server) = etcd {
-        fronts.push(tokio::spawn(server.run(host.clone(), fronts_stopped.clone())));
+        fronts.push(tokio::spawn(server.run(node.host(), refused.clone(), fronts_stopped.clone())));
     }
     for (front, roles, has_console) in
         [(api, node.config().api_users.clone(), false), (web, ApiUsers::default(), true)]
@@ -458,7 +458,11 @@ async fn serve(config: Resolved, again: &Reload, opened: &mut Option<Arc<dyn Sto
         if has_console {
             api.record_load();
         }
-        fronts.push(tokio::spawn(front.run(Http { api, has_tls, has_console }, fronts_stopped.clone())));
+        fronts.push(tokio::spawn(front.run(
+            Http { api, has_tls, has_console },
+            refused.clone(),
+            fronts_stopped.clone(),
+        )));
     }
     drop(starting);
     systemd::ready();

@@ -1,6 +1,9 @@
 //! A signer's answers to applicants. The catalog decides who gets a certificate, and the transport has proved the key.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use duet_proto::{
     Class, Error, NodeId, check_address,
@@ -41,10 +44,9 @@ async fn answer(node: &Node, applicant: Applicant) {
 }
 
 /// Returns the names in the certificate of a node. Clients of the HTTP API check them.
-pub(crate) fn hosts_of(address: &str) -> Vec<String> {
-    let own = host_of(address);
-    let local = ["localhost", "127.0.0.1", "::1"].into_iter().filter(|host| *host != own);
-    [own].into_iter().chain(local).map(String::from).collect()
+pub(crate) fn hosts_of(address: &str, aliases: &[String]) -> Vec<String> {
+    let usual = [host_of(address), "localhost", "127.0.0.1", "::1"].map(String::from);
+    BTreeSet::from_iter(usual.into_iter().chain(aliases.iter().cloned())).into_iter().collect()
 }
 
 /// Returns the host of `HOST:PORT`, without brackets.
@@ -143,7 +145,8 @@ impl Signer<'_> {
         let identity = self.identity(&owner)?;
         let nodes = self.addresses(identity.node_id());
         let own = nodes.iter().find(|(node, _)| Some(*node) == identity.node_id());
-        let hosts = own.map(|(_, address)| hosts_of(address)).unwrap_or_default();
+        let hosts =
+            own.zip(machine).map(|((_, address), machine)| hosts_of(address, &machine.aliases)).unwrap_or_default();
         let signs = matches!(owner, KeyOwner::Node { signs_for, .. } if signs_for == Some(newcomer.authority));
         Ok(Certified {
             certificate: self.certify(&applicant.certificate, &identity, &hosts)?,

@@ -71,7 +71,8 @@ pub type InvitationSecret = Hidden<[u8; 16]>;
 pub enum Invitee {
     /// A new node.
     Node {
-        /// Whether it gets the authority's key. `None` means: if the cluster has fewer than three signers.
+        /// Whether it gets the authority's key. `None` means: like the replaced node, or else if the cluster has fewer than
+        /// three signers.
         signer: Option<bool>,
         /// The node whose place it takes.
         replaces: Option<NodeId>,
@@ -268,6 +269,8 @@ pub struct Machine {
     pub host: Option<String>,
     /// Its UDP port.
     pub port: u16,
+    /// Further names and IP addresses for its certificate.
+    pub aliases: Vec<String>,
     /// The node for which it is set up, without that node's data.
     pub was: Option<NodeId>,
 }

@@ -22,7 +22,8 @@ use tokio::{
 };
 
 use crate::{
-    ClientConnection, Config, Disk, Identity, Limits, Peers, Principal, Refusal, Stats, Tls, TlsError, config,
+    ClientConnection, Config, Disk, Identity, Limits, Peers, Principal, Refusal, RefusedKeys, Stats, Tls, TlsError,
+    config,
     enrolment::{Applicant, Dialer, Reception, is_enrolment},
     peers::{PeerTls, PeersConfig},
     service::{self, ClientService},
@@ -86,7 +87,7 @@ struct Shared {
     service: ClientService,
     reception: Reception,
     /// The keys that get no connection as clients.
-    refused_keys: parking_lot::Mutex<BTreeSet<Fingerprint>>,
+    refused_keys: RefusedKeys,
     /// Closed once the endpoint accepts no further connections.
     handshakes: Arc<Semaphore>,
     most_handshakes: usize,
@@ -131,7 +132,7 @@ impl Endpoint {
         let (reception, applicants) = Reception::new(&tls, Dialer { network: network.clone(), seed: rng_seed })?;
         let shared = Arc::new(Shared {
             reception,
-            refused_keys: parking_lot::Mutex::default(),
+            refused_keys: RefusedKeys::default(),
             peers: Peers::new(PeersConfig {
                 me: node,
                 cluster: me.cluster.clone(),
@@ -198,14 +199,19 @@ impl Endpoint {
     /// Disconnects and refuses the clients with these keys. A removed node may still connect as a peer, to learn of its removal.
     pub fn refuse_keys(&self, keys: BTreeSet<Fingerprint>) {
         let shared = &self.shared;
-        if *shared.refused_keys.lock() == keys {
+        if !shared.refused_keys.replace(keys) {
             return;
         }
-        *shared.refused_keys.lock() = keys;
         for connection in shared.service.connections().iter().filter(|connection| shared.refuses_key(connection)) {
             shared.counters.refused(Refusal::Revoked);
             Refusal::Revoked.close(connection);
         }
+    }
+
+    /// Returns the refused keys, for the other ports of the node.
+    #[must_use]
+    pub fn refused_keys(&self) -> RefusedKeys {
+        self.shared.refused_keys.clone()
     }
 
     /// Returns the counters of the endpoint.
@@ -278,8 +284,8 @@ impl Endpoint {
 
 impl Shared {
     fn refuses_key(&self, connection: &Connection) -> bool {
-        let keys = self.refused_keys.lock();
-        !keys.is_empty() && tls::remote_chain(connection).first().is_some_and(|own| keys.contains(&own.key()))
+        let keys = &self.refused_keys;
+        !keys.is_empty() && tls::remote_chain(connection).first().is_some_and(|own| keys.contains(own.key()))
     }
 }
 

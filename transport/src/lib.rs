@@ -43,6 +43,7 @@ mod net;
 mod peers;
 mod pki;
 mod refusal;
+mod refused_keys;
 pub mod relay;
 mod resolver;
 mod revoked;
@@ -70,6 +71,7 @@ pub use pki::{CertificateAuthority, Issued, PkiError, PrivateKey, Validity};
 /// The sockets of a [`Network`], and the runtime of its tasks and timers.
 pub use quinn::{AsyncUdpSocket, Runtime};
 pub use refusal::Refusal;
+pub use refused_keys::RefusedKeys;
 pub use revoked::Revoked;
 pub use service::{ClientConnection, Incoming, ReplySender};
 pub use stats::{LaneStats, Stats};

@@ -4,7 +4,7 @@ use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use axum::Router;
 use bytes::{Bytes, BytesMut};
-use duet_front::{Caller, Front, FrontError, Host, Protocol, Settings, Stream};
+use duet_front::{Caller, Front, FrontError, Host, Protocol, RefusedKeys, Settings, Stream};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -78,9 +78,9 @@ impl Server {
     }
 
     /// Serves until `stop` has a value.
-    pub async fn run(self, host: Arc<dyn Host>, stop: watch::Receiver<bool>) {
+    pub async fn run(self, host: Arc<dyn Host>, refused: RefusedKeys, stop: watch::Receiver<bool>) {
         let api = Api::new(host, self.folder, self.front.users());
-        self.front.run(EtcdProtocol { router: router(&api), api }, stop).await;
+        self.front.run(EtcdProtocol { router: router(&api), api }, refused, stop).await;
     }
 }
 

@@ -23,6 +23,7 @@ mod users;
 
 pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
+pub use duet_transport::RefusedKeys;
 pub use host::{Call, Host, Origin, Route};
 pub use listener::{CONNECTIONS, Front, FrontError, Listener, Protocol, Settings, Stream};
 pub use tied_roots::tie;

@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use aws_lc_rs::digest::{SHA256, digest};
-use duet_proto::NamespaceName;
-use duet_transport::WebTls;
+use duet_proto::{NamespaceName, enrolment::Fingerprint};
+use duet_transport::{RefusedKeys, WebTls};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -200,13 +199,14 @@ impl Front {
     }
 
     /// Gives connections to the service until `stop` has a value.
-    pub async fn run(self, protocol: impl Protocol, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self, protocol: impl Protocol, refused: RefusedKeys, mut stop: watch::Receiver<bool>) {
         let Front { settings, listeners, certificates, users } = self;
         let section = settings.section;
         let connections = Connections::new(settings.connections);
         let sockets = settings.connections + CLOSING + listeners.len();
         let slots = Arc::new(Semaphore::new(sockets));
-        let shared = Arc::new(Shared { section, protocol, connections, certificates, users, stop: stop.clone() });
+        let shared =
+            Arc::new(Shared { section, protocol, connections, certificates, refused, users, stop: stop.clone() });
         let mut tasks = JoinSet::new();
         for (bound, listener) in listeners {
             tracing::info!(address = %listener.address, "serving clients of {section}");
@@ -225,6 +225,7 @@ struct Shared<S> {
     protocol: S,
     connections: Connections,
     certificates: Option<Arc<Certificates>>,
+    refused: RefusedKeys,
     users: Arc<Users>,
     stop: watch::Receiver<bool>,
 }
@@ -302,19 +303,26 @@ impl<S: Protocol> Shared<S> {
         let chain: Vec<_> =
             session.peer_certificates().unwrap_or_default().iter().map(|der| der.clone().into_owned()).collect();
         caller.certified = chain.first().and_then(WebTls::common_name).map(Into::into);
-        let key = chain.first().and_then(WebTls::public_key);
-        caller.key = key.and_then(|key| digest(&SHA256, key).as_ref().try_into().ok());
-        let revoked = async move {
-            let mut look = interval(LOOK);
-            loop {
-                look.tick().await;
-                if !certificates.accept(&chain) {
-                    return tracing::info!(
-                        %address,
-                        "closed the connection of a client of {section} whose certificate is no longer valid"
-                    );
-                }
+        let key = chain.first().and_then(WebTls::public_key).map(Fingerprint::of);
+        if key.is_some_and(|key| self.refused.contains(key)) {
+            return tracing::debug!(%address, "refused a client of {section} whose key was revoked");
+        }
+        caller.key = key.map(|key| key.0);
+
+        let invalid = async move {
+            while certificates.accept(&chain) {
+                sleep(LOOK).await;
             }
+        };
+        let revoked = async move {
+            tokio::select! {
+                () = invalid => {}
+                () = self.refused.wait_for(key.unwrap_or_default()), if key.is_some() => {}
+            }
+            tracing::info!(
+                %address,
+                "closed the connection of a client of {section} whose certificate is no longer valid"
+            );
         };
         self.protocol.serve(stream, caller, revoked, stop).await;
     }

@@ -51,7 +51,9 @@ impl TokenSource {
             }
             _ => read(&mut io::stdin())?,
         };
-        Token::find(&text).map_err(|error| Failure::usage(error.to_string()))
+        let is_file = self.token.as_ref().is_some_and(|Hidden(token)| Path::new(token).is_file());
+        let advice = if is_file { "; name a file with --token-file" } else { "" };
+        Token::find(&text).map_err(|error| Failure::usage(format!("{error}{advice}")))
     }
 }
 
@@ -147,6 +149,15 @@ impl ClientFiles<'_> {
             replace_file(path, text.as_bytes(), access).map_err(about(path))?;
         }
         Ok(Context { endpoints: self.endpoints, cacert, cert, key, zone: None })
+    }
+}
+
+/// Returns the reason if the signers of an invitation refuse a key that has joined before. Their silence is no refusal.
+pub async fn refusal(token: &Token, tls: &Tls) -> Option<String> {
+    let dialer = Dialer { network: Arc::new(Udp), seed: None };
+    match dialer.renew(tls, &token.signers).await {
+        Err(EnrolError::Refused(why)) => Some(why),
+        _ => None,
     }
 }
 

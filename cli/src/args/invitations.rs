@@ -20,7 +20,7 @@ pub(crate) struct Terms {
 pub(crate) struct InviteNode {
     #[command(flatten)]
     pub(crate) terms: Terms,
-    /// Give the node the authority's key [default: only while the cluster has fewer than three signers]
+    /// Give the node the authority's key [default: if the replaced node has it, or else up to three signers]
     #[arg(long, conflicts_with = "no_signer")]
     pub(crate) signer: bool,
     /// Never give the node the authority's key
@@ -32,7 +32,7 @@ pub(crate) struct InviteNode {
     /// The old disk is lost for good: give up the eventual writes that it alone had
     #[arg(long, requires = "replace")]
     pub(crate) lost: bool,
-    /// Do not ask for confirmation if the replaced node has deferred writes
+    /// Do not ask for confirmation if the replaced node has deferred writes, or is the last signer
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
@@ -82,4 +82,7 @@ pub(crate) struct Join {
     /// Write ca.pem, client.pem, client.key and client.env to this folder, and create no context
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
+    /// Replace these files if they exist
+    #[arg(long, requires = "dir")]
+    pub(crate) replace: bool,
 }

@@ -18,7 +18,7 @@ pub(crate) enum Node {
     Remove {
         /// Id of the node
         node: NodeId,
-        /// Do not ask for confirmation if the node has deferred writes
+        /// Do not ask for confirmation if the node has deferred writes, or is the last signer
         #[arg(long, short)]
         yes: bool,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Node {
         /// Address of the new node [default: that of the old one, which must not run]
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
-        /// Do not ask for confirmation if the node has deferred writes
+        /// Do not ask for confirmation if the node has deferred writes, or is the last signer
         #[arg(long, short)]
         yes: bool,
     },

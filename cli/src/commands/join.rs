@@ -7,7 +7,7 @@ use duet_cli_common::{
     contexts::{Context, ContextName, Contexts},
     failure::Failure,
     files::{quoted, replace},
-    invitation::{ClientFiles, PendingKey},
+    invitation::{self, ClientFiles, PendingKey},
     output::{Printer, say},
 };
 use duet_client::{Client, Identity, Tls};
@@ -32,7 +32,7 @@ pub(super) async fn run(args: &Join, globals: &Globals, printer: Printer) -> Res
         let document = json!({ "identity": identity.to_string(), "context": name });
         return printer.answer(&document, || format!("you are {identity}; commands now use the context {name}"));
     };
-    let identity = for_service(&token, dir).await?;
+    let identity = for_service(&token, dir, args.replace).await?;
     let variables = dir.join(VARIABLES);
     printer.answer(&json!({ "identity": identity.to_string(), "variables": variables }), || {
         format!("{} has the variables for {identity}", quoted(&variables))
@@ -61,8 +61,9 @@ async fn for_context(
     if let Some(known) =
         names.iter().find(|name| contexts.read(name).is_ok_and(|context| context.cert.starts_with(&folder)))
     {
+        let identity = identity_in(&folder, token).await?;
         contexts.choose(known)?;
-        return Ok((known.clone(), identity_in(&folder)?));
+        return Ok((known.clone(), identity));
     }
     if let Some(name) = name.as_ref().filter(|name| names.contains(name)) {
         return Err(Failure::failed(format!(
@@ -78,15 +79,18 @@ async fn for_context(
     key.finish().map(|()| (name, identity))
 }
 
-async fn for_service(token: &Token, dir: &Path) -> Result<Identity, Failure> {
+async fn for_service(token: &Token, dir: &Path, may_replace: bool) -> Result<Identity, Failure> {
     let heading = format!("# From the invitation {}.\n", Fingerprint::of(&token.secret.0).id());
     if fs::read_to_string(dir.join(VARIABLES)).is_ok_and(|text| text.starts_with(&heading)) {
-        return identity_in(dir);
+        return identity_in(dir, token).await;
     }
     let pending = PendingKey::path(dir, token);
     let mut files = ClientFiles::NAMES.into_iter().chain([VARIABLES]).map(|name| dir.join(name));
-    if let Some(taken) = files.find(|path| path.exists() && !pending.exists()) {
-        return Err(Failure::failed(format!("{} exists already; choose another --dir", taken.display())));
+    if let Some(taken) = files.find(|path| path.exists() && !pending.exists() && !may_replace) {
+        return Err(Failure::failed(format!(
+            "{} exists already; choose another --dir, or add --replace",
+            taken.display()
+        )));
     }
 
     let key = PendingKey::open(pending)?;
@@ -111,7 +115,12 @@ async fn enrol(token: &Token, key: &PendingKey, folder: &Path) -> Result<(Contex
     Ok((files.write(folder)?, tls.identity().clone()))
 }
 
-fn identity_in(folder: &Path) -> Result<Identity, Failure> {
+/// Returns the identity that an earlier command has got, unless it was revoked.
+async fn identity_in(folder: &Path, token: &Token) -> Result<Identity, Failure> {
     let [ca, cert, key] = ClientFiles::NAMES.map(|name| folder.join(name));
-    Ok(Tls::load(&ca, &cert, &key).map_err(|error| Failure::failed(error.to_string()))?.identity().clone())
+    let tls = Tls::load(&ca, &cert, &key).map_err(|error| Failure::failed(error.to_string()))?;
+    match invitation::refusal(token, &tls).await {
+        Some(why) => Err(Failure { code: "refused", ..Failure::failed(why) }),
+        None => Ok(tls.identity().clone()),
+    }
 }

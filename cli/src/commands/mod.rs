@@ -9,6 +9,7 @@ mod conflicts;
 mod context;
 mod deferred;
 mod del;
+mod departure;
 mod get;
 mod invitations;
 mod join;

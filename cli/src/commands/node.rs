@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use duet_cli_common::{
     failure::{Exit, Failure},
-    output::{Printer, count, counted, say, table},
+    output::{Printer, counted, say, table},
     prompt::agree,
 };
 use duet_client::{Client, Error, NodeId, Role};
-use duet_proto::{Class, NodeInfo, deferred::OutboxStatus};
+use duet_proto::{Class, NodeInfo};
 use duet_report::{
     balance::{obstacles, standstill},
     collect,
@@ -16,6 +16,7 @@ use duet_report::{
 };
 use serde_json::json;
 
+use super::departure::Departure;
 use crate::args::Node;
 
 /// The time in which the other nodes notice that one has crashed.
@@ -26,7 +27,16 @@ pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result
     let done = match args {
         Node::Invite(args) => {
             if let Some(node) = args.replace {
-                warn_of_deferred(client, node, args.yes).await?;
+                let departure = Departure::of(client, node).await?;
+                if args.lost && departure.answers() {
+                    return Err(Failure::failed(format!(
+                        "node {node} still runs, so it is not lost; leave out --lost"
+                    )));
+                }
+                departure.confirm_deferred(args.yes)?;
+                if args.no_signer {
+                    departure.confirm_signer(args.yes)?;
+                }
             }
             super::invitations::invite_node(client, &args, printer).await
         }
@@ -42,7 +52,7 @@ pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result
             printer.answer(&node, || node.id.to_string())
         }
         Node::Remove { node, yes } => {
-            warn_of_deferred(client, node, yes).await?;
+            Departure::of(client, node).await?.confirm(yes)?;
             let admin = client.admin();
             // If the node itself took the request, it may end before its answer arrives. Another node
             // answers the second request, which does no harm.
@@ -60,7 +70,7 @@ pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result
             printer.answer(&json!({ "node": node, "draining": !cancel }), String::new)
         }
         Node::Replace { node, address, yes } => {
-            warn_of_deferred(client, node, yes).await?;
+            Departure::of(client, node).await?.confirm(yes)?;
             let admin = client.admin().timeout(client.options().timeout.max(NOTICE_TIME));
             let new = admin.replace_node(node, address).await?;
             say(format!(
@@ -73,37 +83,6 @@ pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result
         Node::Forget { node, yes } => forget(client, node, yes, printer).await,
     };
     done.map(|()| Exit::Done)
-}
-
-/// Warns that the deferred writes of a node end with it. If the node reports any, the operator must confirm their loss.
-async fn warn_of_deferred(client: &Client, node: NodeId, yes: bool) -> Result<(), Failure> {
-    let topology = client.topology().await.or_else(|error| client.last_topology().ok_or(error))?;
-    let started = Vec::from_iter(topology.nodes.iter().filter(|known| known.boot.0 > 0).map(|known| known.id));
-    if !started.contains(&node) {
-        return Ok(());
-    }
-    let outboxes = collect::outboxes(client, &started).await;
-    let Some(own) = outboxes.get(&node) else {
-        let names = collect::deferring(&outboxes);
-        if !names.is_empty() {
-            say(format!(
-                "warning: node {node} does not answer, and deferred writes to {} may be lost with it",
-                some_of(&names)
-            ));
-        }
-        return Ok(());
-    };
-
-    let listed = Vec::from_iter(own.iter().filter(|outbox| outbox.waiting + outbox.refused > 0));
-    for OutboxStatus { namespace, waiting, refused, .. } in &listed {
-        say(format!(
-            "node {node} has deferred writes to {namespace}: {} waiting, {} refused; to save them, run: \
-             duet deferred {namespace} --json",
-            count(*waiting),
-            count(*refused)
-        ));
-    }
-    if listed.is_empty() || yes { Ok(()) } else { agree("These writes are lost with the node. Continue?") }
 }
 
 async fn await_drain(client: &Client, node: NodeId, printer: Printer) -> Result<Exit, Failure> {

@@ -6,9 +6,7 @@ use std::{
 };
 
 use duet_client::{Client, ClientError, Topology};
-use duet_proto::{
-    Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase, deferred::OutboxStatus,
-};
+use duet_proto::{Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
 use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream};
 
@@ -135,16 +133,16 @@ pub async fn problems(client: &Client, balance: &Balance) -> Vec<String> {
     join_all(heard.map(|share| problem(share.node.id))).await.into_iter().flatten().collect()
 }
 
-/// Returns the outboxes of the nodes that answer.
-pub async fn outboxes(client: &Client, nodes: &[NodeId]) -> BTreeMap<NodeId, Vec<OutboxStatus>> {
+/// Returns the reports of the nodes that answer.
+pub async fn reports_of(client: &Client, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeReport> {
     let answers = join_all(nodes.iter().map(|node| client.routing().report(*node))).await;
-    nodes.iter().zip(answers).filter_map(|(node, report)| Some((*node, report.ok()?.outboxes))).collect()
+    nodes.iter().zip(answers).filter_map(|(node, report)| Some((*node, report.ok()?))).collect()
 }
 
 /// Returns the namespaces that accept deferred writes on any of these nodes.
 #[must_use]
-pub fn deferring(outboxes: &BTreeMap<NodeId, Vec<OutboxStatus>>) -> Vec<NamespaceName> {
-    let accepting = outboxes.values().flatten().filter(|outbox| outbox.accepts);
+pub fn deferring(reports: &BTreeMap<NodeId, NodeReport>) -> Vec<NamespaceName> {
+    let accepting = reports.values().flat_map(|report| &report.outboxes).filter(|outbox| outbox.accepts);
     BTreeSet::from_iter(accepting.map(|outbox| outbox.namespace.clone())).into_iter().collect()
 }
 

@@ -1,14 +1,10 @@
 //! The context of the person who sets up a signer. That person can read the authority's key anyway.
 
-use duet_cli_common::{
-    contexts::Contexts,
-    failure::Failure,
-    invitation::{self, ClientFiles},
-};
+use duet_cli_common::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
 use duet_proto::Role;
 use duet_transport::{
     CertificateAuthority, Identity, PrivateKey, Tls, Validity,
-    enrolment::{self, Access},
+    enrolment::{self, Access, Presented},
 };
 
 use super::{failed, places::Places};
@@ -24,8 +20,9 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
     for name in contexts.names()? {
         let is_admin = contexts.read(&name).is_ok_and(|context| {
             let own = Tls::load(&context.cacert, &context.cert, &context.key);
-            invitation::trusts(&context.cacert, authority.fingerprint())
-                && own.is_ok_and(|own| own.identity().role() == Some(Role::Admin))
+            own.is_ok_and(|own| {
+                authority.has_issued(&Presented::of(&own)) && own.identity().role() == Some(Role::Admin)
+            })
         });
         if is_admin {
             return Ok(Some(format!("  context        {name}, as before")));

@@ -64,6 +64,9 @@ pub(super) struct Options {
     /// Serve the HTTP API with TLS at this address
     #[arg(long, value_name = "IP:PORT", value_parser = socket)]
     pub(super) api_listen: Option<SocketAddr>,
+    /// Further names or IP addresses for the certificate, such as that of a load balancer
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = host)]
+    pub(super) hosts: Vec<String>,
     /// Loopback address of /healthz, /readyz and /metrics, or `off` [default: 127.0.0.1:7401]
     #[arg(long, value_name = "IP:PORT")]
     pub(super) http: Option<String>,
@@ -96,6 +99,13 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
         return Err("expected a host name in ASCII, or an IP address that other machines can reach".into());
     }
     Ok(Advertised { host, port: address.rsplit(':').next().filter(|_| has_port).and_then(|port| port.parse().ok()) })
+}
+
+fn host(text: &str) -> Result<String, String> {
+    match advertised(text.trim())? {
+        Advertised { host, port: None } => Ok(host),
+        _ => Err("expected a host without a port".into()),
+    }
 }
 
 fn socket(text: &str) -> Result<SocketAddr, &'static str> {

@@ -2,13 +2,14 @@
 
 use std::{
     fmt::Display,
+    fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     path::absolute,
 };
 
 use duet_cli_common::failure::Failure;
 use duet_proto::{NodeId, enrolment::Certified, limits};
-use duet_transport::Identity;
+use duet_transport::{Identity, enrolment::Presented};
 use toml::{Table, Value};
 
 use super::{
@@ -20,6 +21,8 @@ use super::{
 use crate::{config::Resolved, daemon, signer::address_of};
 
 const API_PORT: u16 = 7480;
+/// So many of the longest names fit into a request to a signer.
+const ALIASES: usize = 24;
 const CERTIFICATE: &str = "pki/node.pem";
 const KEY: &str = "pki/node.key";
 
@@ -29,6 +32,8 @@ pub(super) struct Draft {
     /// The host at which others reach the node, if this machine knows it.
     pub(super) host: Option<String>,
     pub(super) port: u16,
+    /// Further hosts for the certificate.
+    pub(super) aliases: Vec<String>,
 }
 
 /// The keys of a configuration file.
@@ -58,6 +63,12 @@ impl Draft {
         let listen = listen.unwrap_or_else(|| SocketAddr::new(listening_ip(host.as_deref()), port));
         file.set("listen", listen.to_string());
 
+        let aliases =
+            earlier.filter(|_| options.hosts.is_empty()).map_or_else(|| options.hosts.clone(), certified_hosts);
+        if aliases.len() > ALIASES {
+            return Err(Failure::usage(format!("name at most {ALIASES} hosts with --hosts")));
+        }
+
         let data_dir = options.data_dir.as_ref().map(absolute).transpose()?;
         if let Some(path) = data_dir.as_ref().or(earlier.is_none().then_some(&places.usual_data_dir)) {
             file.set("data_dir", path.to_str().ok_or_else(|| failed("the path of the data directory is not UTF-8"))?);
@@ -82,7 +93,7 @@ impl Draft {
         // These stand in until the node has an identity.
         let address = address_of("localhost", port);
         file.set_identity("duet", FOUNDER, &address, &[(FOUNDER, address.clone())]);
-        Ok(Draft { resolved: file.resolve(places)?, file, host, port })
+        Ok(Draft { resolved: file.resolve(places)?, file, host, port, aliases })
     }
 
     /// Checks that the node could start here. An interrupted run may have left an empty store.
@@ -177,6 +188,12 @@ impl File {
     }
 }
 
+/// Returns the hosts in the certificate of a node, as far as that can be read.
+fn certified_hosts(config: &Resolved) -> Vec<String> {
+    let found = Presented::parse(&fs::read(&config.tls.cert).unwrap_or_default()).unwrap_or_default();
+    found.iter().flat_map(Presented::hosts).cloned().collect()
+}
+
 /// Returns the IP address on which a node listens by default.
 fn listening_ip(advertised: Option<&str>) -> IpAddr {
     match advertised.and_then(|host| host.parse::<IpAddr>().ok()) {
@@ -195,6 +212,12 @@ pub(super) fn check_options(options: &Options, config: &Resolved, places: &Place
     let http = config.http.map_or("off".into(), |address| address.to_string());
     let data_dir = options.data_dir.as_ref().map(absolute).transpose()?.filter(|asked| *asked != config.data_dir);
 
+    let certified = certified_hosts(config);
+    if let Some(host) = options.hosts.iter().find(|host| !certified.contains(host)) {
+        return Err(failed(format!(
+            "this machine is set up already, without {host} in its certificate; docs/certificates.md says how to replace that"
+        )));
+    }
     check_same("--advertise", advertise, Some(config.advertise.to_ascii_lowercase()), places)?;
     check_same("--listen", options.listen, Some(config.listen), places)?;
     check_same("--zone", options.zone.as_ref(), config.site.zone.as_ref(), places)?;

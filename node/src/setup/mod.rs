@@ -26,7 +26,7 @@ use duet_proto::{
 };
 use duet_transport::{
     CertificateAuthority, Identity, Udp, Validity,
-    enrolment::{Dialer, Purpose},
+    enrolment::{Dialer, Purpose, Token},
 };
 
 pub use self::args::Setup;
@@ -73,8 +73,8 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
         draft::check_same("--cluster", args.cluster.as_ref(), Some(&config.cluster), places)?;
         draft::check_same(
             "--certificate-lifetime",
-            args.certificate_lifetime,
-            Some(config.renewal.lifetime_s),
+            args.certificate_lifetime.map(|seconds| format!("{seconds}s")),
+            Some(format!("{}s", config.renewal.lifetime_s)),
             places,
         )?;
         if args.authority.is_some() && !invitation::trusts(&config.tls.ca, authority_for(args)?.fingerprint()) {
@@ -95,8 +95,12 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
     let identity = Identity::node(authority.cluster().clone(), FOUNDER);
     let address = address_of(draft.host.as_deref().unwrap_or("127.0.0.1"), draft.port);
     let lifetime_s = args.certificate_lifetime.unwrap_or(draft.resolved.renewal.lifetime_s);
-    let certificate =
-        authority.certify(key.key.certificate(), &identity, Validity::seconds(lifetime_s), &hosts_of(&address));
+    let certificate = authority.certify(
+        key.key.certificate(),
+        &identity,
+        Validity::seconds(lifetime_s),
+        &hosts_of(&address, &draft.aliases),
+    );
     let certified = Certified {
         certificate: certificate.map_err(failed)?,
         authorities: authority.cert().into(),
@@ -114,7 +118,7 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
 fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     let token = args.token.read()?;
     let Purpose::Node(replaces) = token.purpose else {
-        return Err(failed("this invitation is for a client; use it with: duet join"));
+        return Err(Failure::usage("this invitation is for a client; use it with: duet join"));
     };
     let pending = PendingKey::path(&places.pki(), &token);
     let existing = places.read_config()?;
@@ -130,7 +134,8 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
         Some((_, config))
             if daemon::has_store(&config.data_dir) && !pending.exists() && replaces != Some(config.node) =>
         {
-            return check_unchanged(&args.options, config, places).map(|()| false);
+            check_unchanged(&args.options, config, places)?;
+            return check_member(&token, config).map(|()| false);
         }
         None if !pending.exists() => places.check_no_keys()?,
         _ => {}
@@ -141,16 +146,41 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     places.create_folders(&draft.resolved)?;
 
     let key = PendingKey::open(pending)?;
-    let machine =
-        Machine { host: draft.host.clone(), port: draft.port, was: existing.map(|(_, config)| config.node) };
-    // The end of the runtime frees the port for the daemon.
-    let (tls, certified) = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    let machine = Machine {
+        host: draft.host.clone(),
+        port: draft.port,
+        aliases: draft.aliases.clone(),
+        was: existing.map(|(_, config)| config.node),
+    };
+    let (tls, certified) = block_on(async {
         let _port = Dialer { network: Arc::new(Udp), seed: None }.listen(draft.resolved.listen, &key.key)?;
         key.enrol(&token, Some(machine)).await
     })?;
 
     draft.complete(places, tls.identity(), &certified)?;
     places.install(&draft, &certified, key).map(|()| true)
+}
+
+/// Refuses the machine of a removed node, which would otherwise count as set up.
+fn check_member(token: &Token, config: &Resolved) -> Result<(), Failure> {
+    if !config.renewal.is_on {
+        return Ok(());
+    }
+    let tls = daemon::certificates(config).map_err(failed)?;
+    block_on(async {
+        let Some(why) = invitation::refusal(token, &tls).await else { return Ok(()) };
+        Err(failed(format!(
+            "this machine is node {}, which the cluster refuses ({why}). If that node was removed, stop duetd, move \
+             {} away, and repeat this command",
+            config.node,
+            config.data_dir.display()
+        )))
+    })
+}
+
+/// Runs a step that uses the network. The end of its runtime frees all ports for the daemon.
+fn block_on<T>(step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(step)
 }
 
 fn authority_for(args: &Init) -> Result<CertificateAuthority, Failure> {

@@ -32,7 +32,7 @@ pub(crate) use self::{handshake::is_enrolment, signer::Reception};
 use crate::{Identity, Part, Tls, TlsError, pki::unix_now, source::Source, x509::Facts};
 
 /// The largest request, and the largest answer.
-const APPLICATION_BYTES: usize = 1 << 10;
+const APPLICATION_BYTES: usize = 8 << 10;
 const ANSWER_BYTES: usize = 1 << 20;
 
 /// A certificate whose issuer and validity are not checked.

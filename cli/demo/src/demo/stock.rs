@@ -32,9 +32,8 @@ pub(super) async fn begin(client: &Client, alone: NodeId) -> Result<(), Failure>
     let stock = client.namespace(NAMESPACE)?;
     stock.counter(KEY).set(TEA).await?;
     until("the stock has not reached every node", async || {
-        let outboxes = collect::outboxes(client, &[alone]).await;
-        let accepts =
-            outboxes.values().flatten().any(|outbox| outbox.accepts && outbox.namespace.as_str() == NAMESPACE);
+        let deferring = collect::deferring(&collect::reports_of(client, &[alone]).await);
+        let accepts = deferring.iter().any(|name| name.as_str() == NAMESPACE);
         Ok(accepts && stock.on(alone).with_deferred().counter(KEY).get().await? == Some(TEA))
     })
     .await

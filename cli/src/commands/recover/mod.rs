@@ -48,7 +48,7 @@ pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Re
     let mut losses = Losses::new(&survey, &generation, lost);
     inspect_fallbacks(client, &survey, &mut losses).await;
     let survivors = Vec::from_iter(survey.0.keys().copied());
-    losses.deferred = collect::deferring(&collect::outboxes(client, &survivors).await);
+    losses.deferred = collect::deferring(&collect::reports_of(client, &survivors).await);
     if args.plan {
         return printer.answer(&losses, || losses.render());
     }

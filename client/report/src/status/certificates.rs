@@ -18,6 +18,8 @@ impl Report {
         }
         if let ([only], [_, _, ..]) = (&self.signers[..], &self.nodes[..]) {
             self.notes.push(format!("node {only} is the only running signer; without it, no certificate is renewed"));
+        } else if self.signers.len() > 1 && self.signers.len() < self.nodes.len() {
+            self.notes.push(format!("the running signers are nodes {}", crate::text::some_of(&self.signers)));
         }
     }
 

@@ -6,12 +6,12 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use duet_proto::{
-    Error, Level, NodeId, NodePhase,
+    Error, Level, NamespaceName, NodeId, NodePhase,
     enrolment::{EnrolledKey, EnrolmentAdmin, Fingerprint, Invitation, InvitationState, Invitee, KeyOwner, Signer},
     limits,
 };
 
-use super::{Goal, Plan, invalid, level, nodes};
+use super::{Goal, Plan, changing, invalid, level, nodes};
 use crate::catalog::{Entry, Key, NodeState, View};
 
 /// A node becomes a signer by default while the cluster has fewer than these.
@@ -176,11 +176,14 @@ pub(crate) fn enrol(
             (Plan::new(Goal::Done), KeyOwner::Client { name, role })
         }
         (Invitee::Node { signer, replaces, forgets }, Some(address)) => {
+            if let Some(node) = replaces.filter(|node| forgets && !away.contains(node)) {
+                return Err(changing(
+                    &NamespaceName::system(),
+                    &format!("node {node} still runs, so it is not lost"),
+                ));
+            }
             let (plan, id) = add_node(view, address, replaces, newcomer.was, away)?;
-            let stays =
-                |node| node != id && Some(node) != replaces && view.placement_of(node).phase == NodePhase::Serving;
-            let signs =
-                signer.unwrap_or_else(|| signers(view).iter().filter(|other| stays(other.node)).count() < SIGNERS);
+            let signs = signer.unwrap_or_else(|| signs_by_default(view, id, replaces));
             let owner = KeyOwner::Node {
                 id,
                 signs_for: signs.then_some(newcomer.authority),
@@ -198,6 +201,18 @@ pub(crate) fn enrol(
     Ok((plan.replace(Key::Enrolled(newcomer.key), None, &enrolled), owner))
 }
 
+/// A successor gets as much trust as the node that it replaces.
+fn signs_by_default(view: &View, new: NodeId, replaces: Option<NodeId>) -> bool {
+    let mut signers = signers(view).into_iter().map(|signer| signer.node);
+    match replaces {
+        Some(replaced) => signers.any(|node| node == replaced),
+        None => {
+            signers.filter(|node| *node != new && view.placement_of(*node).phase == NodePhase::Serving).count()
+                < SIGNERS
+        }
+    }
+}
+
 fn add_node(
     view: &View,
     address: &str,
@@ -208,7 +223,7 @@ fn add_node(
     if let Some(node) = was.filter(|node| view.is_active(*node) && replaces != Some(*node)) {
         return Err(invalid(format!(
             "this machine is node {node}, but its data is missing. Mount its disk. If the disk is lost, use \
-             an invitation of: duet node invite --replace {node}"
+             an invitation of: duet node invite --replace {node} --lost"
         )));
     }
     if let Some((node, successor)) = replaces.and_then(|node| Some((node, view.successor(node)?))) {

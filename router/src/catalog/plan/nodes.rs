@@ -216,8 +216,8 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
     let boot = start.boot;
     match entry.map(|entry| &*entry.record) {
         Some(NodeRecord { state: NodeState::Removed, .. }) => {
-            let why = "this node was removed from the cluster; to join again, register a new node (duet node add) \
-                       and use its id";
+            let why = "this node was removed from the cluster; to join again with an empty data directory, invite it \
+                       (duet node invite), or register a new node (duet node add) and use its id";
             return Registration::Refused(why.into());
         }
         Some(record) if record.boot > Boot(0) && record.disk != start.disk => {

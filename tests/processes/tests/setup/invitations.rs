@@ -57,6 +57,7 @@ fn an_invitation_allows_nothing_but_its_own_enrolment() -> Result<()> {
 
     server.run("duet client revoke ada")?;
     laptop.fails("duet whoami", "revoked")?;
+    laptop.fails("duet join --token-file mail", "revoked")?;
     let records = server.run("duet audit --json; cat log")?;
     ensure!(
         records.contains("use invitation") && records.contains("client ada with the role client, key"),
@@ -89,4 +90,54 @@ fn a_restored_cluster_knows_its_clients_and_refuses_the_revoked_ones() -> Result
     server.run("duet snapshot restore saved; duet client list | grep ada")?;
     ensure!(laptop.run("duet get orders 1 --context ada")? == "tea");
     laptop.fails("duet get orders 1 --context lost", "revoked")
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn a_revoked_key_loses_the_http_api() -> Result<()> {
+    const CURL: &str = "curl --fail --silent --no-buffer --cacert shop/ca.pem --cert shop/client.pem --key shop/client.key https://$API/v1";
+    let mut server = Machine::new()?;
+    server.set_up(
+        r#"duetd init $LOOPBACK --api-listen $API; sed -i '/^.api.$/a clients = "pki/ca.pem"' node/duetd.toml"#,
+    )?;
+    server.run("duet client invite shop | duet join - --dir shop; duet ns create orders")?;
+
+    let watch_ended_with = server.run(&format!(
+        "{CURL}/ns/orders/watch --max-time 60 >events &
+         until [ -s events ]; do kill -0 $!; duet put orders 1 tea; done >&2
+         duet client revoke shop >&2
+         wait $! || echo $?"
+    ))?;
+    ensure!(watch_ended_with != "28", "the watch has lasted until curl's timeout");
+    ensure!(server.run(&format!("{CURL}/ready")).is_err());
+    Ok(())
+}
+
+#[test]
+fn nodes_leave_with_warnings_and_can_join_again() -> Result<()> {
+    let [mut a, mut b, mut c] = [Machine::new()?, Machine::new()?, Machine::new()?];
+    a.set_up("duetd init $LOOPBACK")?;
+    b.set_up(&(a.run("duet node invite --no-signer")? + " $LOOPBACK --hosts kv.example"))?;
+    c.set_up(&(a.run("duet node invite --no-signer")? + " $LOOPBACK"))?;
+    a.await_redundancy(3)?;
+
+    a.fails("duet node remove 1", "only running signer")?;
+    a.fails("duet node invite --replace 1 --no-signer", "only running signer")?;
+    a.fails("duet node invite --replace 2 --lost", "still runs")?;
+
+    // The successor keeps the hosts of its machine, and does not sign either.
+    b.kill();
+    let join = a.run("duet node invite --replace 2 --lost")?;
+    b.set_up(&format!("rm -r node/data; {join}"))?;
+    ensure!(b.run(&format!("{join} --hosts kv.example"))?.contains("already node 4"));
+    b.fails(&format!("{join} --hosts other.example"), "without other.example")?;
+    ensure!(!b.path("node/pki/ca.key").exists());
+
+    a.await_status("the replacement", |status| status["nodes"][2]["id"] == 4)?;
+    a.run("duet node remove 4")?;
+    b.kill();
+    let join = a.run("duet node invite")?;
+    b.fails(&join, "If that node was removed")?;
+    ensure!(b.run(&format!("rm -r node/data; {join}"))?.contains("now node 5"));
+    Ok(())
 }

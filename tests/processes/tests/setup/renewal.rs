@@ -104,3 +104,41 @@ fn a_cluster_with_an_offline_authority_adopts_renewal() -> Result<()> {
     office.await_status("health", |status| status["healthy"] == true && status["signers"] == json!([1]))?;
     b.run(&(office.run("duet client invite ada")? + "; duet whoami")).map(drop)
 }
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn signers_move_to_a_new_authority() -> Result<()> {
+    let [mut a, mut b] = [Machine::new()?, Machine::new()?];
+    a.set_up("duetd init $LOOPBACK")?;
+    b.set_up(&(a.run("duet node invite --no-signer")? + " $LOOPBACK"))?;
+    a.run("duet client invite shop | duet join - --dir service; duet ns create orders; duet put orders 1 tea")?;
+    let read = |folder: &str| {
+        format!(
+            "duet get orders 1 --timeout 2s --cacert both.pem --cert {folder}/client.pem --key {folder}/client.key"
+        )
+    };
+    let office = a.run("pwd")?;
+
+    a.run("duet pki init --cluster duet --dir new; cat node/pki/ca.pem new/ca.pem >both.pem")?;
+    for node in [&a, &b] {
+        node.run(&format!("cp {office}/both.pem node/pki/ca.pem"))?;
+    }
+
+    a.run("cp new/ca.key node/pki")?;
+    for (node, id) in [(&a, 1), (&b, 2)] {
+        node.run(&format!(
+            "duet pki issue --dir {office}/new --node {id} --out node; cp node.pem node.key node/pki"
+        ))?;
+        node.await_change("node/pki/node.pem", &fs::read(node.path("node.pem"))?)?;
+    }
+    a.run(&read("service"))?;
+    a.run("duetd init; cp -r service old; duet client invite shop | duet join - --dir service --replace")?;
+
+    for node in [&a, &b] {
+        node.run(&format!("cp {office}/new/ca.pem node/pki"))?;
+    }
+    until("the end of the old authority", || Ok(a.run(&read("old")).is_err()))?;
+    a.await_status("health", |status| status["healthy"] == true)?;
+    ensure!(a.run(&read("service"))? == "tea");
+    Ok(())
+}

@@ -82,7 +82,7 @@ pub(super) async fn join(run: &mut Run, machine: u32, invitee: Invitee) -> Resul
     let token = invite(run, machine as u8, invitee, 1, HOUR).await?;
     let key = PrivateKey::generate(Some(machine.into())).map_err(text)?;
     let dialer = dialer(&run.world.net, address(machine).ip());
-    let own = Machine { host: None, port: address(machine).port(), was: None };
+    let own = Machine { host: None, port: address(machine).port(), aliases: Vec::new(), was: None };
 
     let closed = decided(&dialer, &token, &key, Some(own.clone())).await?;
     check(closed.is_err_and(|why| why.contains("Open UDP port")), "a node with a closed port has joined")?;
