@@ -174,6 +174,18 @@ class Timeouts(MockTest):
         data = self.connect(user="ada", password="secret", timeout=10 * PATIENCE).namespace("data")
         self.times_out(data.tuned(timeout=SHORT).put, "k", "v")
 
+    def test_a_slow_login_is_not_repeated_by_every_call(self):
+        def check_slowly(exchange):
+            if exchange.route == "/v1/login":
+                time.sleep(1.5)
+            exchange.succeed()
+
+        self.node.usual = check_slowly
+        data = self.connect(user="ada", password="secret").namespace("data")
+        for call in [self.in_thread(data.get, "k") for _ in range(30)]:
+            call.result(PATIENCE)
+        self.assertLess(sum(request.route == "/v1/login" for request in self.node.requests), 15)
+
     def test_the_resolution_of_a_name_hangs(self):
         def resolve(*arguments, **options):
             self.node.ended.wait()

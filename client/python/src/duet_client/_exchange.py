@@ -169,8 +169,8 @@ class Call:
             return None
 
         # A password takes the node long to check, so calls wait for a login that is under way.
-        awaited = nodes.login_ends
-        while not nodes.token and nodes.login_ends == awaited and time.monotonic() < min(awaited, self._last_start):
+        # After each second, one of them tries as well, in case that login hangs.
+        while not nodes.token and time.monotonic() < min(nodes.login_ends, self._last_start):
             yield pause(0.01)
 
         token = nodes.token
