@@ -17,7 +17,6 @@ BIN := $(CARGO_TARGET_DIR)/debug
 CRATES ?= proto transport routing client cli cli-common transfer demo store typed gate recovery engine-strong engine-eventual
 SEEDS ?= 200
 SIMS ?= product
-MINUTES ?= 10
 DIR ?= $(CURDIR)/.playground
 BENCH ?= $(CARGO_TARGET_DIR)/bench
 TRAIN := $(CARGO_TARGET_DIR)/train
@@ -54,7 +53,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
 .PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static packages dist image manifests deb deb-test
-.PHONY: bench bench-builds bench-kubernetes
+.PHONY: bench bench-builds bench-kubernetes endurance
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
 help: ## lists the targets
@@ -180,7 +179,7 @@ sim: deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM
 chaos: FROM ?= $(shell date +%s)000
 chaos: deps ## simulates the whole product with new seeds, and counts what was checked: MINUTES=10 FROM=seed
 	DUET_SIM_SIMS="product restore_under_faults recovery_under_faults repair_under_faults ways_in sessions availability rewind" \
-	 DUET_SIM_MINUTES=$(MINUTES) $(call SIMULATE,$(OPTIMIZED))
+	 DUET_SIM_MINUTES=$(or $(MINUTES),10) $(call SIMULATE,$(OPTIMIZED))
 
 planted-seeds: deps ## stores the seeds that find the planted bugs, so that their tests need not search
 	DUET_SIM_STORE_SEEDS=1 $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation -- --ignored planted::
@@ -256,6 +255,10 @@ bench: bench-build ## measures all figures of specs/performance.md, and writes i
 
 figures: bench-build ## measures failovers, restarts and idle load (several minutes): ONLY="failover restart"
 	$(MEASURE) figures $(ONLY)
+
+endurance: bench-build ## checks a cluster under load and faults, and plots its resources: MINUTES=60 RATE=500 MEGABYTES=200 SEED=1
+	$(MEASURE) endurance $(BENCH) --minutes $(or $(MINUTES),60) $(if $(RATE),--rate $(RATE)) \
+	 $(if $(MEGABYTES),--megabytes $(MEGABYTES)) $(if $(SEED),--seed $(SEED))
 
 bench-switch: bench-build ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
 	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)

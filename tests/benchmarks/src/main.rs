@@ -1,12 +1,14 @@
 //! `duet-benchmark`: measures real clusters on this machine, also beside etcd and redis. `make bench-…` and
-//! `make figures` call it, and `specs/performance.md` has the results.
+//! `make figures` call it, and `specs/performance.md` has the results. It also contains `make endurance`.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 #![allow(clippy::print_stdout, reason = "the output is the purpose of this program")]
 
 mod benchmarks;
+mod chart;
 mod comparison;
+mod endurance;
 
 use std::path::PathBuf;
 
@@ -69,6 +71,8 @@ enum Benchmark {
         #[arg(long)]
         short: bool,
     },
+    /// Run a cluster for a long time under faults, and check its answers and its resources
+    Endurance(endurance::Args),
     /// Measure failovers, restarts, idle load and watches
     Figures {
         /// Only these figures, such as failover or restart
@@ -82,7 +86,12 @@ fn main() -> Result<()> {
     if let Benchmark::Floor(args) = &benchmark {
         return floor::run(args);
     }
-    tokio::runtime::Runtime::new()?.block_on(unless_stopped(async {
+    let runtime = tokio::runtime::Runtime::new()?;
+    // This run handles signals itself, because it still writes its results.
+    if let Benchmark::Endurance(args) = benchmark {
+        return runtime.block_on(endurance::run(args));
+    }
+    runtime.block_on(unless_stopped(async {
         match benchmark {
             Benchmark::Etcd(options) => etcd::run(options.resolved()).await,
             Benchmark::EtcdApi(options) => etcd_api::run(options.resolved()).await,
@@ -97,7 +106,7 @@ fn main() -> Result<()> {
             Benchmark::Tenants(options) => tenants::run(options.resolved()).await,
             Benchmark::Switch { folder, short } => switch::run(folder, short).await,
             Benchmark::Figures { names } => figures::run(&names).await,
-            Benchmark::Floor(_) => Ok(()),
+            Benchmark::Floor(_) | Benchmark::Endurance(_) => Ok(()),
         }
     }))
 }

@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 ///
 /// # Errors
 /// Those of the work, or that a signal has stopped it.
-pub async fn unless_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
+pub async fn unless_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

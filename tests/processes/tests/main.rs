@@ -17,6 +17,7 @@ mod demo;
 mod disasters;
 mod disk;
 mod documents;
+mod endurance;
 mod etcd;
 mod etcd_clients;
 mod etcd_server;

@@ -50,7 +50,7 @@ const LISTED: &[u8] = b"listed/";
 pub(crate) struct Connection(Channel);
 
 impl Connection {
-    pub(super) async fn open(url: &str) -> Result<Connection> {
+    pub(crate) async fn open(url: &str) -> Result<Connection> {
         // The clients share their packets, as those of gRPC for Go do.
         let connector = service_fn(async |uri: Uri| {
             let address = uri.authority().map_or("", Authority::as_str);
@@ -79,7 +79,7 @@ impl Connection {
         self.0.clone()
     }
 
-    fn kv(&self) -> KvClient<Channel> {
+    pub(crate) fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel())
     }
 
@@ -95,7 +95,7 @@ impl Connection {
     }
 
     /// Opens a watch and waits for its confirmation.
-    pub(super) async fn watch(&self, range: [&[u8]; 2], token: Option<&str>) -> Result<Streaming<WatchResponse>> {
+    pub(crate) async fn watch(&self, range: [&[u8]; 2], token: Option<&str>) -> Result<Streaming<WatchResponse>> {
         let [key, range_end] = range.map(Bytes::copy_from_slice);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -133,12 +133,12 @@ impl Target for Connection {
     }
 }
 
-fn failure(status: Status) -> Failure {
+pub(crate) fn failure(status: Status) -> Failure {
     let code = format!("{:?}", status.code()).to_lowercase();
     match status.code() {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => {
-            Failure::unknown(code)
-        }
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => Failure::unknown(code),
+        // The client also reports some broken connections with this code.
+        Code::Internal => Failure::unknown("internal_or_broken"),
         _ => Failure::refused(code),
     }
 }

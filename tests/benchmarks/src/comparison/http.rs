@@ -7,6 +7,7 @@ use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use duet_bench::Failure;
 use hyper::{
+    Response,
     client::conn::http1::{SendRequest, handshake},
     http::request::Builder,
 };
@@ -36,17 +37,22 @@ impl Http {
         Ok(Http(Arc::new(sender.into())))
     }
 
-    /// Returns the body of a successful answer, before it has arrived.
-    pub(crate) async fn begin(&self, request: Builder, body: Body) -> Result<Body, Failure> {
+    /// Returns an answer with any status, before its body has arrived.
+    pub(crate) async fn answer(&self, request: Builder, body: Body) -> Result<Response<Body>, Failure> {
         let request = request.header("host", "127.0.0.1").body(body).map_err(failure)?;
         let mut sender = self.0.lock().await;
         sender.ready().await.map_err(failure)?;
-        let (head, body) = sender.send_request(request).await.map_err(failure)?.into_parts();
+        Ok(sender.send_request(request).await.map_err(failure)?.map(Body::new))
+    }
+
+    /// Returns the body of a successful answer, before it has arrived.
+    pub(crate) async fn begin(&self, request: Builder, body: Body) -> Result<Body, Failure> {
+        let (head, body) = self.answer(request, body).await?.into_parts();
         if head.status.is_success() {
-            return Ok(Body::new(body));
+            return Ok(body);
         }
         // An unread body would end the connection.
-        to_bytes(Body::new(body), usize::MAX).await.map_err(failure)?;
+        to_bytes(body, usize::MAX).await.map_err(failure)?;
         Err(failure(head.status))
     }
 

@@ -29,7 +29,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-pub(crate) use api::{Connection, Objects, Watched};
+pub(crate) use api::{Connection, Objects, Watched, failure as etcd_failure};
 pub(crate) use clusters::Nodes;
 pub(crate) use etcd::Etcd;
 pub(crate) use figures::{Bound, Figure, Of, median, thousands};

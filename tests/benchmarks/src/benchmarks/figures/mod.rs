@@ -305,7 +305,7 @@ fn processor_time(pid: u32) -> Result<f64> {
 }
 
 /// Returns the resident memory of a process in mebibytes.
-fn resident(pid: u32) -> Result<f64> {
+pub(crate) fn resident(pid: u32) -> Result<f64> {
     memory_of(pid, "VmRSS:")
 }
 

@@ -1,10 +1,12 @@
 //! Writes the table, the JSON document and the plot.
 
-use std::{fmt::Write as _, fs, path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::Result;
 use duet_client::Mode;
 use serde_json::json;
+
+use crate::chart::{self, Panel, Point};
 
 /// The measurements of one switch.
 #[derive(Clone, Copy, Debug)]
@@ -103,88 +105,47 @@ fn document(row: &Row) -> serde_json::Value {
     })
 }
 
-/// The width of the drawing, in its own unit.
-const WIDTH: f64 = 360.0;
-const HEIGHT: f64 = 220.0;
-const MARGIN: f64 = 60.0;
 /// The limit that the plot shows, in milliseconds.
 const PROMISE: f64 = 250.0;
 
 /// Draws two plots side by side: the longest waits of writes by size, and by divergence.
 fn plot(rows: &[Row]) -> String {
-    let mut svg = String::new();
-    let (width, height) = (2.0 * (WIDTH + 2.0 * MARGIN), HEIGHT + 2.0 * MARGIN);
-    let _ = writeln!(
-        svg,
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
-         font-size=\"12\">\n<rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>"
-    );
-    let top = rows.iter().map(|row| row.at(99, |seen| ms(seen.writes))).fold(PROMISE, f64::max) * 1.15;
+    let highest = rows.iter().map(|row| row.at(99, |seen| ms(seen.writes))).fold(PROMISE, f64::max);
     let sizes: Vec<&Row> = rows.iter().filter(|row| !row.of_link).collect();
-    panel(&mut svg, 0.0, "longest wait for a write by records, with equal members", &sizes, top, |row| row.records);
     let differing: Vec<&Row> = rows.iter().filter(|row| row.of_link).collect();
-    let right = WIDTH + 2.0 * MARGIN;
-    panel(&mut svg, right, "by records that only one member has", &differing, top, |row| row.divergence);
-    svg + "</svg>\n"
+    chart::draw(&[
+        panel("longest wait for a write by records, with equal members", &sizes, highest, |row| row.records),
+        panel("by records that only one member has", &differing, highest, |row| row.divergence),
+    ])
 }
 
 /// Draws one plot. Each setting has a place on the x axis, each direction a line, and each switch a
 /// dot.
-fn panel(svg: &mut String, left: f64, title: &str, rows: &[&Row], top: f64, of: impl Fn(&Row) -> u64) {
+fn panel(title: &str, rows: &[&Row], highest: f64, of: impl Fn(&Row) -> u64) -> Panel {
     let mut places: Vec<u64> = rows.iter().map(|row| of(row)).collect();
     places.sort_unstable();
     places.dedup();
-    let x = |value: u64| {
+    let across = |value: u64| {
         let at = places.iter().position(|place| *place == value).unwrap_or_default();
-        left + MARGIN + WIDTH * (at as f64 + 0.5) / places.len().max(1) as f64
+        (at as f64 + 0.5) / places.len().max(1) as f64
     };
-    let y = |value: f64| MARGIN + HEIGHT * (1.0 - value / top);
-    let (right, floor) = (left + MARGIN + WIDTH, MARGIN + HEIGHT);
-    let _ =
-        writeln!(svg, "<text x=\"{}\" y=\"{}\" font-weight=\"bold\">{title}</text>", left + MARGIN, MARGIN - 24.0);
-    let step = [5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1000.0].into_iter().find(|step| top / step <= 8.0);
-    let step = step.unwrap_or(top / 4.0);
-    for line in (0_u32..).map(|n| f64::from(n) * step).take_while(|line| *line <= top) {
-        let _ = writeln!(
-            svg,
-            "<line x1=\"{}\" x2=\"{right}\" y1=\"{1}\" y2=\"{1}\" stroke=\"#ddd\"/>\
-             <text x=\"{2}\" y=\"{3}\" text-anchor=\"end\">{line} ms</text>",
-            left + MARGIN,
-            y(line),
-            left + MARGIN - 6.0,
-            y(line) + 4.0,
-        );
-    }
-    let _ = writeln!(
-        svg,
-        "<line x1=\"{}\" x2=\"{right}\" y1=\"{1}\" y2=\"{1}\" stroke=\"#b00\" stroke-dasharray=\"4 3\"/>",
-        left + MARGIN,
-        y(PROMISE)
-    );
+
+    let mut panel = Panel::new(title, "ms", highest);
+    panel.limit(PROMISE);
     for place in &places {
-        let _ =
-            writeln!(svg, "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{place}</text>", x(*place), floor + 18.0);
+        panel.label(across(*place), &place.to_string());
     }
-    for (mode, colour, aside, name) in
-        [(Mode::Strong, "#1565c0", -6.0, "to strong"), (Mode::Eventual, "#e07b00", 6.0, "to eventual")]
-    {
-        let mine: Vec<&&Row> = rows.iter().filter(|row| row.to == mode).collect();
-        let point = |row: &&&Row| format!("{},{}", x(of(row)) + aside, y(row.at(99, |seen| ms(seen.writes))));
-        let line: Vec<String> = mine.iter().map(point).collect();
-        let _ = writeln!(svg, "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\"/>", line.join(" "));
-        for row in &mine {
+
+    for (mode, colour, aside) in [(Mode::Strong, "#1565c0", -0.017), (Mode::Eventual, "#e07b00", 0.017)] {
+        let rows = rows.iter().filter(|row| row.to == mode);
+        let point = |row: &Row, value| Point { across: across(of(row)) + aside, value };
+        let line = rows.clone().map(|row| point(row, row.at(99, |seen| ms(seen.writes))));
+        panel.line(&format!("to {mode}: each switch, and the p99"), colour, line);
+        for row in rows {
             for seen in &row.seen {
-                let (x, y) = (x(of(row)) + aside, y(ms(seen.writes)));
-                let _ =
-                    writeln!(svg, "<circle cx=\"{x}\" cy=\"{y}\" r=\"2.5\" fill=\"{colour}\" fill-opacity=\"0.5\"/>");
+                panel.dot(colour, point(row, ms(seen.writes)));
             }
         }
-        let row = if mode == Mode::Strong { 36.0 } else { 50.0 };
-        let _ = writeln!(
-            svg,
-            "<text x=\"{}\" y=\"{}\" fill=\"{colour}\">{name}: each switch, and the p99</text>",
-            left + MARGIN,
-            floor + row
-        );
     }
+    panel
 }
