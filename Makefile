@@ -53,7 +53,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
 .PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static packages dist image manifests deb deb-test
-.PHONY: bench bench-builds bench-kubernetes endurance
+.PHONY: bench bench-builds bench-kubernetes bench-nats endurance
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
 help: ## lists the targets
@@ -247,7 +247,7 @@ ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(
         $(if $(ONLY),--only "$(ONLY)")
 
 bench: bench-build ## measures all figures of specs/performance.md, and writes its plot; needs root: BENCH=folder
-	for name in etcd etcd-api kubernetes http redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
+	for name in etcd etcd-api kubernetes http nats redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
 	$(MEASURE) plot $(BENCH)
 	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)
 	$(MEASURE) figures failover catch-up restart memory history visible
@@ -277,6 +277,9 @@ bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same
 
 bench-http: bench-build ## compares the HTTP API with etcd's JSON gateway
 	$(MEASURE) http $(ASKED)
+
+bench-nats: bench-build ## compares Duet with NATS KV: one namespace, a hundred, and two tenants: ONLY=load
+	$(MEASURE) nats $(ASKED)
 
 bench-redis: bench-build ## compares Duet with redis, without and with TLS
 	$(MEASURE) redis $(ASKED)

@@ -1,4 +1,4 @@
-//! `duet-benchmark`: measures real clusters on this machine, also beside etcd and redis. `make bench-…` and
+//! `duet-benchmark`: measures real clusters on this machine, also beside etcd, NATS and redis. `make bench-…` and
 //! `make figures` call it, and `specs/performance.md` has the results. It also contains `make endurance`.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
@@ -53,6 +53,8 @@ enum Benchmark {
     Http(Options),
     /// Compare Duet with etcd over slow links; needs root
     Distant(Options),
+    /// Compare strong namespaces with the buckets of NATS KV
+    Nats(Options),
     /// Compare eventual namespaces with redis
     Redis(Options),
     /// Compare many records and namespaces with few
@@ -100,6 +102,7 @@ fn main() -> Result<()> {
             Benchmark::Plot { folder } => plot::run(&folder),
             Benchmark::Http(options) => benchmarks::http::run(options.resolved()).await,
             Benchmark::Distant(options) => benchmarks::distant::run(options.resolved()).await,
+            Benchmark::Nats(options) => benchmarks::nats::run(options.resolved()).await,
             Benchmark::Redis(options) => redis::run(options.resolved()).await,
             Benchmark::Scale(options) => scale::run(options.resolved()).await,
             Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,

@@ -58,24 +58,20 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     cases.retain(|case| options.wants(case.name));
     let mut samples = Samples::default();
     samples.take(options.rounds, &cases).await?;
-    let figures = |&Case { name: case, .. }: &Case| {
-        [
-            Figure { case, of: Of::P99, ours: BESIDE, theirs: ALONE, bound: Bound::MillisMore(10.0) },
-            Figure { case, of: Of::PerSecond, ours: BUSY_BESIDE, theirs: BUSY_ALONE, bound: Bound::AtLeast(0.7) },
-            Figure {
-                case,
-                of: Of::PerSecond,
-                ours: BUSY_BESIDE_ONE,
-                theirs: BUSY_ALONE,
-                bound: Bound::AtLeast(0.95),
-            },
-        ]
-    };
-    samples.conclude(&options, "tenants", &Vec::from_iter(cases.iter().flat_map(figures)))
+    samples.conclude(&options, "tenants", &Vec::from_iter(cases.iter().flat_map(|case| figures(case.name))))
+}
+
+/// Returns the figures of two tenants.
+pub(super) fn figures(case: &'static str) -> [Figure; 3] {
+    [
+        Figure { case, of: Of::P99, ours: BESIDE, theirs: ALONE, bound: Bound::MillisMore(10.0) },
+        Figure { case, of: Of::PerSecond, ours: BUSY_BESIDE, theirs: BUSY_ALONE, bound: Bound::AtLeast(0.7) },
+        Figure { case, of: Of::PerSecond, ours: BUSY_BESIDE_ONE, theirs: BUSY_ALONE, bound: Bound::AtLeast(0.95) },
+    ]
 }
 
 /// Returns the measurements of two tenants. Each function opens the connections of one.
-async fn case<T: Target, Open>(
+pub(super) async fn case<T: Target, Open>(
     options: &Options,
     name: &'static str,
     open_quiet: Open,
