@@ -53,7 +53,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
 .PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static packages dist image manifests deb deb-test
-.PHONY: bench bench-builds bench-kubernetes bench-nats endurance
+.PHONY: bench bench-builds bench-kubernetes bench-large bench-nats endurance
 .PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
 
 help: ## lists the targets
@@ -232,7 +232,7 @@ LOAD ?= $(CARGO_TARGET_DIR)/load
 load-program: deps
 	CARGO_TARGET_DIR=$(LOAD) cargo build --release -p duet-benchmarks
 
-# All benchmarks measure the programs of the archive.
+# All benchmarks measure the programs of the archive, unless DUET_BIN_DIR names the folder of other programs.
 MEASURED := $(DIST)/measured
 bench-build: all-deps dist load-program
 	rm -rf $(MEASURED) && mkdir -p $(MEASURED)
@@ -241,20 +241,22 @@ bench-build: all-deps dist load-program
 # Options: ROUNDS=5, SECONDS=5 for each measurement, CONNECTIONS=1 of Duet's clients, RECORDS=10000000 for bench-scale, and
 # SHORT=1 for a quick run whose results have no meaning. The load shares the machine with the measured system, so it always
 # gets one thread.
-MEASURE = TOKIO_WORKER_THREADS=1 DUET_BIN_DIR=$(MEASURED)/bin $(LOAD)/release/duet-benchmark
+MEASURE = TOKIO_WORKER_THREADS=1 DUET_BIN_DIR=$(or $(DUET_BIN_DIR),$(MEASURED)/bin) $(LOAD)/release/duet-benchmark
 ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(SECONDS)) \
         $(if $(CONNECTIONS),--connections $(CONNECTIONS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(SHORT),--short) \
         $(if $(ONLY),--only "$(ONLY)")
+SIZES = $(addprefix --megabytes ,$(or $(MEGABYTES),$(if $(SHORT),20))) $(addprefix --minutes ,$(or $(MINUTES),$(if $(SHORT),1)))
 
 bench: bench-build ## measures all figures of specs/performance.md, and writes its plot; needs root: BENCH=folder
-	for name in etcd etcd-api kubernetes http nats redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
+	for name in etcd etcd-api kubernetes http large nats redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
 	$(MEASURE) plot $(BENCH)
 	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)
 	$(MEASURE) figures failover catch-up restart memory history visible
+	$(MEASURE) figures strong-replica eventual-replica disk-writes steady $(SIZES)
 	$(MEASURE) tenants $(ASKED) --only strong
 
-figures: bench-build ## measures failovers, restarts and idle load (several minutes): ONLY="failover restart"
-	$(MEASURE) figures $(ONLY)
+figures: bench-build ## measures failovers, restarts, idle load and large namespaces: ONLY="failover steady" MEGABYTES=1000 MINUTES=10
+	$(MEASURE) figures $(ONLY) $(SIZES)
 
 endurance: bench-build ## checks a cluster under load and faults, and plots its resources: MINUTES=60 RATE=500 MEGABYTES=200 SEED=1
 	$(MEASURE) endurance $(BENCH) --minutes $(or $(MINUTES),60) $(if $(RATE),--rate $(RATE)) \
@@ -277,6 +279,9 @@ bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same
 
 bench-http: bench-build ## compares the HTTP API with etcd's JSON gateway
 	$(MEASURE) http $(ASKED)
+
+bench-large: bench-build ## compares Duet with etcd, with values of 4 and 64 KiB: ONLY="64 KiB"
+	$(MEASURE) large $(ASKED)
 
 bench-nats: bench-build ## compares Duet with NATS KV: one namespace, a hundred, and two tenants: ONLY=load
 	$(MEASURE) nats $(ASKED)

@@ -36,6 +36,8 @@ enum Benchmark {
     EtcdApi(Options),
     /// Compare Duet with etcd as the store of a kube-apiserver
     Kubernetes(Options),
+    /// Compare strong namespaces with etcd, with values of 4 and 64 KiB
+    Large(Options),
     /// Compare two builds of duetd
     Builds {
         #[command(flatten)]
@@ -75,11 +77,8 @@ enum Benchmark {
     },
     /// Run a cluster for a long time under faults, and check its answers and its resources
     Endurance(endurance::Args),
-    /// Measure failovers, restarts, idle load and watches
-    Figures {
-        /// Only these figures, such as failover or restart
-        names: Vec<String>,
-    },
+    /// Measure failovers, restarts, idle load, watches and large namespaces
+    Figures(figures::Args),
 }
 
 fn main() -> Result<()> {
@@ -102,13 +101,14 @@ fn main() -> Result<()> {
             Benchmark::Plot { folder } => plot::run(&folder),
             Benchmark::Http(options) => benchmarks::http::run(options.resolved()).await,
             Benchmark::Distant(options) => benchmarks::distant::run(options.resolved()).await,
+            Benchmark::Large(options) => benchmarks::large::run(options.resolved()).await,
             Benchmark::Nats(options) => benchmarks::nats::run(options.resolved()).await,
             Benchmark::Redis(options) => redis::run(options.resolved()).await,
             Benchmark::Scale(options) => scale::run(options.resolved()).await,
             Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,
             Benchmark::Tenants(options) => tenants::run(options.resolved()).await,
             Benchmark::Switch { folder, short } => switch::run(folder, short).await,
-            Benchmark::Figures { names } => figures::run(&names).await,
+            Benchmark::Figures(args) => figures::run(&args).await,
             Benchmark::Floor(_) | Benchmark::Endurance(_) => Ok(()),
         }
     }))

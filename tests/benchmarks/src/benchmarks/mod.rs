@@ -8,6 +8,7 @@ pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod http;
 pub(crate) mod kubernetes;
+pub(crate) mod large;
 pub(crate) mod nats;
 pub(crate) mod plot;
 pub(crate) mod redis;

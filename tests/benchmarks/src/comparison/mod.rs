@@ -71,7 +71,7 @@ pub(crate) struct Options {
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) connections: u32,
-    /// Only the loads of bench-builds, bench-distant, bench-etcd-api, bench-nats, bench-redis, bench-scale or bench-tenants whose names contain this text
+    /// Only the loads of bench-builds, bench-distant, bench-etcd-api, bench-large, bench-nats, bench-redis, bench-scale or bench-tenants whose names contain this text
     #[arg(long)]
     pub(crate) only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys

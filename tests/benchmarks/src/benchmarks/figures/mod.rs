@@ -5,10 +5,14 @@
 //! `restart`, `idle`, `timestamps`, `watches`, `waiting`, `history`, `memory` and `deferred` use strong
 //! namespaces, and `visible`, `heal` and `differing` eventual ones. The clients share the machine
 //! with the nodes. No result makes the program fail.
+//!
+//! `strong-replica`, `eventual-replica`, `disk-writes` and `steady` use a large namespace with values of 4 KiB.
 
 mod deferred;
 mod eventual;
+mod large;
 mod watches;
+mod writers;
 
 use std::{
     fs,
@@ -17,7 +21,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use duet_client::{Client, Namespace, NamespaceStatus, NewNamespace};
+use duet_client::{Client, Mode, Namespace, NamespaceStatus, NewNamespace};
 use duet_processes::{Cluster, Layout, PATIENCE, converged, leader, retry_until_answered};
 use duet_proto::QuorumHealth;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -37,7 +41,7 @@ const WATCH: Duration = Duration::from_secs(30);
 /// The size of a value in bytes.
 const VALUE: usize = 100;
 /// The measurements: name, description, target.
-const FIGURES: [(&str, &str, &str); 13] = [
+const FIGURES: [(&str, &str, &str); 17] = [
     ("failover", "leader killed, until the next acknowledged write, 20 times", "p99 at most 2 s"),
     ("catch-up", "a follower that missed 100,000 writes, until it holds all", "5 s"),
     ("restart", "a node with 1 million records, until ready", "5 s"),
@@ -59,9 +63,35 @@ const FIGURES: [(&str, &str, &str); 13] = [
         "a deferred put beside an eventual one; 100,000 of them settle over 80 ms",
         "at most 2 ×; 60 s; constant memory; others keep half",
     ),
+    (
+        "strong-replica",
+        "a new strong replica, without load and under 64 writers of 4 KiB",
+        "under load at most 3 ×; writers keep half",
+    ),
+    (
+        "eventual-replica",
+        "a new eventual replica, without load and under 64 writers of 4 KiB",
+        "under load at most 3 ×; writers keep half",
+    ),
+    ("disk-writes", "bytes written to disk for each byte that a replica stores, 4 KiB", "at most 4"),
+    ("steady", "the worst ten seconds of puts of 4 KiB, beside the median", "at least 0.7 ×"),
 ];
 
-pub(crate) async fn run(asked: &[String]) -> Result<()> {
+/// The options of the measurements.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Only these figures, such as failover or restart
+    names: Vec<String>,
+    /// Size of the namespace of strong-replica, eventual-replica, disk-writes and steady
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    megabytes: u32,
+    /// Duration of steady
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    minutes: u32,
+}
+
+pub(crate) async fn run(args: &Args) -> Result<()> {
+    let asked = &args.names;
     if let Some(unknown) = asked.iter().find(|name| !FIGURES.iter().any(|(known, ..)| known == name)) {
         bail!("there is no figure {unknown:?}; there are {}", FIGURES.map(|(name, ..)| name).join(", "));
     }
@@ -71,7 +101,7 @@ pub(crate) async fn run(asked: &[String]) -> Result<()> {
             continue;
         }
         println!("measuring: {what} …");
-        let measured = match measure(name).await {
+        let measured = match measure(name, args).await {
             Ok(measured) => measured,
             Err(error) => format!("FAILED: {}", first_line(&error)),
         };
@@ -83,7 +113,7 @@ pub(crate) async fn run(asked: &[String]) -> Result<()> {
     Ok(())
 }
 
-async fn measure(name: &str) -> Result<String> {
+async fn measure(name: &str, args: &Args) -> Result<String> {
     match name {
         "failover" => failover().await,
         "catch-up" => catch_up().await,
@@ -97,6 +127,10 @@ async fn measure(name: &str) -> Result<String> {
         "heal" => eventual::heal().await,
         "differing" => eventual::differing().await,
         "deferred" => deferred::settle().await,
+        "strong-replica" => large::replica(args, Mode::Strong).await,
+        "eventual-replica" => large::replica(args, Mode::Eventual).await,
+        "disk-writes" => large::disk_writes(args).await,
+        "steady" => large::steady(args).await,
         _ => memory().await,
     }
 }
