@@ -95,12 +95,22 @@ impl Connection {
     }
 
     /// Opens a watch and waits for its confirmation.
-    pub(crate) async fn watch(&self, range: [&[u8]; 2], token: Option<&str>) -> Result<Streaming<WatchResponse>> {
+    pub(super) async fn watch(&self, range: [&[u8]; 2], token: Option<&str>) -> Result<Streaming<WatchResponse>> {
+        self.watch_until(range, token, std::future::pending::<()>()).await
+    }
+
+    /// Does the same, but ends the stream of requests after `end`. Until then, this stream keeps the connection open.
+    pub(crate) async fn watch_until(
+        &self,
+        range: [&[u8]; 2],
+        token: Option<&str>,
+        end: impl Future<Output: Send> + Send + 'static,
+    ) -> Result<Streaming<WatchResponse>> {
         let [key, range_end] = range.map(Bytes::copy_from_slice);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, as that of a client that may still create other watches.
-        let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
+        let mut request = Request::new(stream::iter([create]).chain(stream::pending()).take_until(end));
         if let Some(token) = token {
             request.metadata_mut().insert("token", AsciiMetadataValue::try_from(token)?);
         }

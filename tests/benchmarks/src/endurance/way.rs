@@ -17,7 +17,7 @@ use futures::StreamExt;
 use hyper::{Request, Response, header::HeaderValue, http::request::Builder};
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 
 use crate::comparison::{Connection, Http, etcd_failure};
 
@@ -161,8 +161,9 @@ impl Way {
                 Link::Etcd(etcd) => {
                     // The character 0 follows the slash.
                     let end = format!("{folder}0");
-                    let mut answers =
-                        etcd.watch([prefix.as_bytes(), end.as_bytes()], None).await.map_err(|_| ended())?;
+                    let (_watching, abandoned) = oneshot::channel::<()>();
+                    let range = [prefix.as_bytes(), end.as_bytes()];
+                    let mut answers = etcd.watch_until(range, None, abandoned).await.map_err(|_| ended())?;
                     let answer = answers.message().await.map_err(etcd_failure)?;
                     answer.filter(|answer| !answer.events.is_empty()).ok_or_else(ended)?;
                 }
