@@ -132,7 +132,7 @@ impl Endpoint {
         let (reception, applicants) = Reception::new(&tls, Dialer { network: network.clone(), seed: rng_seed })?;
         let shared = Arc::new(Shared {
             reception,
-            refused_keys: RefusedKeys::default(),
+            refused_keys: RefusedKeys::new(tls.clone()),
             peers: Peers::new(PeersConfig {
                 me: node,
                 cluster: me.cluster.clone(),
@@ -237,6 +237,7 @@ impl Endpoint {
         }
         shared.peer_tls.renew(tls, &shared.limits, shared.peers.build())?;
         shared.reception.renew(tls)?;
+        shared.refused_keys.renew(tls.clone());
         shared.endpoint.set_server_config(Some(server));
         for connection in shared.peers.connections().into_iter().chain(shared.service.connections()) {
             if tls::is_revoked(&connection, tls.revoked()) {
@@ -339,8 +340,11 @@ async fn accept_connection(shared: Arc<Shared>, incoming: quinn::Incoming, permi
     drop(permit);
     if let Err(refusal) = accepted {
         shared.counters.refused(refusal);
-        if refusal != Refusal::Interrupted {
-            tracing::warn!(%remote, reason = refusal.label(), "refused a connection: {refusal}");
+        match refusal {
+            Refusal::Interrupted => {}
+            // A short command connects to several nodes, and ends after the first answer.
+            Refusal::Timeout => tracing::debug!(%remote, "a connection has not completed its handshake"),
+            _ => tracing::warn!(%remote, reason = refusal.label(), "refused a connection: {refusal}"),
         }
     }
 }

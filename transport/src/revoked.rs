@@ -142,6 +142,11 @@ impl Revoked {
         }
     }
 
+    /// Returns the same for a chain of another authority than the cluster's. That one may use the same short serial numbers.
+    pub(crate) fn holds_foreign(&self, chain: &[Facts]) -> bool {
+        chain.iter().any(|certificate| self.0.names(certificate, RANDOM_BYTES))
+    }
+
     /// Checks the list against the authorities that a node or client trusts, and against its own
     /// chain, whose authorities may have signed a CRL too.
     pub(crate) fn check(&self, trusted: &[Facts], chain: &[Facts]) -> Result<(), TlsError> {

@@ -304,20 +304,21 @@ impl<S: Protocol> Shared<S> {
             session.peer_certificates().unwrap_or_default().iter().map(|der| der.clone().into_owned()).collect();
         caller.certified = chain.first().and_then(WebTls::common_name).map(Into::into);
         let key = chain.first().and_then(WebTls::public_key).map(Fingerprint::of);
-        if key.is_some_and(|key| self.refused.contains(key)) {
-            return tracing::debug!(%address, "refused a client of {section} whose key was revoked");
+        if self.refused.refuses(&chain) {
+            return tracing::debug!(%address, "refused a client of {section} whose key or certificate was revoked");
         }
         caller.key = key.map(|key| key.0);
 
+        let chain = &chain;
         let invalid = async move {
-            while certificates.accept(&chain) {
+            while certificates.accept(chain) {
                 sleep(LOOK).await;
             }
         };
         let revoked = async move {
             tokio::select! {
                 () = invalid => {}
-                () = self.refused.wait_for(key.unwrap_or_default()), if key.is_some() => {}
+                () = self.refused.wait_for(chain) => {}
             }
             tracing::info!(
                 %address,

@@ -95,7 +95,8 @@ fn a_restored_cluster_knows_its_clients_and_refuses_the_revoked_ones() -> Result
 #[test]
 #[ignore = "make test-all: needs other programs"]
 fn a_revoked_key_loses_the_http_api() -> Result<()> {
-    const CURL: &str = "curl --fail --silent --no-buffer --cacert shop/ca.pem --cert shop/client.pem --key shop/client.key https://$API/v1";
+    const CURL: &str = "curl --fail --silent --no-buffer --cacert shop/ca.pem \
+                        --cert shop/client.pem --key shop/client.key https://$API/v1";
     let mut server = Machine::new()?;
     server.set_up(
         r#"duetd init $LOOPBACK --api-listen $API; sed -i '/^.api.$/a clients = "pki/ca.pem"' node/duetd.toml"#,
@@ -109,6 +110,14 @@ fn a_revoked_key_loses_the_http_api() -> Result<()> {
          wait $! || echo $?"
     ))?;
     ensure!(watch_ended_with != "28", "the watch has lasted until curl's timeout");
+    ensure!(server.run(&format!("{CURL}/ready")).is_err());
+
+    // The same holds for a certificate in `tls.revoked`.
+    server.run(&format!("rm -r shop; duet client invite shop | duet join - --dir shop; {CURL}/ready"))?;
+    server.kill();
+    server.run(r#"sed -i '/^.tls.$/a revoked = "../shop/client.pem"' node/duetd.toml"#)?;
+    server.start()?;
+    server.await_status("the node serves", |status| status["healthy"] == true)?;
     ensure!(server.run(&format!("{CURL}/ready")).is_err());
     Ok(())
 }
