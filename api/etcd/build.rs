@@ -3,6 +3,7 @@
 use std::{env, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo::rerun-if-changed=proto");
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
     let client = env::var_os("CARGO_FEATURE_CLIENT").is_some();
     tonic_prost_build::configure()

@@ -6,13 +6,12 @@ use std::{
     convert::Infallible,
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use duet_proto::{Error, enrolment::KeyOwner};
 use duet_transport::{
-    CertificateAuthority, Principal, Udp,
+    CertificateAuthority, Principal,
     enrolment::{self, Dialer, Presented},
 };
 use tokio::{sync::Notify, task::spawn_blocking, time::sleep};
@@ -97,7 +96,7 @@ async fn renew(node: &Node, stored: &Notify) -> Result<(), String> {
             nodes.retain(|address| *address != node.config().advertise);
             nodes.sort_by_key(|address| (!signers.contains(address), address.clone()));
             nodes.dedup();
-            Dialer { network: Arc::new(Udp), seed: None }.renew(&tls, &nodes).await.map_err(text)?
+            Dialer::udp().renew(&tls, &nodes).await.map_err(text)?
         }
     };
     on_disk(move || enrolment::store(&new)).await?;

@@ -5,14 +5,13 @@ use std::{
     io::{self, Read},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf, absolute},
-    sync::Arc,
     time::Duration,
 };
 
 use clap::Args;
 use duet_proto::enrolment::{Certified, Fingerprint, Hidden, Machine};
 use duet_transport::{
-    PrivateKey, Tls, Udp,
+    PrivateKey, Tls,
     enrolment::{Access, Dialer, EnrolError, Presented, Token, replace_file},
 };
 use tokio::time::{Instant, sleep};
@@ -89,7 +88,7 @@ impl PendingKey {
 
     /// Uses the invitation. If that has certainly failed, it deletes the key.
     pub async fn enrol(&self, token: &Token, machine: Option<Machine>) -> Result<(Tls, Certified), Failure> {
-        let dialer = Dialer { network: Arc::new(Udp), seed: None };
+        let dialer = Dialer::udp();
         let deadline = Instant::now() + PATIENCE;
         let mut may_be_enrolled = !self.is_new;
         let error = loop {
@@ -154,7 +153,7 @@ impl ClientFiles<'_> {
 
 /// Returns the reason if the signers of an invitation refuse a key that has joined before. Their silence is no refusal.
 pub async fn refusal(token: &Token, tls: &Tls) -> Option<String> {
-    let dialer = Dialer { network: Arc::new(Udp), seed: None };
+    let dialer = Dialer::udp();
     match dialer.renew(tls, &token.signers).await {
         Err(EnrolError::Refused(why)) => Some(why),
         _ => None,
@@ -163,8 +162,7 @@ pub async fn refusal(token: &Token, tls: &Tls) -> Option<String> {
 
 /// Returns whether a file has the certificate of an authority.
 pub fn trusts(file: &Path, authority: Fingerprint) -> bool {
-    let found = Presented::parse(&fs::read(file).unwrap_or_default()).unwrap_or_default();
-    found.iter().any(|certificate| certificate.key() == authority)
+    Presented::in_file(file).iter().any(|certificate| certificate.key() == authority)
 }
 
 fn create_private(folder: &Path) -> io::Result<()> {

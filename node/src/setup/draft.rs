@@ -2,7 +2,6 @@
 
 use std::{
     fmt::Display,
-    fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     path::absolute,
 };
@@ -190,8 +189,7 @@ impl File {
 
 /// Returns the hosts in the certificate of a node, as far as that can be read.
 fn certified_hosts(config: &Resolved) -> Vec<String> {
-    let found = Presented::parse(&fs::read(&config.tls.cert).unwrap_or_default()).unwrap_or_default();
-    found.iter().flat_map(Presented::hosts).cloned().collect()
+    Presented::in_file(&config.tls.cert).iter().flat_map(Presented::hosts).cloned().collect()
 }
 
 /// Returns the IP address on which a node listens by default.

@@ -13,7 +13,7 @@ mod draft;
 mod places;
 mod start;
 
-use std::{fmt::Display, sync::Arc};
+use std::fmt::Display;
 
 use duet_cli_common::{
     failure::Failure,
@@ -25,7 +25,7 @@ use duet_proto::{
     enrolment::{Certified, Hidden, Machine},
 };
 use duet_transport::{
-    CertificateAuthority, Identity, Udp, Validity,
+    CertificateAuthority, Identity, Validity,
     enrolment::{Dialer, Purpose, Token},
 };
 
@@ -153,7 +153,7 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
         was: existing.map(|(_, config)| config.node),
     };
     let (tls, certified) = block_on(async {
-        let _port = Dialer { network: Arc::new(Udp), seed: None }.listen(draft.resolved.listen, &key.key)?;
+        let _port = Dialer::udp().listen(draft.resolved.listen, &key.key)?;
         key.enrol(&token, Some(machine)).await
     })?;
 

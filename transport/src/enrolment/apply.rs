@@ -65,6 +65,12 @@ pub struct ProbedPort {
 }
 
 impl Dialer {
+    /// Returns a dialer for the real network.
+    #[must_use]
+    pub fn udp() -> Dialer {
+        Dialer { network: Arc::new(crate::Udp), seed: None }
+    }
+
     /// Uses an invitation, for a node if there is a machine. Returns the checked certificate, and the whole answer.
     ///
     /// # Errors

@@ -60,6 +60,12 @@ impl Presented {
             .collect()
     }
 
+    /// Returns the certificates in a file, or none if it is missing or damaged.
+    #[must_use]
+    pub fn in_file(path: &std::path::Path) -> Vec<Presented> {
+        crate::source::read(Part::Certificate, path).and_then(|bytes| Presented::parse(&bytes)).unwrap_or_default()
+    }
+
     /// Returns the own certificate of a node or client.
     #[must_use]
     pub fn of(tls: &Tls) -> Presented {

@@ -16,7 +16,9 @@ impl Report {
                 report.renewal_fault.iter().map(|why| format!("node {node}: certificates are not renewed: {why}")),
             );
         }
-        if let ([only], [_, _, ..]) = (&self.signers[..], &self.nodes[..]) {
+        if let [only] = self.signers[..]
+            && self.nodes.len() > 1
+        {
             self.notes.push(format!("node {only} is the only running signer; without it, no certificate is renewed"));
         } else if self.signers.len() > 1 && self.signers.len() < self.nodes.len() {
             self.notes.push(format!("the running signers are nodes {}", crate::text::some_of(&self.signers)));
