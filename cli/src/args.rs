@@ -330,7 +330,7 @@ pub(crate) struct Watch {
 pub(crate) struct Lock {
     /// The namespace
     pub(crate) namespace: NamespaceName,
-    /// Name of the lock; the keys that begin with NAME/ belong to it
+    /// Name of the lock
     pub(crate) name: String,
     /// Command to run, after `--`; its variable DUET_LOCK_TOKEN rises with each holder [default: hold
     /// the lock until Ctrl-C]

@@ -133,8 +133,8 @@ pub use duet_proto::{
     NodePhase, NodeShare, NodeStatus, PasswordHash, Pattern, Phase, Placement, QuorumHealth, QuorumView, Quota,
     QuotaLimit, RecentClient, Recorded, Recording, Resource, Retention, Revisions, Right, RightsChange, RightsFault,
     RightsTable, Role, Safeguards, ScanLimit, Site, Stamp, Storage, SwitchInfo, SwitchPast, SwitchProgress,
-    SwitchStep, Token, Topology, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, Zone, audit,
-    limits,
+    SwitchStep, Token, Topology, TraceParent, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, Zone,
+    audit, limits,
 };
 // Programs for earlier releases know these types by other names.
 pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};

@@ -182,6 +182,14 @@ impl Namespace {
         self.handle.with(options).into()
     }
 
+    /// Returns a handle whose requests belong to a trace. If one of them is slow, the node's log and `duet top` name the trace.
+    #[must_use]
+    pub fn traced(&self, parent: crate::TraceParent) -> Namespace {
+        let mut handle = self.handle.clone();
+        handle.traceparent = Some(parent);
+        handle.into()
+    }
+
     /// Returns the settings of this handle.
     #[must_use]
     pub fn options(&self) -> CallOptions {

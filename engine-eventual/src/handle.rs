@@ -14,9 +14,9 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Age, Answer, DataRequest, Epoch, EpochId, Error, Hlc, Mode, NamespaceId, NamespaceName, NamespaceStatus, NodeId,
-    Op, Stamp, Token,
+    Op, Stage, Stamp, Token,
 };
-use duet_store::{Committer, DiskGuard, Drivers, End, Feed, NodeClock, Store, StoreError, prefetch};
+use duet_store::{Committer, DiskGuard, Drivers, End, Feed, NodeClock, Store, StoreError, prefetch, stages};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -222,7 +222,7 @@ pub(crate) enum Write {
 }
 
 pub(crate) enum Command {
-    Write { id: EpochId, write: Write, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
+    Write { id: EpochId, write: Write, deadline: Instant, reply: stages::Reply },
     Create { spec: EventualReplicaSpec, reply: Reply<()> },
     SetMembers { id: EpochId, members: Members, reply: Reply<()> },
     Remove { id: EpochId, reply: Reply<()> },
@@ -416,17 +416,21 @@ impl Handle {
     }
 
     fn submit(&self, id: EpochId, write: Write, deadline: Instant) -> impl Future<Output = Result<Answer, Error>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, answer) = stages::Reply::channel();
         // Sent at once, so that the future need not hold the write.
         let is_sent = self.drivers.of(id.namespace).send(Command::Write { id, write, deadline, reply }).is_ok();
         async move {
             if !is_sent {
                 return Err(self.stopped());
             }
-            let why = match tokio::time::timeout_at(deadline, answer).await {
+            let mut stage = stages::enter(Stage::Log);
+            let why = match tokio::time::timeout_at(deadline, answer.wait()).await {
                 Ok(Ok(answer)) => return answer,
                 Ok(Err(_)) => "the node stopped while it processed the write",
-                Err(_) => "the disk has not stored the write in time",
+                Err(_) => {
+                    stage.turn_into(Stage::Disk);
+                    "the disk has not stored the write in time"
+                }
             };
             Err(Error::OutcomeUnknown { why: why.into() })
         }
@@ -450,6 +454,7 @@ impl Handle {
             if window.hurry() {
                 let _ = self.drivers.of(window.id().namespace).send(Command::Hurry { id: window.id() });
             }
+            let _stage = stages::enter(Stage::Replicas);
             if tokio::time::timeout_at(deadline, news).await.is_err() {
                 return Err(error);
             }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use duet_proto::{Boot, Level, NodeId, RoundTrips};
-use duet_store::{DiskLatencies, Feeds};
+use duet_store::{Copies, DiskLatencies, Feeds, throttle::Throttle};
 
 /// The settings of one node's strong engine.
 #[derive(Clone, Debug)]
@@ -48,9 +48,6 @@ pub struct Config {
     pub keep_entries: u64,
     /// The same limit in bytes. Default 64 MiB.
     pub keep_bytes: u64,
-    /// The limit in bytes while a follower is catching up, without regard to the number of entries.
-    /// Default 4 GiB.
-    pub pursuit_bytes: u64,
     /// Bytes of each group's log that are kept in memory. Default 4 MiB, less with many groups.
     pub tail_bytes: usize,
     /// The same for all groups together, without entries that are not durable yet. Default 64 MiB.
@@ -61,6 +58,10 @@ pub struct Config {
     pub offload: Option<Offload>,
     /// The changes for watchers, which both engines of a node share.
     pub feeds: Arc<Feeds>,
+    /// The progress of copies, which both engines of a node share.
+    pub copies: Arc<Copies>,
+    /// The limits for namespaces whose new replica cannot keep up.
+    pub throttle: Arc<Throttle>,
     /// The changes of the catalog, for the router.
     pub journal: Arc<crate::Journal>,
     /// The round trips to distant nodes. Each timeout that waits for such a node is four of them longer.
@@ -113,12 +114,13 @@ impl Config {
             piece_bytes: 256 << 10,
             keep_entries: 50_000,
             keep_bytes: 64 << 20,
-            pursuit_bytes: 4 << 30,
             tail_bytes: 4 << 20,
             tails_bytes: 64 << 20,
             pending_bytes: 64 << 20,
             offload: None,
             feeds: Arc::default(),
+            copies: Arc::default(),
+            throttle: Arc::default(),
             journal: Arc::default(),
             round_trips: RoundTrips::default(),
             disks: Arc::default(),

@@ -13,9 +13,13 @@ use std::{
 
 use duet_proto::{
     Answer, DataRequest, Epoch, EpochId, Error, Level, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome,
-    Stamp, recovery::LogState,
+    Stage, Stamp, recovery::LogState,
 };
-use duet_store::{Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch};
+use duet_store::{
+    Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch,
+    stages::{self, Reply},
+    throttle::Throttle,
+};
 use parking_lot::Mutex;
 pub use reads::{Answers, Past, Recall};
 use tokio::{
@@ -244,8 +248,8 @@ impl Changes {
 
 #[derive(Debug)]
 pub(crate) enum Command {
-    Call { id: EpochId, request: Box<DataRequest>, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
-    Propose { id: EpochId, command: Proposal, deadline: Instant, reply: oneshot::Sender<Result<Answer, Error>> },
+    Call { id: EpochId, request: Box<DataRequest>, deadline: Instant, reply: Reply },
+    Propose { id: EpochId, command: Proposal, deadline: Instant, reply: Reply },
     Create { spec: Box<GroupSpec>, reply: oneshot::Sender<Result<(), GroupError>> },
     Remove { id: EpochId, keep_data: bool, reply: oneshot::Sender<Result<(), GroupError>> },
     Halt { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
@@ -288,6 +292,7 @@ pub struct Handle {
     pub(crate) board: Arc<Mutex<Board>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) journal: Arc<crate::Journal>,
     pub(crate) level: Arc<AtomicU32>,
     /// The table that was needed last.
@@ -318,13 +323,14 @@ impl Handle {
         let write = request.op.is_write();
         // Load the rows here, because all groups wait while the driver reads from the disk.
         prefetch(&self.store, namespace, request.op.keys(), deadline).await;
-        let (reply, answer) = oneshot::channel();
+        let _stage = write.then(|| stages::enter(Stage::Log));
+        let (reply, answer) = Reply::channel();
         if self.drivers.of(namespace).send(Command::Call { id, request, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });
         }
         // The driver answers every command. If it has ended without an answer, a write may still
         // take effect.
-        answer.await.unwrap_or_else(|_| {
+        answer.wait().await.unwrap_or_else(|_| {
             let why = "the node stopped while it processed the request".to_owned();
             Err(if write { Error::OutcomeUnknown { why } } else { Error::Unavailable { node: self.node, why } })
         })
@@ -391,13 +397,13 @@ impl Handle {
         deadline: Instant,
     ) -> Result<Stamp, Error> {
         let id = EpochId { namespace, epoch };
-        let (reply, answer) = oneshot::channel();
+        let (reply, answer) = Reply::channel();
         let command = Proposal(Box::new(command));
         if self.drivers.of(namespace).send(Command::Propose { id, command, deadline, reply }).is_err() {
             return Err(Error::Unavailable { node: self.node, why: "the engine has stopped".into() });
         }
         let stopped = || Err(Error::OutcomeUnknown { why: "the node stopped while it processed the change".into() });
-        match answer.await.unwrap_or_else(|_| stopped())?.outcome {
+        match answer.wait().await.unwrap_or_else(|_| stopped())?.outcome {
             Outcome::Written(stamp) => Ok(stamp),
             other => {
                 let why = format!("a proposal of the engine was answered with {other:?}");
@@ -410,6 +416,12 @@ impl Handle {
     #[must_use]
     pub fn feed(&self, namespace: NamespaceId) -> Arc<Feed> {
         self.feeds.of(namespace)
+    }
+
+    /// Returns the limits for the writes of all namespaces. The caller of [`Handle::call`] must keep to them.
+    #[must_use]
+    pub fn throttle(&self) -> &Throttle {
+        &self.throttle
     }
 
     /// Tells the engine the feature level of the cluster. Later proposals are applied by its rules.

@@ -24,6 +24,12 @@ pub enum Planted {
     HeartbeatsBehindEntries,
     /// Hands the leadership to a node whose disk is as slow as the own one.
     HandsOverToAnyNode,
+    /// Lets writers keep their rate while a new replica falls behind.
+    WritersOutrunCopies,
+    /// Begins a copy again after a broken link.
+    CopiesStartOver,
+    /// Does not measure how long writes wait for the disk.
+    DiskTimeForgotten,
 }
 
 impl Config {

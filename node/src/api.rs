@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
+use bytes::Bytes;
 use duet_client::BoxFuture;
 use duet_console::Session;
 use duet_front::{Caller, Denied, Protocol, Stream, Users};
@@ -184,6 +185,10 @@ impl ServingNode for Api {
 
     fn name_of(&self, id: NamespaceId) -> Option<NamespaceName> {
         self.node.upgrade().ok()?.router().view().by_id(id).map(|(name, _)| name.clone())
+    }
+
+    fn hold(&self, namespace: &NamespaceName, body: Bytes) -> Bytes {
+        self.clients.gate().hold_encoded(namespace, body)
     }
 
     fn is_deleted(&self, id: NamespaceId) -> bool {

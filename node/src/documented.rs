@@ -27,7 +27,7 @@ use duet_transport::{CertificateAuthority, Identity, Refusal, Stats, Tls, Validi
 use crate::{
     certificates::Certificates,
     clocks::ClockMetrics,
-    metrics::{Backlog, Busy, Conflicts, Deferred, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    metrics::{Backlog, Busy, Conflicts, Deferred, Drivers, Durable, Metrics, Placement, Pressure, Seen, Teams},
 };
 
 /// A metric: its type, its labels, and the possible values of the labels in [`LISTED`].
@@ -106,6 +106,7 @@ fn text() -> String {
     metrics.collect(ClockMetrics(clock));
     metrics.collect(Busy(|| Drivers { strong: vec![7, 9], strong_apply: vec![3, 0], eventual: vec![7] }));
     metrics.collect(Placement(duet_router::Metrics::default));
+    metrics.collect(Pressure::default());
     metrics.collect(Conflicts(|| vec![("carts".parse().unwrap(), 1)]));
     metrics.collect(Deferred(|| {
         let namespace = "orders".parse().unwrap();

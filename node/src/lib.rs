@@ -51,6 +51,7 @@ mod settings;
 pub mod setup;
 mod signals;
 mod signer;
+mod slow_requests;
 mod status_line;
 pub mod systemd;
 mod term;

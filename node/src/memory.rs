@@ -1,9 +1,13 @@
 //! The budget of memory, `limits.memory_bytes`.
 //!
-//! Caches, memtables and queues each get a part of it, and keep to that themselves. The rest belongs to connections and to
+//! Caches, memtables, queues and answers each get a part of it, and keep to that themselves. The rest belongs to connections and to
 //! the requests under way. No count of those could be complete, so the node looks at the size of its process instead.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use duet_proto::readable::size;
 use parking_lot::Mutex;
@@ -55,6 +59,11 @@ impl duet_gate::Memory for Budget {
         self.queue() / 2
     }
 
+    fn answer_bytes(&self) -> usize {
+        // While an answer is encoded, it is in memory twice.
+        self.bytes / 5
+    }
+
     fn shortage(&self) -> Option<String> {
         let mut last = self.used.lock();
         let (used, at) =
@@ -69,7 +78,7 @@ impl duet_gate::Memory for Budget {
 
 /// Returns the memory of this process that the kernel cannot drop, in bytes.
 fn allocated() -> Option<usize> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let status = fs::read_to_string("/proc/self/status").ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
     Some(kib.parse::<usize>().ok()? << 10)
 }
@@ -91,7 +100,26 @@ fn installed() -> Result<u64, sysinfo::Error> {
     let me = get_current_pid()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, ProcessRefreshKind::nothing());
     let group = system.process(me).and_then(Process::cgroup_limits);
-    Ok(system.total_memory().min(group.map_or(u64::MAX, |limits| limits.total_memory)))
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limits = [group.map(|limits| limits.total_memory), lowest_limit(Path::new("/sys/fs/cgroup"), &groups)];
+    Ok(limits.into_iter().flatten().fold(system.total_memory(), u64::min))
+}
+
+/// Returns the lowest limit of the process's control groups and their parents. `groups` is the content of `/proc/self/cgroup`.
+/// Above `memory.high` (systemd's `MemoryHigh`), the kernel slows a process down until its peers take it for dead.
+fn lowest_limit(root: &Path, groups: &str) -> Option<u64> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let (mount, group, names) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            ["0", "", group] => (root.to_owned(), group, &["memory.high", "memory.max"][..]),
+            [_, "memory", group] => (root.join("memory"), group, &["memory.limit_in_bytes"][..]),
+            _ => continue,
+        };
+        for folder in Path::new(group.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| mount.join(folder).join(name)));
+        }
+    }
+    files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
@@ -99,6 +127,23 @@ mod tests {
     use duet_gate::Memory;
 
     use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_any_enclosing_group_counts() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("system.slice/memory.high", "700\n"),
+            ("system.slice/duetd.service/memory.high", "max\n"),
+            ("system.slice/duetd.service/memory.max", "900\n"),
+            ("memory/pod/memory.limit_in_bytes", "500\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, limit).unwrap();
+        }
+        let groups = ["0::/system.slice/duetd.service\n", "4:memory:/pod/duetd\n0::/\n", "0::/user.slice\n"];
+        assert_eq!(groups.map(|groups| lowest_limit(root.path(), groups)), [Some(700), Some(500), None]);
+    }
 
     #[test]
     fn the_size_of_the_process_decides_whether_memory_is_short() {

@@ -16,15 +16,15 @@ use std::{
 use duet_engine_eventual::{EventualEngine, Handle as EventualHandle};
 use duet_engine_strong::{Handle as StrongHandle, Offload, StrongEngine};
 use duet_proto::{
-    Answer, Boot, Build, DataRequest, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName,
+    Answer, Boot, Build, CopyProgress, DataRequest, DiskId, Epoch, Error, NamespaceId, NamespaceInfo, NamespaceName,
     NamespaceStatus, NodeId, NodeStatus, Problem, ProblemKind, Process, Request, Response, founding::ClusterIdentity,
     recovery::Generation,
 };
 use duet_router::{Router, Sensors, View};
 use duet_routing::ClientError;
 use duet_store::{
-    Committer, DiskGuard, DiskLatencies, Feeds, NodeClock, NodeIdentity, Store, StoreError, WallClock, open_node,
-    pausable, stored_size,
+    Committer, Copies, DiskGuard, DiskLatencies, Feeds, NodeClock, NodeIdentity, Store, StoreError, WallClock,
+    open_node, pausable, stored_size,
 };
 use duet_transport::{CertificateAuthority, Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
@@ -43,12 +43,14 @@ use crate::{
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
-    metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Seen, Teams},
+    metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Pressure, Seen, Teams},
     outage::{self, LastContact},
     quic, scrub,
     service::{Forwarder, Service},
     settings::{self, Settings},
-    signals, signer, wiring,
+    signals, signer,
+    slow_requests::SlowRequests,
+    wiring,
 };
 
 /// If one sync takes longer than this, the node is sick: clients should use a better one, but a restart is too early.
@@ -122,6 +124,8 @@ struct Inner {
     disk: DiskGuard,
     disks: Arc<DiskLatencies>,
     feeds: Arc<Feeds>,
+    copies: Arc<Copies>,
+    slow_requests: Arc<SlowRequests>,
     endpoint: Endpoint,
     strong: StrongHandle,
     eventual: EventualHandle,
@@ -199,7 +203,7 @@ impl Sensors for WeakNode {
     }
 
     fn free(&self) -> u64 {
-        self.inner.upgrade().map_or(0, |node| node.disk.free().saturating_sub(node.disk.reserve()))
+        self.inner.upgrade().map_or(0, |node| node.disk.spare())
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -262,6 +266,8 @@ impl Node {
         let settings = settings.follow(endpoint.peers().round_trips());
         let disks = settings.strong.disks.clone();
         let feeds = settings.strong.feeds.clone();
+        let copies = settings.strong.copies.clone();
+        let throttle = settings.strong.throttle.clone();
         feeds.load(&*store, boot)?;
         let drivers = drivers.unwrap_or(DRIVERS);
         let (link, strong_pumps) = wiring::strong(endpoint.peers(), drivers);
@@ -299,6 +305,12 @@ impl Node {
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });
         metrics.collect(certificates.clone());
         metrics.collect(clocks::ClockMetrics(clock.clone()));
+        let slow_requests = Arc::<SlowRequests>::default();
+        metrics.collect(Pressure {
+            slow_requests: slow_requests.clone(),
+            throttle,
+            answer_bytes: router.gate().answer_bytes(),
+        });
         let of_moves = router.clone();
         metrics.collect(Placement(move || of_moves.metrics()));
         let of_conflicts = router.clone();
@@ -326,6 +338,8 @@ impl Node {
                     disk,
                     disks,
                     feeds,
+                    copies,
+                    slow_requests,
                     endpoint,
                     strong,
                     eventual,
@@ -625,6 +639,17 @@ impl Node {
     /// Begins to count a request in the metrics.
     pub(crate) fn count_request(&self, request: &Request, arrived: Instant) -> CountedRequest<'_> {
         self.inner.metrics.count_request(request, arrived, |name| self.router().view().namespace(name).is_some())
+    }
+
+    pub(crate) fn slow_requests(&self) -> &SlowRequests {
+        &self.inner.slow_requests
+    }
+
+    /// Returns the copies that this node sends as a leader, or receives as an eventual member.
+    pub(crate) fn copies(&self) -> Vec<(NamespaceName, CopyProgress)> {
+        let view = self.router().view();
+        let named = |(id, progress)| view.by_id(id).map(|(name, _)| (name.clone(), progress));
+        self.inner.copies.list().into_iter().filter_map(named).collect()
     }
 
     /// Returns the state of the certificates.

@@ -70,7 +70,8 @@ fn refuse_withdrawn(version: u32, beginning: &[u8], reply: ReplySender) {
 
 async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, mut reply: ReplySender) {
     // Borrow the call: futures would store a moved value twice.
-    let (format, result) = match &decode(version, &body) {
+    let decoded = decode(version, &body);
+    let (format, result) = match &decoded {
         Ok((format, call)) if hold(&call.request).is_some() => {
             (*format, Box::pin(watch(node, client, call, &mut reply)).await)
         }
@@ -82,7 +83,11 @@ async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, 
             (ReplyFormat::new(version, id), Err(error.clone()))
         }
     };
-    reply.send(encode(format, result.unwrap_or_else(Response::Error)));
+    let mut encoded = encode(format, result.unwrap_or_else(Response::Error));
+    if let Some(data) = decoded.as_ref().ok().and_then(|(_, call)| call.request.data()) {
+        encoded = node.router().gate().hold_encoded(&data.namespace, encoded);
+    }
+    reply.send(encoded);
 }
 
 fn decode(version: u32, body: &Bytes) -> Result<(ReplyFormat, Call), Error> {

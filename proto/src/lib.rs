@@ -35,6 +35,7 @@ mod list;
 mod local;
 mod op;
 pub mod origin;
+mod payload;
 mod placement;
 mod planted;
 mod policy;
@@ -57,6 +58,7 @@ mod stamp;
 mod status;
 mod switch;
 mod tagged;
+mod trace;
 mod typed;
 mod watch;
 pub mod wire;
@@ -92,7 +94,7 @@ pub use policy::{
 };
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
-pub use report::{NodeReport, Problem, ProblemKind};
+pub use report::{CopyProgress, NodeReport, Problem, ProblemKind};
 pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, WriteId};
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
@@ -108,6 +110,7 @@ pub use status::{
 };
 pub use switch::{BaseInfo, LateState, LateWrite, SwitchInfo, SwitchPast, SwitchProgress, SwitchStep};
 pub use tagged::Unknown;
+pub use trace::{SlowRequest, Stage, StageTimes, TraceParent};
 pub use typed::{Check, Cleared, Element, ElementChange, Item, ItemPage, ItemScan, Kind, TypedAction, number};
 pub use watch::{KeyChange, LocalPlace, Watch, WatchCursor, WatchEvent, WatchPage, WatchPosition, WatchStart};
 

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CertificateEnd, NamespaceName, NodeFacts, NodeStatus, PeerStatus, Storage, Topology, UpgradeInfo, Usage,
-    deferred::OutboxStatus, tagged::tagged,
+    CertificateEnd, NamespaceName, NodeFacts, NodeId, NodeStatus, PeerStatus, SlowRequest, Storage, Topology,
+    UpgradeInfo, Usage, deferred::OutboxStatus, tagged::tagged,
 };
 
 tagged! {
@@ -46,6 +46,24 @@ tagged! {
         optional 17 => signs: bool,
         /// The reason why it cannot renew certificates, although it should.
         optional 18 => renewal_fault: Option<String>,
+        /// The copies whose progress it knows.
+        optional 19 => copies: Vec<(NamespaceName, CopyProgress)>,
+        /// The slowest requests of the last minute.
+        optional 20 => slow_requests: Vec<SlowRequest>,
+    }
+}
+
+tagged! {
+    /// The progress of a replica that receives its data.
+    pub struct CopyProgress {
+        /// The node of the replica.
+        optional 1 => node: NodeId,
+        /// Whether the replica has the copy, and now receives the writes since its beginning.
+        optional 2 => is_catching_up: bool,
+        /// The part of this step that is done.
+        optional 3 => percent: u8,
+        /// The time that this step still needs at its recent speed, in milliseconds. `None` if it does not advance.
+        optional 4 => left_ms: Option<u64>,
     }
 }
 

@@ -51,6 +51,8 @@ tagged! {
         mandatory 10 => with_deferred: bool,
         /// A time before which an eventual member must have the writes of all members, acknowledged or not.
         optional 11 => complete_before: crate::Hlc,
+        /// The caller's trace, for the log of slow requests.
+        optional 12 => traceparent: Option<Box<crate::TraceParent>>,
     }
 }
 

@@ -141,6 +141,8 @@ tagged! {
         optional 7 => used_types: bool,
         /// Whether the list of conflicts has reached a limit, so that older ones may be missing.
         optional 8 => is_list_full: bool,
+        /// The stages of a slow request, for the node that has forwarded it.
+        optional 9 => stages: Option<Box<crate::StageTimes>>,
     }
 }
 

@@ -130,6 +130,13 @@ impl DiskGuard {
         self.measure().reserve
     }
 
+    /// Returns the free space beyond the reserve, in bytes.
+    #[must_use]
+    pub fn spare(&self) -> u64 {
+        let DiskFull { free, reserve } = self.measure();
+        free.saturating_sub(reserve)
+    }
+
     fn measure(&self) -> DiskFull {
         let now = Instant::now();
         let mut last = self.last.lock();

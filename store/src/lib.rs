@@ -37,6 +37,7 @@ mod busy;
 mod clock;
 mod committer;
 pub mod conflicts;
+mod copies;
 mod disk;
 pub mod disk_space;
 mod drivers;
@@ -54,14 +55,17 @@ mod records;
 pub mod rocks;
 #[cfg(feature = "rocks")]
 mod row_cache;
+pub mod stages;
 mod store;
 mod table;
+pub mod throttle;
 
 pub use batch::{Batch, Edit, Family};
 pub use blocking_wait::lock_across_writes;
 pub use busy::{Busy, BusyTime};
 pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, WallClock};
 pub use committer::{CommitStats, Committed, Committer, Submission};
+pub use copies::{Copies, Remaining};
 pub use disk::{DiskFull, DiskGuard, only_deletes};
 pub use drivers::Drivers;
 pub use error::StoreError;

@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
-use duet_proto::NamespaceId;
+use duet_proto::{NamespaceId, Stage};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
 
-use crate::{Family, Store, layout};
+use crate::{Family, Store, layout, stages};
 
 /// Loads the records of some keys of a namespace into memory, and completes when all are loaded or
 /// the deadline has passed. The missing ones are read concurrently on threads that may block.
@@ -24,6 +24,7 @@ pub async fn prefetch(
     deadline: Instant,
 ) {
     if store.is_cold() {
+        let _stage = stages::enter(Stage::Disk);
         let mut reads = begin(store, namespace, keys);
         // Boxed, because the future of each request has room for this one.
         let _ = Box::pin(timeout_at(deadline, async { while reads.join_next().await.is_some() {} })).await;

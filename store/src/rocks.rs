@@ -13,14 +13,16 @@ mod cold;
 mod ingest;
 mod log_ends;
 mod reclaim;
+mod tuning;
 mod watermark;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    fs::{self, File},
+    fs::{self, DirBuilder, File},
     io,
     num::NonZero,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -42,6 +44,7 @@ use self_cell::self_cell;
 use self::{
     cold::{Cold, in_memory},
     reclaim::Reclaimer,
+    tuning::{SMALL_VALUES, STALLS_AT, Shape, Tuner},
     watermark::Watermark,
 };
 use crate::{
@@ -64,13 +67,14 @@ pub struct RocksOptions {
     /// much as fills a memtable of records. It limits the time for recovery, and the page cache for
     /// the log's files, which are reused.
     pub wal_bytes: u64,
-    /// The number of threads for flushes and compactions. 2; at least 1.
+    /// The number of threads for flushes and compactions. 3, so that a long compaction does not keep those of the other
+    /// families waiting; at least 1.
     pub background_jobs: i32,
 }
 
 impl Default for RocksOptions {
     fn default() -> RocksOptions {
-        RocksOptions { cache_bytes: 128 << 20, memtable_bytes: 64 << 20, wal_bytes: 24 << 20, background_jobs: 2 }
+        RocksOptions { cache_bytes: 128 << 20, memtable_bytes: 64 << 20, wal_bytes: 24 << 20, background_jobs: 3 }
     }
 }
 
@@ -93,6 +97,7 @@ pub struct RocksStore {
     /// The position in `synced`, which can be read while that file is written.
     durable: AtomicU64,
     reclaimer: Reclaimer,
+    tuner: Tuner,
     ingester: ingest::Ingester,
     poison: OnceLock<StoreError>,
     writes: AtomicU64,
@@ -151,6 +156,7 @@ impl RocksStore {
             durable: AtomicU64::new(synced.claimed),
             synced: Mutex::new(synced),
             reclaimer: Reclaimer::default(),
+            tuner: Tuner::new(),
             ingester: ingest::Ingester::new(path),
             poison: OnceLock::new(),
             writes: AtomicU64::new(0),
@@ -288,6 +294,7 @@ impl Store for RocksStore {
             self.writes_wait.store(self.slows_writes(), Ordering::Relaxed);
         }
         self.reclaimer.note(&batch);
+        self.tuner.note(&self.db, &batch);
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
@@ -306,7 +313,16 @@ impl Store for RocksStore {
         drop(synced);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.tuner.adapt(&self.db, || self.free_space().unwrap_or(0));
         Ok(())
+    }
+
+    fn write_rate(&self) -> Option<u64> {
+        self.tuner.write_rate()
+    }
+
+    fn merge_tables(&self, range: RowRange) {
+        self.reclaimer.merge(&self.db, range);
     }
 
     fn ingest(&self, batch: Batch) -> Batch {
@@ -330,9 +346,7 @@ impl Store for RocksStore {
             || self.db.get_pinned_cf_opt(handle(&self.db, Family::Data).ok()?, key, &in_memory()).ok();
         let holds = self.row_cache.holds(key) || in_memory_row().is_some();
         if holds {
-            self.cold.found()
-        } else {
-            self.cold.missed()
+            self.cold.found();
         }
         holds
     }
@@ -354,7 +368,8 @@ impl Store for RocksStore {
         for file in self.db.live_files().unwrap_or_default() {
             *levels.entry(file.column_family_name).or_default().entry(file.level).or_default() += file.size as u64;
         }
-        let compaction = levels.values().map(compaction_space).max().unwrap_or(0);
+        let compaction =
+            levels.values().map(|levels| compaction_space(levels, self.tuner.shape())).max().unwrap_or(0);
         LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction
     }
 
@@ -551,10 +566,10 @@ fn check_tables(db: &DB, folder: &Path) -> Result<(), StoreError> {
 }
 
 /// Returns the free space that the largest compaction of a family needs. `levels` has the bytes in each of its levels.
-fn compaction_space(levels: &BTreeMap<i32, u64>) -> u64 {
+fn compaction_space(levels: &BTreeMap<i32, u64>, shape: Shape) -> u64 {
     // A compaction of level 0 merges all its tables with the first non-empty level below it.
     let first: u64 = levels.values().take(if levels.contains_key(&0) { 2 } else { 0 }).sum();
-    let input = levels.values().sum::<u64>().min(first.max(COMPACTION_BYTES + TABLE_BYTES));
+    let input = levels.values().sum::<u64>().min(first.max(shape.compaction_bytes + TABLE_BYTES));
     // RocksDB allocates each output file in advance, with a tenth more than it expects. The last one may stay nearly empty.
     input + input.min(TABLE_BYTES) * 11 / 10
 }
@@ -563,9 +578,6 @@ fn compaction_space(levels: &BTreeMap<i32, u64>) -> u64 {
 pub const OPEN_TABLES: u16 = 512;
 /// The size of a table file.
 const TABLE_BYTES: u64 = 32 << 20;
-/// The largest size of one compaction below level 0, in bytes. It needs as much free space until it
-/// ends.
-const COMPACTION_BYTES: u64 = 128 << 20;
 /// The space that RocksDB allocates in advance for the next log file, and some more for the
 /// manifest and its message log.
 const LOG_BYTES: u64 = 24 << 20;
@@ -642,11 +654,14 @@ fn family_options(family: Family, cache: &Cache, limits: &RocksOptions) -> Optio
         Family::Node => limits.memtable_bytes / 32,
     };
     options.set_write_buffer_size(share.max(1 << 20));
+    options.set_level_zero_file_num_compaction_trigger(SMALL_VALUES.tables as i32);
+    options.set_level_zero_slowdown_writes_trigger(STALLS_AT[0]);
+    options.set_level_zero_stop_writes_trigger(STALLS_AT[1]);
     options.set_target_file_size_base(TABLE_BYTES);
-    options.set_max_compaction_bytes(COMPACTION_BYTES);
+    options.set_max_compaction_bytes(SMALL_VALUES.compaction_bytes);
     // A compaction of level 0 includes all of the next level. This limit keeps it as small as other
     // compactions.
-    options.set_max_bytes_for_level_base(COMPACTION_BYTES);
+    options.set_max_bytes_for_level_base(SMALL_VALUES.compaction_bytes);
     // Log entries are soon deleted, and tables of the upper levels are soon merged, so compressing
     // them is not worthwhile. Most long-lived data is in the lower levels.
     let lower = if matches!(family, Family::Data | Family::Origin) { Lz4 } else { Uncompressed };
@@ -657,7 +672,9 @@ fn family_options(family: Family, cache: &Cache, limits: &RocksOptions) -> Optio
 /// Creates a directory with its parents and makes their names durable.
 fn create_dir(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()).count();
-    fs::create_dir_all(path)?;
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    // The values are not encrypted.
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     // The name of each directory is stored in its parent.
     let above = path.ancestors().skip(1).take(missing);
     above.map(|dir| if dir.as_os_str().is_empty() { Path::new(".") } else { dir }).try_for_each(sync_dir)
@@ -703,7 +720,7 @@ mod tests {
     #[test]
     fn a_compaction_needs_space_for_its_input_and_for_a_preallocated_table() {
         let mebibytes = |levels: &[(i32, u64)]| {
-            compaction_space(&levels.iter().map(|(level, size)| (*level, size << 20)).collect()) >> 20
+            compaction_space(&levels.iter().map(|(level, size)| (*level, size << 20)).collect(), SMALL_VALUES) >> 20
         };
         assert_eq!(mebibytes(&[]), 0);
         assert_eq!(mebibytes(&[(0, 10)]), 21);

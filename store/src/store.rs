@@ -73,12 +73,20 @@ pub trait Store: View + Send + Sync + 'static {
         batch
     }
 
+    /// Joins the small tables that [`Store::ingest`] has left in a range, in the background. Each of them takes an open file.
+    fn merge_tables(&self, _range: RowRange) {}
+
     /// Waits until everything written before the call is durable. This blocks the thread for an
     /// fsync.
     ///
     /// # Errors
     /// As above. After a restart, the writes since the last sync may exist or not.
     fn sync(&self) -> Result<(), StoreError>;
+
+    /// Returns the bytes per second that each namespace should write at most, if flushes or compactions are behind.
+    fn write_rate(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns the position of the log when the store was opened. Positions rise with each write. On
     /// a disk that keeps its promises, this one is at least as high as every position that

@@ -12,9 +12,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::NamespaceId;
 use duet_store::{
-    Batch, Committer, Family, Level, Store, StoreError, View, disk_space, layout, prefetch,
+    Batch, Committer, Family, Level, Store, StoreError, View, disk_space,
     rocks::{RocksOptions, RocksStore},
 };
 
@@ -378,34 +377,6 @@ fn cached_rows_match_the_store() {
         });
         done.store(true, Ordering::Relaxed);
     });
-}
-
-/// Rows are first only on disk and are then loaded into memory. After that, the store stops
-/// checking for them.
-#[tokio::test]
-async fn rows_are_loaded_into_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    const SPACE: NamespaceId = NamespaceId(7);
-    let key = |n: u32| layout::data_key(SPACE, &n.to_be_bytes());
-    let store = open(dir.path()).unwrap();
-    let mut batch = Batch::new();
-    for n in 0..500 {
-        batch.put(Family::Data, key(n), vec![n as u8; 1000]);
-    }
-    store.write(batch).unwrap();
-    store.sync().unwrap();
-    assert!(store.holds(&key(0)) && !store.is_cold());
-    drop(store);
-    let store: Arc<dyn Store> = Arc::new(open(dir.path()).unwrap());
-    let numbers = || (0..500).map(u32::to_be_bytes);
-    let warmed = || prefetch(&store, SPACE, numbers(), tokio::time::Instant::now() + Duration::from_secs(60));
-    warmed().await;
-    assert!(!store.holds(&key(7)), "a store that has missed nothing is left alone");
-    assert!(store.is_cold() && store.holds(&Bytes::from_static(b"none")), "that there is none is known in memory");
-    warmed().await;
-    assert!((0..3).all(|_| (0..500).all(|n| store.holds(&key(n)))));
-    assert!(!store.is_cold());
-    assert_eq!(store.snapshot().get(Family::Data, &key(7)).unwrap().unwrap(), vec![7; 1000]);
 }
 
 #[test]

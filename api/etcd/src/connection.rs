@@ -123,9 +123,9 @@ impl Connection {
                 response = better.into_http();
             }
         }
-        let unread = state.unread.clone();
+        let connection = self.clone();
         let mut answer =
-            response.map(|body| Answer { body, first: None, call, unread, budget, _place: place.flatten() });
+            response.map(|body| Answer { body, first: None, call, connection, budget, _place: place.flatten() });
         if is_unary || answer.body().size_hint().exact().is_some() {
             answer.body_mut().prepare().await;
         }
@@ -284,7 +284,7 @@ pub(crate) struct Answer {
     /// The first part, if it was made before the client could receive it.
     first: Option<Next>,
     call: Option<Call>,
-    unread: Arc<Unread>,
+    connection: Connection,
     /// `None` for calls with a single answer.
     budget: Option<StreamBudget>,
     /// The place among the streams of an unknown client.
@@ -311,13 +311,14 @@ impl Answer {
         if let (Some(trailers), Some(call)) = (frame.trailers_ref(), &mut self.call) {
             call.end(Status::from_header_map(trailers).map_or(Code::Unknown, |status| status.code()));
         }
-        let unread = &self.unread;
+        let State { api, caller, unread, .. } = &*self.connection.0;
         let call = &self.call;
         let budget = &self.budget;
         Poll::Ready(Some(Ok(frame.map_data(|data| {
             if let Some(call) = call {
                 call.sent(data.len());
             }
+            let data = if data.len() < LARGE { data } else { caller.hold(api.gate(), data) };
             let framed = match budget {
                 Some(budget) => budget.frame(data),
                 None => Err(data),

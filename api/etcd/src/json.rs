@@ -11,6 +11,7 @@ use axum::{
 };
 use bytes::{Bytes, BytesMut};
 use duet_front::Caller;
+use duet_proto::TraceParent;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
@@ -71,6 +72,7 @@ async fn metrics_text(State(api): State<Api>, Extension(caller): Extension<Calle
 struct Gateway {
     api: Api,
     token: Option<String>,
+    traceparent: Option<TraceParent>,
     caller: Caller,
     budget: StreamBudget,
 }
@@ -84,13 +86,14 @@ async fn call(
     body: Body,
 ) -> Response {
     let token = headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok()).map(ToOwned::to_owned);
-    let gateway = Gateway { api, token, caller, budget };
+    let traceparent = headers.get(TraceParent::HEADER).and_then(TraceParent::from_header);
+    let gateway = Gateway { api, token, traceparent, caller, budget };
     gateway.call(&name, body).await.unwrap_or_else(|status| refusal(&status))
 }
 
 impl Gateway {
     async fn namespace(&self) -> Result<EtcdNamespace, Status> {
-        self.api.namespace(self.token.as_deref(), &self.caller).await
+        self.api.namespace(self.token.as_deref(), self.traceparent, &self.caller).await
     }
 
     async fn call(&self, name: &str, body: Body) -> Result<Response, Status> {

@@ -14,7 +14,7 @@ use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, DataRequest, Entry, Epoch, Error,
     KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Query, Request,
-    Response, Revisions, Stamp, WatchCursor, WatchPosition, revision,
+    Response, Revisions, Stamp, TraceParent, WatchCursor, WatchPosition, revision,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -44,6 +44,7 @@ struct ClientCall {
     context: Arc<ClientContext>,
     /// Whether further operations are free of the quota of requests.
     is_charged: AtomicBool,
+    traceparent: Option<TraceParent>,
 }
 
 impl ClientCall {
@@ -169,8 +170,8 @@ impl EtcdNamespace {
     }
 
     /// Returns the same namespace for a call of a client.
-    pub(crate) fn on_behalf_of(self, context: Arc<ClientContext>) -> EtcdNamespace {
-        EtcdNamespace { call: Some(Arc::new(ClientCall { context, is_charged: false.into() })), ..self }
+    pub(crate) fn on_behalf_of(self, context: Arc<ClientContext>, traceparent: Option<TraceParent>) -> EtcdNamespace {
+        EtcdNamespace { call: Some(Arc::new(ClientCall { context, is_charged: false.into(), traceparent })), ..self }
     }
 
     /// Returns the same namespace for the call that has used another one.
@@ -330,7 +331,8 @@ impl EtcdNamespace {
     ) -> Result<Answer, Error> {
         let origin =
             self.call.as_ref().map_or(Origin::Monitor, |call| Origin::Client(&call.context, call.charge(&op)));
-        let request = DataRequest { consistency, ..DataRequest::new(self.name().clone(), op) };
+        let mut request = DataRequest { consistency, ..DataRequest::new(self.name().clone(), op) };
+        request.options.traceparent = self.call.as_ref().and_then(|call| call.traceparent).map(Box::new);
         let request = Request::Data(request);
         let call = Call { request, route: Route::Member(only), timeout: TIMEOUT };
         let Response::Data(answer) = self.state.host.call(origin, call).await? else {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
 use duet_front::{Caller, Host, Users};
 use duet_gate::Gate;
-use duet_proto::{Consistency, NamespaceName};
+use duet_proto::{Consistency, NamespaceName, TraceParent};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
@@ -80,7 +80,12 @@ impl Api {
     }
 
     /// Returns the namespace of a request, for the client that makes it.
-    pub(crate) async fn namespace(&self, token: Option<&str>, caller: &Caller) -> Result<EtcdNamespace, Status> {
+    pub(crate) async fn namespace(
+        &self,
+        token: Option<&str>,
+        traceparent: Option<TraceParent>,
+        caller: &Caller,
+    ) -> Result<EtcdNamespace, Status> {
         let select = || self.0.users.access().select(token, caller, &*self.gate().policy(), self.gate().now_ms());
         let guest = match select() {
             Ok(guest) => guest,
@@ -91,7 +96,7 @@ impl Api {
             }
         };
         caller.note_other_key(self.gate(), &guest);
-        Ok(self.named(&guest.namespace).on_behalf_of(caller.context(self.gate(), guest)))
+        Ok(self.named(&guest.namespace).on_behalf_of(caller.context(self.gate(), guest), traceparent))
     }
 
     /// Returns the namespace that a connection has selected, for a monitor.
@@ -132,7 +137,8 @@ impl Api {
         caller: &Caller,
     ) -> Result<EtcdNamespace, Status> {
         let token = ["token", "authorization"].iter().find_map(|name| metadata.get(*name)?.to_str().ok());
-        let namespace = self.namespace(token, caller).await?;
+        let traceparent = metadata.get(TraceParent::HEADER).and_then(TraceParent::from_header);
+        let namespace = self.namespace(token, traceparent, caller).await?;
         if requires_leader(metadata) && !namespace.in_contact() {
             return Err(error::no_leader());
         }

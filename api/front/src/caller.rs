@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
+use bytes::Bytes;
 use duet_gate::{ClientContext, Gate};
 use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
 use parking_lot::Mutex;
@@ -83,6 +84,16 @@ impl Caller {
             slot.belongs_to(namespace);
         }
         context
+    }
+
+    /// Returns the same part of an answer. It counts for the namespace of the connection's newest user, until it is dropped.
+    #[must_use]
+    pub fn hold(&self, gate: &Gate, encoded: Bytes) -> Bytes {
+        let newest = self.contexts.lock().front().cloned();
+        match newest.as_ref().map(|context| &context.requester().who) {
+            Some(Who::Guest(guest)) => gate.hold_encoded(&guest.namespace, encoded),
+            _ => encoded,
+        }
     }
 
     fn remembered_context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {

@@ -79,6 +79,10 @@ pub(crate) fn document(document: impl Serialize) -> Answer {
     let mut text =
         serde_json::to_vec(&document).map_err(|error| duet_client::Error::Malformed { why: error.to_string() })?;
     text.push(b'\n');
+    if text.len() > crate::body::SMALL_BYTES {
+        // The budget of memory counts only the length.
+        text.shrink_to_fit();
+    }
     Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
 }
 

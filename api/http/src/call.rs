@@ -13,7 +13,9 @@ use axum::{
     http::{HeaderMap, HeaderName, Method, Uri, header},
 };
 use bytes::Bytes;
-use duet_client::{Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Level, Namespace, limits};
+use duet_client::{
+    Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Level, Namespace, TraceParent, limits,
+};
 use duet_proto::{
     Action, Op, Outcome,
     deferred::{Defer, Intent},
@@ -206,6 +208,9 @@ impl Call {
         let mut shared = self.user.client.namespace(self.name())?.with(options);
         if self.flag("deferred")? {
             shared = shared.with_deferred();
+        }
+        if let Some(parent) = self.headers.get(TraceParent::HEADER).and_then(TraceParent::from_header) {
+            shared = shared.traced(parent);
         }
         let session = Session::of(self, &shared)?;
         Ok(&self.session.get_or_init(|| session).namespace)

@@ -1,5 +1,6 @@
 //! The node that serves the API, as far as the API needs it beside the clients of its users.
 
+use bytes::Bytes;
 use duet_client::{Level, NamespaceId, NamespaceName, NodeId};
 
 /// The facts that a node has in memory.
@@ -18,6 +19,9 @@ pub trait ServingNode: Send + Sync {
 
     /// Returns the name of the namespace with an id, if it exists.
     fn name_of(&self, id: NamespaceId) -> Option<NamespaceName>;
+
+    /// Returns the same part of an answer. It counts for the budget of memory until the connection has sent it.
+    fn hold(&self, namespace: &NamespaceName, body: Bytes) -> Bytes;
 
     /// Returns whether the namespace with an id was deleted.
     fn is_deleted(&self, id: NamespaceId) -> bool;

@@ -7,17 +7,19 @@ use std::{
 
 use axum::{
     Extension, Router,
-    body::HttpBody,
+    body::{Body, HttpBody},
     extract::Request,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
+use futures::{FutureExt, TryStreamExt};
 use tower_service::Service as _;
 
 use crate::{
     Authenticator,
     answer::Answer,
+    body::SMALL_BYTES,
     call::Call,
     openapi, origin,
     problem::Problem,
@@ -116,5 +118,22 @@ async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answ
     }
     let mut response = answer.map_err(|problem| (Extension(BodyWasRead), problem)).into_response();
     call.add_session(response.headers_mut());
-    Ok(response)
+    Ok(response.map(|body| counted(&call, body)))
+}
+
+/// Lets a large body count for the node's budget of memory, until the connection has sent it.
+fn counted(call: &Call, body: Body) -> Body {
+    let length = body.size_hint().exact();
+    let is_small = length.is_some_and(|length| length <= SMALL_BYTES as u64);
+    let Some(namespace) = (!is_small).then(|| call.name().parse().ok()).flatten() else { return body };
+    let authenticator = call.users.authenticator.clone();
+    let mut parts = body.into_data_stream().map_ok(move |part| match authenticator.node() {
+        Some(node) => node.hold(&namespace, part),
+        None => part,
+    });
+    // A body of known length is one part, and must keep its `Content-Length`.
+    match length.and_then(|_| parts.try_next().now_or_never()) {
+        Some(Ok(Some(whole))) => whole.into(),
+        _ => Body::from_stream(parts),
+    }
 }

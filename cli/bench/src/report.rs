@@ -9,7 +9,7 @@ use crate::{
     seen::{Seen, Tally},
 };
 
-/// The result of a load. `specs/command-output.md` describes its JSON form.
+/// The result of a load. `docs/command-output.md` describes its JSON form.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// The workload's name.

@@ -48,7 +48,7 @@ pub(crate) struct Bench {
     #[arg(long, default_value = "10s", value_parser = parse_span, value_name = "TIME")]
     pub(crate) duration: Duration,
     /// Duration of the load before the measurement starts
-    #[arg(long, default_value = "2s", value_parser = parse_span, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = parse_span_or_zero, value_name = "TIME")]
     pub(crate) warm_up: Duration,
     /// Percentage of reads in the mixed workload
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
@@ -82,4 +82,8 @@ impl Bench {
             seed: self.seed,
         }
     }
+}
+
+fn parse_span_or_zero(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0ms" | "0s" | "0m" | "0h") { Ok(Duration::ZERO) } else { parse_span(text) }
 }

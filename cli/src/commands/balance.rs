@@ -9,13 +9,14 @@ use duet_cli_common::{
 use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
 use duet_proto::{NodeId, NodePhase};
 use duet_report::{
-    balance::{is_idle, progress, render, standstill},
+    balance::{is_idle, problems, progress, render, standstill},
     collect,
+    copies::{self, CopyRow},
     text::some_of,
 };
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{args, args::Place};
 
@@ -23,11 +24,14 @@ use crate::{args, args::Place};
 const PAUSE: Duration = Duration::from_secs(1);
 /// A wait ends after so many looks in a row without a move, or without an answer. One look can meet an election.
 const LOOKS: u32 = 3;
+/// A wait shows the progress of long copies this often.
+const COPIES_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
 struct Document<'a> {
     #[serde(flatten)]
     balance: &'a Balance,
+    copies: &'a [CopyRow],
     problems: &'a [String],
 }
 
@@ -37,8 +41,11 @@ pub(super) async fn run(client: &Client, args: &args::Balance, printer: Printer)
         client.admin().hold_balance(args.hold).await?;
     }
     let balance = if args.wait { wait(client, |_| {}).await? } else { client.admin().balance().await? };
-    let problems = collect::problems(client, &balance).await;
-    printer.answer(&Document { balance: &balance, problems: &problems }, || render(&balance, &problems))?;
+    let reports = collect::reports_of_heard(client, &balance).await;
+    let copies = copies::of(&reports);
+    let problems = problems(&reports);
+    let document = Document { balance: &balance, copies: &copies, problems: &problems };
+    printer.answer(&document, || render(&balance, &copies, &problems))?;
 
     let is_stuck = balance.outage.is_some() || !balance.blocked.is_empty() || args.wait && !is_idle(&balance);
     // A script must not take a hold for failed because of the outage that it is for.
@@ -48,6 +55,7 @@ pub(super) async fn run(client: &Client, args: &args::Balance, printer: Printer)
 /// Shows the progress of the moves that `select` keeps, until they have ended or cannot begin.
 pub(super) async fn wait(client: &Client, select: impl Fn(&mut Balance)) -> Result<Balance, Failure> {
     let mut shown = String::new();
+    let mut said = Instant::now();
     let mut still = 0;
     let mut failed = 0;
     loop {
@@ -62,6 +70,12 @@ pub(super) async fn wait(client: &Client, select: impl Fn(&mut Balance)) -> Resu
                 if still == 0 && shown != progress(&balance) {
                     shown = progress(&balance);
                     say(&shown);
+                    said = Instant::now();
+                } else if still == 0 && said.elapsed() >= COPIES_EVERY {
+                    copies::of(&collect::reports_of_heard(client, &balance).await)
+                        .iter()
+                        .for_each(|copy| say(copy.to_string()));
+                    said = Instant::now();
                 }
             }
             Err(error) if error.class() == Class::Retry && failed + 1 < LOOKS => failed += 1,

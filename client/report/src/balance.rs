@@ -8,6 +8,8 @@ use duet_proto::{
 };
 
 use crate::{
+    Reports,
+    copies::CopyRow,
     status::{dash, list},
     table,
     text::some_of,
@@ -16,9 +18,9 @@ use crate::{
 /// The number of moves, and of obstacles, that the text lists. The JSON document has all.
 const LISTED: usize = 20;
 
-/// Returns the tables of nodes and moves, the `problems` of nodes, and a conclusion.
+/// Returns the tables of nodes and moves, the progress of `copies`, the `problems` of nodes, and a conclusion.
 #[must_use]
-pub fn render(balance: &Balance, problems: &[String]) -> String {
+pub fn render(balance: &Balance, copies: &[CopyRow], problems: &[String]) -> String {
     let share = |NodeShare { node, replicas, bytes, leaders }: &NodeShare| {
         vec![
             node.id.to_string(),
@@ -46,6 +48,7 @@ pub fn render(balance: &Balance, problems: &[String]) -> String {
             .chain(balance.planned.iter().map(|one| row(one, "planned")));
         text += &(table(&["NAMESPACE", "MOVES", "FROM", "TO", "STATE", "WHY"], moves.take(LISTED)) + "\n");
     }
+    text.extend(copies.iter().take(LISTED).map(|copy| format!("· {copy}\n")));
     text.extend(problems.iter().map(|problem| format!("· {problem}\n")));
     if balance.fixed > 0 {
         text += &format!(
@@ -68,6 +71,16 @@ pub fn render(balance: &Balance, problems: &[String]) -> String {
     }
     text.extend(obstacles(&balance.blocked).iter().map(|line| format!("✗ {line}\n")));
     text + &standstill(balance).unwrap_or_else(|| progress(balance)) + "\n"
+}
+
+/// Returns the problems because of which nodes get no replicas.
+#[must_use]
+pub fn problems(reports: &Reports) -> Vec<String> {
+    let problems = reports.iter().filter_map(|(node, report)| match report {
+        Ok(report) => Some(format!("node {node}: {}", report.write_stopper()?.message)),
+        Err(why) => Some(format!("node {node} has sent no report: {why}")),
+    });
+    problems.collect()
 }
 
 /// Returns whether no move runs or is planned.

@@ -69,7 +69,8 @@ pub async fn report(client: &Client) -> Result<Report, ClientError> {
     Ok(look(client).await?.0)
 }
 
-async fn look(client: &Client) -> Result<(Report, Reports), ClientError> {
+/// Returns the same as [`report`], and the answers from which it was made.
+pub async fn look(client: &Client) -> Result<(Report, Reports), ClientError> {
     let (topology, reports) = reports(client).await?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Ok((assemble(&topology, &reports, now), reports))
@@ -123,14 +124,11 @@ pub async fn stoppable(client: &Client, node: NodeId) -> Result<Stoppable, Clien
     }
 }
 
-/// Returns a line for each node of a balance that is not silent, but cannot take replicas.
-pub async fn problems(client: &Client, balance: &Balance) -> Vec<String> {
-    let problem = async |node: NodeId| match client.routing().report(node).await {
-        Ok(report) => Some(format!("node {node}: {}", report.write_stopper()?.message)),
-        Err(error) => Some(format!("node {node} has sent no report: {}", silence(&error))),
-    };
+/// Returns the reports of the nodes that the placement driver hears.
+pub async fn reports_of_heard(client: &Client, balance: &Balance) -> Reports {
+    let report = async |node: NodeId| (node, client.routing().report(node).await.map_err(|error| silence(&error)));
     let heard = balance.nodes.iter().filter(|share| share.node.silent_ms.is_none());
-    join_all(heard.map(|share| problem(share.node.id))).await.into_iter().flatten().collect()
+    join_all(heard.map(|share| report(share.node.id))).await.into_iter().collect()
 }
 
 /// Returns the reports of the nodes that answer.

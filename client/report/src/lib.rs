@@ -9,18 +9,20 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
-#![allow(missing_docs, reason = "specs/command-output.md describes the fields of the documents")]
+#![allow(missing_docs, reason = "docs/command-output.md describes the fields of the documents")]
 
 mod advice;
 pub mod audit;
 pub mod balance;
 pub mod collect;
 pub mod conflict;
+pub mod copies;
 pub mod costs;
 pub mod past;
 pub mod plan;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
+pub mod slow;
 pub mod status;
 pub mod stoppable;
 mod table;

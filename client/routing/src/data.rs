@@ -210,6 +210,9 @@ fn new_request(namespace: &NamespaceHandle, op: Op, options: Option<&RequestOpti
         request.options = options.clone();
     }
     namespace.options.apply_to(&mut request);
+    if let Some(parent) = namespace.traceparent {
+        request.options.traceparent = Some(parent.into());
+    }
     if namespace.with_deferred && !request.op.is_write() {
         request.options.with_deferred = true;
         request.consistency = Consistency::Local;

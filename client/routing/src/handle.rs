@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
     Age, Answer, Epoch, Error, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Op, Query,
-    RequestOptions, Response, Token, WriteId, content,
+    RequestOptions, Response, Token, TraceParent, WriteId, content,
     deferred::{OutboxPage, OutboxRequest},
 };
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub struct NamespaceHandle {
     pub options: CallOptions,
     /// Whether reads show the copy of one node, with the deferred writes that wait there.
     pub with_deferred: bool,
+    /// The trace to which the requests belong.
+    pub traceparent: Option<TraceParent>,
     /// The time from which no write of this handle may begin. The client of a gateway sets it, because it may give a write up.
     pub stamp_before: Hlc,
     pub(crate) state: Arc<SharedNamespace>,
@@ -55,6 +57,7 @@ impl NamespaceHandle {
             cluster: cluster.clone(),
             options: cluster.options.call,
             with_deferred: false,
+            traceparent: None,
             stamp_before: Hlc::MAX,
             state,
             oldest: None,
@@ -276,6 +279,7 @@ impl NamespaceHandle {
             state: Arc::new(self.state.separate(tokens)),
             options: self.options,
             with_deferred: self.with_deferred,
+            traceparent: self.traceparent,
             stamp_before: self.stamp_before,
             oldest: None,
         }

@@ -19,6 +19,7 @@
 //! | `converge.rs` | `Convergence`: makes the members equal at the end of the epoch |
 
 mod batch;
+mod chunk_size;
 mod clock;
 mod compare;
 mod converge;

@@ -3,7 +3,7 @@
 use duet_proto::{NodeId, Summary};
 use duet_store::StoreError;
 
-use super::Step;
+use super::{Step, chunk_size::ChunkRequests};
 use crate::{
     Frontier,
     message::{Message, Report},
@@ -28,6 +28,7 @@ pub(super) struct Peer {
     /// How often a response was late although the peer was reachable. Each time doubles the
     /// timeout.
     pub(super) slow: u32,
+    pub(super) chunk_requests: ChunkRequests,
     /// The time of its last message.
     pub(super) heard_ms: u64,
     /// The time of its latest report.
@@ -40,6 +41,12 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    /// Returns whether the peer has lately reported records but no frontier, as during its first copy.
+    pub(super) fn is_copying(&self, since_ms: u64) -> bool {
+        let is_unfinished = |report: &Report| !report.clean && report.frontier == Frontier::default();
+        self.reported_ms >= since_ms && self.report.as_ref().is_some_and(is_unfinished)
+    }
+
     /// Notes a durable frontier. It only rises within a version of the members. Frontiers of older
     /// versions are ignored.
     pub(super) fn note_frontier(&mut self, version: u64, frontier: &Frontier) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_proto::{Digest, Epoch, EpochId, Hlc, NamespaceId, NodeId, Record, Summary, next_key};
 use duet_store::{Family, ReadError, Snapshot, StoreError, View, layout, read_record};
 
-use super::Step;
+use super::{Step, chunk_size::ChunkSize, session::patience_ms};
 use crate::{
     Frontier, Members, marker,
     message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal},
@@ -28,7 +28,10 @@ struct Serving {
     /// The beginning of the previous chunk, in case it is requested again.
     before: (NodeId, Hlc),
     sequence: u32,
+    began_ms: u64,
     touched_ms: u64,
+    /// The size of the previous chunk. If it is requested again, it must end at the same record.
+    size: ChunkSize,
 }
 
 /// Records in order of key, and whether they are the last ones.
@@ -114,7 +117,9 @@ impl Walks {
             at: (NodeId(0), Hlc::ZERO),
             before: (NodeId(0), Hlc::ZERO),
             sequence: 0,
+            began_ms: step.cx.now_ms,
             touched_ms: step.cx.now_ms,
+            size: ChunkSize::fixed(step.state.config.chunk_bytes_for(from)),
         };
         self.walk(step, from, serving)
     }
@@ -128,7 +133,10 @@ impl Walks {
         sequence: u32,
     ) -> Result<(), StoreError> {
         match self.serving.remove(&from) {
-            Some(serving) if (serving.walk, serving.sequence) == (walk, sequence) => self.walk(step, from, serving),
+            Some(serving) if (serving.walk, serving.sequence) == (walk, sequence) => {
+                let size = ChunkSize::next(step, from);
+                self.walk(step, from, Serving { size, ..serving })
+            }
             // The last chunk was lost or is late.
             Some(serving) if serving.walk == walk && sequence.checked_add(1) == Some(serving.sequence) => {
                 self.walk(step, from, Serving { at: serving.before, sequence, ..serving })
@@ -155,8 +163,7 @@ impl Walks {
         serving.before = serving.at;
         let view = &*serving.snapshot;
         let mut beyond = Beyond::new(view, step.state.id(), &serving.theirs, serving.at)?;
-        let most = step.state.config.chunk_bytes_for(to);
-        while size < most {
+        while !serving.size.is_reached(size, items.len()) {
             let Some((origin, hlc, key)) = beyond.next().transpose()? else {
                 ended = true;
                 break;
@@ -203,7 +210,10 @@ impl Walks {
     pub(super) fn drop_idle(&mut self, step: &Step<'_>) {
         let config = &step.state.config;
         let limit_ms = |peer| 4 * config.stall_ms + 16 * config.margin_ms(peer);
-        self.serving.retain(|peer, serving| serving.touched_ms + limit_ms(*peer) >= step.cx.now_ms);
+        self.serving.retain(|peer, serving| {
+            serving.touched_ms + limit_ms(*peer) + patience_ms(serving.touched_ms - serving.began_ms)
+                >= step.cx.now_ms
+        });
     }
 }
 
@@ -212,7 +222,7 @@ fn read_range(
     step: &mut Step<'_>,
     after: Option<&Bytes>,
     to: Option<&Bytes>,
-    bytes: usize,
+    most: ChunkSize,
 ) -> Result<Option<Part>, StoreError> {
     let namespace = step.state.namespace;
     let from = match after {
@@ -226,7 +236,7 @@ fn read_range(
     let mut items = Vec::new();
     let mut size = 0;
     for row in step.cx.view.scan(Family::Data, &from, Some(&end))? {
-        if size >= bytes {
+        if most.is_reached(size, items.len()) {
             return Ok(Some((items, false)));
         }
         let (place, value) = row?;
@@ -259,7 +269,8 @@ pub(super) fn serve_copy(
     let mine = step.state.synced.frontier.clone();
     let mut target = target.unwrap_or_else(|| mine.clone());
     target.meet(&mine);
-    let message = match read_range(step, after.as_ref(), None, step.state.config.chunk_bytes_for(from))? {
+    let size = ChunkSize::next(step, from);
+    let message = match read_range(step, after.as_ref(), None, size)? {
         Some((items, last)) => {
             let floor = step.state.synced.floor.clone();
             let begin = step.state.synced.begin;
@@ -307,7 +318,7 @@ pub(super) fn serve_compare(step: &mut Step<'_>, from: NodeId, theirs: Compare) 
     let Compare { after, to, .. } = &theirs;
     // The range may have many more records here than at the other replica. The rest is left for
     // the next comparison.
-    let most = 4 * step.state.config.chunk_bytes;
+    let most = ChunkSize::fixed(4 * step.state.config.chunk_bytes);
     let Some((items, whole)) = read_range(step, after.as_ref(), to.as_ref(), most)? else { return Ok(()) };
     let to = if whole { to.clone() } else { items.last().map(|(key, _)| key.clone()) };
     let items = (!whole || digest_of(&items) != theirs.digest).then_some(items);
@@ -318,7 +329,7 @@ pub(super) fn serve_compare(step: &mut Step<'_>, from: NodeId, theirs: Compare) 
 
 /// Returns a range for a comparison, with as many records as fit into a chunk.
 pub(super) fn range(step: &mut Step<'_>, after: Option<&Bytes>) -> Result<Option<Compare>, StoreError> {
-    let found = read_range(step, after, None, step.state.config.chunk_bytes)?;
+    let found = read_range(step, after, None, ChunkSize::fixed(step.state.config.chunk_bytes))?;
     Ok(found.map(|(items, last)| {
         let to = items.last().map(|(key, _)| key.clone()).filter(|_| !last);
         let frontier = step.state.synced.frontier.clone();

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{NodeId, Record, Stamp, origin, planted_bug};
-use duet_store::StoreError;
+use duet_proto::{Hlc, NodeId, Record, Stamp, origin, planted_bug};
+use duet_store::{Remaining, StoreError};
 
 use super::{Step, converge::Convergence};
 use crate::{
@@ -17,6 +17,9 @@ use crate::{
 /// How often a missing chunk is requested again before the session is given up. A lost frame or a
 /// short pause of the sender should not restart a long session.
 const REPEATS: u32 = 2;
+
+/// A session that has run for this long reports its progress, in milliseconds.
+const LONG_MS: u64 = 1000;
 
 /// How often the timeout for a peer on a slow link may double.
 const MAX_SLOW: u32 = 4;
@@ -43,8 +46,12 @@ pub(super) struct Pull {
     moved_ms: u64,
     /// How often the next chunk was requested again.
     repeats: u32,
-    /// The frontier of the records received so far, from which a planted bug resumes.
+    /// The time of the last chunk.
+    advanced_ms: u64,
+    /// The frontier of the records received so far.
     walked: Frontier,
+    /// The time in which the records were written that are still to come, in milliseconds, summed over the origins.
+    lacking_ms: u64,
 }
 
 /// A complete session.
@@ -102,6 +109,12 @@ impl Sessions {
 
     pub(super) fn set_silent(&mut self, silent: &BTreeSet<NodeId>) {
         self.silent.clone_from(silent);
+    }
+
+    /// Returns the rest of a long session.
+    pub(super) fn remaining(&self, now_ms: u64) -> Option<Remaining> {
+        let pull = self.pull.as_ref().filter(|pull| pull.sequence > 0 && now_ms >= pull.began_ms + LONG_MS)?;
+        Some(Remaining { is_catching_up: true, left: pull.lacking_ms, total: 0 })
     }
 
     pub(super) fn are_open(&self) -> bool {
@@ -311,6 +324,11 @@ impl Sessions {
         if let Some(pull) = &mut self.pull {
             pull.sequence = sequence;
             pull.repeats = 0;
+            pull.advanced_ms = now_ms;
+            let reached = |origin| pull.walked.get(origin).max(step.state.meta.frontier.get(origin));
+            // The beginning of an origin's writes is unknown until the first one has arrived.
+            let known = chunk.frontier.iter().filter(|(origin, _)| reached(*origin) > Hlc::ZERO);
+            pull.lacking_ms = known.map(|(origin, end)| end.millis().saturating_sub(reached(origin).millis())).sum();
         }
         let Some(summary) = chunk.last else {
             step.send([from], Message::More { nonce, walk, sequence });
@@ -444,13 +462,31 @@ impl Sessions {
     }
 }
 
+/// Returns how long both sides wait for a broken link in a session that has run for some time. Another session would begin
+/// from the start.
+pub(super) fn patience_ms(run_ms: u64) -> u64 {
+    (run_ms / 2).min(60_000)
+}
+
 impl Pull {
     fn new(from: NodeId, nonce: Nonce, now_ms: u64, walked: Frontier) -> Pull {
         let walk = None;
         let sequence = 0;
         let version = 0;
         let repeats = 0;
-        Pull { from, nonce, walk, sequence, version, began_ms: now_ms, moved_ms: now_ms, repeats, walked }
+        Pull {
+            from,
+            nonce,
+            walk,
+            sequence,
+            version,
+            began_ms: now_ms,
+            moved_ms: now_ms,
+            repeats,
+            advanced_ms: now_ms,
+            walked,
+            lacking_ms: 0,
+        }
     }
 
     /// Returns whether this is the expected chunk. The first chunk names the sender's walk.
@@ -469,7 +505,8 @@ impl Pull {
     /// Returns another request for a missing chunk, if earlier chunks have arrived and the limit of
     /// repetitions is not reached.
     fn repeat(&mut self, now_ms: u64) -> Option<Message> {
-        let walk = self.walk.filter(|_| self.repeats < REPEATS)?;
+        let is_worth_waiting = now_ms < self.advanced_ms + patience_ms(self.advanced_ms - self.began_ms);
+        let walk = self.walk.filter(|_| self.repeats < REPEATS || is_worth_waiting)?;
         self.repeats += 1;
         self.moved_ms = now_ms;
         Some(Message::More { nonce: self.nonce, walk, sequence: self.sequence })

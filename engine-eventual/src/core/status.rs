@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use duet_proto::{ClockFault, Digest, EventualCounters, Hlc, NodeId, Token, WatchPosition};
-use duet_store::{Standing, StoreError, Table, View};
+use duet_proto::{ClockFault, Digest, EventualCounters, Hlc, NodeId, Summary, Token, WatchPosition};
+use duet_store::{Remaining, Standing, StoreError, Table, View};
 
 use super::{Replica, expire};
 use crate::{Clock, Frontier, Members, rows::CopyState};
@@ -138,6 +138,22 @@ impl Replica {
     /// Tells the feed how much data there is. No step may be under way.
     pub fn publish_amount(&self, feed: &duet_store::Feed) {
         feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));
+    }
+
+    /// Returns the rest of the first copy in records, or that of a long session.
+    #[must_use]
+    pub fn remaining(&self, now_ms: u64) -> Option<Remaining> {
+        if self.state.synced.copy_state == CopyState::Whole {
+            return self.roles.sessions.remaining(now_ms);
+        }
+        let records = |summary: &Summary| summary.keys + summary.tombstones;
+        let reports = self.state.peers.values().filter_map(|peer| peer.report.as_ref());
+        let total = reports.map(|report| records(&report.summary)).max()?;
+        Some(Remaining {
+            is_catching_up: false,
+            left: total.saturating_sub(records(&self.state.synced.summary)),
+            total,
+        })
     }
 
     /// Returns the counters since the start.

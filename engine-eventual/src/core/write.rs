@@ -81,7 +81,12 @@ impl OwnWrites {
     /// that has already forgotten that tombstone would then accept the write.
     pub(super) fn push(&mut self, step: &mut Step<'_>) {
         let Some(latest) = self.unpushed.last() else { return };
-        let to = step.others();
+        let mut to = step.others();
+        if self.pushed > Hlc::ZERO {
+            // Such a peer lacks the earlier pushes, so it would drop this one.
+            let lately_ms = step.cx.now_ms.saturating_sub(2 * step.state.config.report_ms);
+            to.retain(|node| !step.state.peers.get(node).is_some_and(|peer| peer.is_copying(lately_ms)));
+        }
         let ack = step.state.meta.members.copies > 1 || self.waiting.asks_for_copies();
         let mut previous = std::mem::replace(&mut self.pushed, latest.hlc);
         let mut writes = std::mem::take(&mut self.unpushed).into_iter().peekable();

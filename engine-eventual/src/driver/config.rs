@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{Boot, NodeId};
-use duet_store::Feeds;
+use duet_store::{Copies, Feeds};
 
 use crate::{Config, GossipConfig};
 
@@ -40,6 +40,8 @@ pub struct EngineConfig {
     pub gossip: Option<GossipConfig>,
     /// The changes for watchers, which both engines of a node share.
     pub feeds: Arc<Feeds>,
+    /// The progress of copies, which both engines of a node share.
+    pub copies: Arc<Copies>,
 }
 
 impl EngineConfig {
@@ -56,6 +58,7 @@ impl EngineConfig {
             pending_bytes: 64 << 20,
             step_bytes: 1 << 20,
             gossip: None,
+            copies: Arc::default(),
             feeds: Arc::default(),
         }
     }

@@ -148,7 +148,7 @@ impl Driver {
         }
         if let Some(LocalReplica { state: ReplicaState::Running(running), .. }) = self.replicas.get_mut(&id) {
             for (ticket, answer) in running.replica.acknowledge_all() {
-                running.answer(ticket, Ok(answer));
+                running.answer(ticket, Ok(answer), Instant::now());
             }
         }
         self.remove_rows(id, reply, rows::retire);

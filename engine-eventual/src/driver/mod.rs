@@ -351,7 +351,7 @@ impl Driver {
             Command::Write { id, write, deadline, reply } => {
                 let ticket = self.next_ticket();
                 let Ok((running, context)) = self.running(id, now) else {
-                    let _ = reply.send(Err(self.not_running(id)));
+                    reply.send(Err(self.not_running(id)));
                     return;
                 };
                 running.write(ticket, write, deadline, reply, &context);
@@ -458,6 +458,12 @@ impl Driver {
                 // It gets its turn when its current step is durable.
                 continue;
             }
+            if now < running.paused_until {
+                self.wakes.remove(&(running.wake, id));
+                running.wake = running.paused_until;
+                self.wakes.insert((running.wake, id));
+                continue;
+            }
             let serial = *serial;
             let context = StepContext {
                 config: &self.config,
@@ -545,6 +551,9 @@ impl Driver {
         let effects = running.persisted(persisting, wrote, now);
         self.perform(id, effects, now);
         let Ok((running, context)) = self.running(id, now) else { return };
+        if let Some(remaining) = running.replica.remaining(context.now_ms()) {
+            context.config.copies.note(id.namespace, context.config.replica.node, remaining, now);
+        }
         let before = running.wake;
         let wake = running.schedule(&context);
         running.wake = wake;
@@ -586,7 +595,7 @@ impl Driver {
         for ticket in effects.fenced {
             let namespace = name.clone();
             let why = "its epoch is ending for a switch".to_owned();
-            running.answer(ticket, Err(Error::Changing { namespace, why }));
+            running.answer(ticket, Err(Error::Changing { namespace, why }), now);
         }
         for (ticket, answer) in effects.answers {
             match &answer {
@@ -594,7 +603,7 @@ impl Driver {
                 Err(Error::ClockSkew(_)) => self.metrics.clock_skew += 1,
                 _ => {}
             }
-            running.answer(ticket, answer);
+            running.answer(ticket, answer, now);
         }
     }
 

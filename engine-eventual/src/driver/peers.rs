@@ -181,7 +181,9 @@ impl Driver {
             self.metrics.unknown += 1;
             return;
         };
-        if !running.has_room(size, room) {
+        // Pushes must not crowd out the chunk that the replica has asked for.
+        let is_requested = matches!(envelope.message, Message::Chunk(_) | Message::Copied(_));
+        if !running.has_room(size, if is_requested { room + size } else { room }) {
             self.metrics.dropped += 1;
             return;
         }

@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Answer, DataRequest, Error, FlowMeter, NodeId, Stamp, planted_bug, readable};
-use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError};
-use tokio::{sync::oneshot, time::Instant};
+use duet_proto::{Answer, DataRequest, Error, FlowMeter, NodeId, Stage, StageTimes, Stamp, planted_bug, readable};
+use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError, stages, throttle::time_for};
+use tokio::time::Instant;
 
 use super::lag::Lag;
 use crate::{
@@ -53,7 +53,14 @@ pub(crate) struct Running {
     step_replies: Vec<Reply<()>>,
     /// The callers whose orders the current step carries out.
     order_replies: BTreeMap<Ticket, Reply<Option<Stamp>>>,
-    in_flight: bool,
+    /// The beginning of the step that is being written.
+    in_flight: Option<Instant>,
+    /// The time for which all earlier steps have waited for the disk.
+    disk_time: Duration,
+    /// The first and the last write of the step that is being written.
+    stepping: Option<(Ticket, Ticket)>,
+    /// The earliest time of the next step. During its first copy, a replica pauses for a store that is behind.
+    pub(crate) paused_until: Instant,
     /// The changes for watchers.
     feed: Arc<Feed>,
     /// The changes of the step that is being written. The feed gets them when they are durable. `None` during
@@ -78,12 +85,16 @@ pub(crate) enum Queued {
 }
 
 struct Waiter {
-    reply: oneshot::Sender<Result<Answer, Error>>,
+    reply: stages::Reply,
     arrived: Instant,
     deadline: Instant,
     /// The latest time for the answer. It is set when a step takes the write, so from then on the
     /// write may have been done.
     answer_by: Option<Instant>,
+    /// The replica's time of waiting for the disk at the arrival.
+    disk_time: Duration,
+    /// When the write became durable, and the replica's time of waiting for the disk then.
+    durable: Option<(Instant, Duration)>,
 }
 
 /// The result of a step.
@@ -139,7 +150,10 @@ impl Running {
             deadlines: BTreeSet::new(),
             step_replies: Vec::new(),
             order_replies: BTreeMap::new(),
-            in_flight: false,
+            in_flight: None,
+            disk_time: Duration::ZERO,
+            stepping: None,
+            paused_until: now,
             feed,
             unpublished: None,
             forgotten: 0,
@@ -151,11 +165,11 @@ impl Running {
 
     /// Returns whether a step may begin.
     pub(crate) fn is_free(&self) -> bool {
-        !self.in_flight
+        self.in_flight.is_none()
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.in_flight || self.has_more() || !self.waiting.is_empty() || self.replica.is_open()
+        self.in_flight.is_some() || self.has_more() || !self.waiting.is_empty() || self.replica.is_open()
     }
 
     /// Returns whether input waits for the next step.
@@ -174,7 +188,7 @@ impl Running {
         ticket: Ticket,
         write: Write,
         deadline: Instant,
-        reply: oneshot::Sender<Result<Answer, Error>>,
+        reply: stages::Reply,
         context: &StepContext<'_>,
     ) {
         let size = size_of_write(&write);
@@ -183,10 +197,12 @@ impl Running {
                 "{} of writes to this namespace are waiting for the disk; send fewer at the same time",
                 readable::size(self.queued_bytes as u64)
             );
-            let _ = reply.send(Err(Error::Overloaded { why }));
+            reply.send(Err(Error::Overloaded { why }));
             return;
         }
-        self.waiting.insert(ticket, Waiter { reply, arrived: context.now, deadline, answer_by: None });
+        let disk_time = self.disk_time(context.now);
+        let waiter = Waiter { reply, arrived: context.now, deadline, answer_by: None, disk_time, durable: None };
+        self.waiting.insert(ticket, waiter);
         self.push(Queued::Write(ticket, write), size);
     }
 
@@ -211,7 +227,7 @@ impl Running {
 
     /// Returns when the waiting peer messages need a step, unless a step is in progress.
     pub(crate) fn gather_until(&self) -> Option<Instant> {
-        self.gather_until.filter(|_| !self.in_flight)
+        self.gather_until.filter(|_| self.in_flight.is_none())
     }
 
     /// Handles the queue immediately, because a reader waits for new data.
@@ -254,7 +270,10 @@ impl Running {
         })?;
         let early = step.early_effects(&context.config.replica);
         let (batch, mut persisting) = step.take_batch();
-        self.in_flight = true;
+        self.in_flight = Some(context.now);
+        if let Some(rate) = context.store.write_rate().filter(|_| self.replica.place().is_none()) {
+            self.paused_until = context.now + time_for(batch.bytes(), rate);
+        }
         let changed = persisting.take_changed();
         self.unpublished = self.replica.place().map(|_| self.feed.prepare(changed));
         planted_bug!(
@@ -316,14 +335,14 @@ impl Running {
         if waiter.deadline <= context.now {
             let after_ms = context.now.saturating_duration_since(waiter.arrived).as_millis() as u64;
             let why = "the disk was busy with other writes".to_owned();
-            let waiter = self.waiting.remove(&ticket)?;
-            let _ = waiter.reply.send(Err(Error::TimedOut { after_ms, why }));
+            self.answer(ticket, Err(Error::TimedOut { after_ms, why }), context.now);
             return None;
         }
         let left = waiter.deadline - context.now;
         let answer_by = waiter.deadline - ANSWER_MARGIN.min(left / 8);
         waiter.answer_by = Some(answer_by);
         self.deadlines.insert((answer_by, ticket));
+        self.stepping = Some((self.stepping.map_or(ticket, |(first, _)| first), ticket));
         Some(context.ms(answer_by))
     }
 
@@ -333,7 +352,11 @@ impl Running {
         let was_whole = self.unpublished.is_some() && self.replica.place().is_some();
         let effects = persisting.persisted(&mut self.replica);
         let changes = self.unpublished.take().unwrap_or_default();
-        self.in_flight = false;
+        self.disk_time = self.disk_time(now);
+        self.in_flight = None;
+        if let Some((first, last)) = self.stepping.take() {
+            self.waiting.range_mut(first..=last).for_each(|(_, waiter)| waiter.durable = Some((now, self.disk_time)));
+        }
         self.replica.publish_amount(&self.feed);
         if news {
             self.window.open(&self.replica, || {
@@ -388,10 +411,17 @@ impl Running {
     }
 
     /// Answers the client that waits for `ticket`.
-    pub(crate) fn answer(&mut self, ticket: Ticket, answer: Result<Answer, Error>) {
+    pub(crate) fn answer(&mut self, ticket: Ticket, answer: Result<Answer, Error>, now: Instant) {
         let Some(waiter) = self.waiting.remove(&ticket) else { return };
         waiter.answer_by.map(|at| self.deadlines.remove(&(at, ticket)));
-        let _ = waiter.reply.send(answer);
+        let (durable, disk_time) = waiter.durable.unwrap_or_else(|| (now, self.disk_time(now)));
+        let waits = StageTimes::default().with(Stage::Disk, disk_time.saturating_sub(waiter.disk_time));
+        waiter.reply.send_after(waits.with(Stage::Replicas, now - durable), answer);
+    }
+
+    /// Returns the time for which the replica has waited for the disk since it was opened.
+    fn disk_time(&self, now: Instant) -> Duration {
+        self.disk_time + self.in_flight.map_or(Duration::ZERO, |began| now - began)
     }
 
     /// Answers the caller that gave an order.
@@ -444,7 +474,7 @@ impl Running {
             } else {
                 Error::Unavailable { node, why }
             };
-            let _ = waiter.reply.send(Err(error));
+            waiter.reply.send(Err(error));
         }
         for (queued, _) in self.queue.drain(..) {
             if let Queued::Members(_, reply) | Queued::Recount(reply) = queued {

@@ -7,6 +7,7 @@
 //! ```
 
 mod applying;
+mod copying;
 mod leading;
 mod recovering;
 mod snapshots;
@@ -112,9 +113,11 @@ pub(crate) struct Group {
     /// Present while this replica leads.
     leadership: Option<Leadership>,
     /// A snapshot that is arriving while the old data is served.
-    download: Option<Download>,
+    pub(super) download: Option<Download>,
     writes: Writes,
     reads: Reads,
+    /// The size of the answers to reads since the last step.
+    served_bytes: usize,
     unsynced: Unsynced,
     /// The changes for watchers.
     feed: Arc<Feed>,
@@ -181,6 +184,7 @@ impl Group {
             download: None,
             writes: Writes::default(),
             reads: Reads::default(),
+            served_bytes: 0,
             unsynced: Unsynced::default(),
             feed: config.feeds.of(id.namespace),
             ends: Ends::default(),
@@ -263,24 +267,36 @@ impl Group {
 
     /// Takes a linearizable read.
     pub(crate) fn read(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<(), Fault> {
-        planted_bug!(cx.config, ReadWithoutReadIndex, return self.serve(cx, read));
+        planted_bug!(cx.config, ReadWithoutReadIndex, return self.serve(cx, read).map(drop));
         self.reads.push(read);
         Ok(())
     }
 
-    /// Answers a read from the applied state.
-    pub(crate) fn serve(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<(), Fault> {
+    /// Takes a read that needs no quorum.
+    pub(crate) fn read_locally(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<(), Fault> {
+        if self.served_bytes < applying::STEP_READ_BYTES {
+            self.served_bytes += self.serve(cx, read)?;
+        } else {
+            self.reads.postpone([Read { confirmed: Some(cx.now), ..read }]);
+        }
+        Ok(())
+    }
+
+    /// Answers a read from the applied state. Returns the size of the answer.
+    pub(crate) fn serve(&mut self, cx: &mut StepContext<'_>, read: Read) -> Result<usize, Fault> {
         self.take_back(cx)?;
         if matches!(read.op, Op::Scan { .. } | Op::List(_)) {
             self.write_applied(cx)?;
         }
-        let result = match self.applier.machine() {
+        let mut result = match self.applier.machine() {
             Some(machine) => machine.read(&**cx.store, &read.op),
             None => Err(Error::Unavailable { node: self.node, why: "its replica is still catching up".into() }),
         };
         cx.metrics.reads += 1;
-        let _ = read.reply.send(result.map(|outcome| Answer { outcome, meta: self.meta() }));
-        Ok(())
+        let bytes = result.as_mut().map_or(0, duet_proto::Outcome::row_bytes);
+        let waits = read.waits(&self.unsynced, cx.now);
+        read.reply.send_after(waits, result.map(|outcome| Answer { outcome, meta: self.meta() }));
+        Ok(bytes)
     }
 
     fn meta(&self) -> Meta {
@@ -375,8 +391,8 @@ impl Group {
         }
         if let Some(installation) = self.applier.installation() {
             installation.tick(cx);
-        } else if self.download.as_mut().is_some_and(|download| !download.tick(cx)) {
-            self.abandon_download(cx)?;
+        } else {
+            self.tick_download(cx)?;
         }
         self.fall_asleep(cx);
         Ok(())
@@ -415,7 +431,8 @@ impl Group {
                 }
                 Outcome::NotDone => timed_out(now, write.arrived, "the leader to accept the write"),
             };
-            let _ = write.reply.send(Err(error));
+            let waits = write.waits(&self.unsynced, now);
+            write.reply.send_after(waits, Err(error));
         }
         for read in self.reads.take_if(|read| now >= read.deadline || no_quorum(read.arrived)) {
             let error = if no_quorum(read.arrived) {
@@ -424,7 +441,8 @@ impl Group {
             } else {
                 timed_out(now, read.arrived, "a quorum to confirm the read")
             };
-            let _ = read.reply.send(Err(error));
+            let waits = read.waits(&self.unsynced, now);
+            read.reply.send_after(waits, Err(error));
         }
     }
 
@@ -435,10 +453,10 @@ impl Group {
                 Outcome::Unknown => Error::OutcomeUnknown { why: why.to_owned() },
                 Outcome::NotDone => Error::Unavailable { node: self.node, why: why.to_owned() },
             };
-            let _ = write.reply.send(Err(error));
+            write.reply.send(Err(error));
         }
-        for read in self.reads.take_if(|_| true) {
-            let _ = read.reply.send(Err(Error::Unavailable { node: self.node, why: why.to_owned() }));
+        for read in self.reads.take_if(|_| true).into_iter().chain(self.reads.take_postponed()) {
+            read.reply.send(Err(Error::Unavailable { node: self.node, why: why.to_owned() }));
         }
     }
 
@@ -446,6 +464,7 @@ impl Group {
 
     /// Does everything that is possible now.
     pub(crate) fn process(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        self.served_bytes = 0;
         if self.applier.offload().is_some_and(OffloadedApply::is_done) {
             self.take_back(cx)?;
         }
@@ -458,6 +477,7 @@ impl Group {
             return Ok(());
         }
         check |= std::mem::take(&mut self.check_all) || self.writes.has_held() || self.reads.wants_round();
+        check |= self.reads.has_postponed();
         if !check && !self.raw.has_ready() {
             // The input was an answer that no quorum needed, or a sync for which no request waits.
             return Ok(());
@@ -478,7 +498,11 @@ impl Group {
 
     /// Returns whether the group has more to do in the next step, even without input.
     pub(crate) fn has_more(&self) -> bool {
-        self.applier.is_moving_rows() || self.is_apply_due()
+        self.applier.is_moving_rows() || self.is_apply_due() || self.has_postponed_reads()
+    }
+
+    pub(crate) fn has_postponed_reads(&self) -> bool {
+        self.reads.has_postponed() && self.applier.machine().is_some()
     }
 
     /// Starts or ends the leadership if Raft's role has changed. The host calls this after each
@@ -496,6 +520,7 @@ impl Group {
     fn notice_leader(&mut self, cx: &StepContext<'_>) {
         let now = (self.raw.raft.term, self.raw.raft.leader_id);
         if now != self.led_by {
+            self.log_election(cx);
             self.led_by = now;
             self.led_since = cx.now;
             self.info_changed = true;
@@ -570,7 +595,7 @@ impl Group {
         let mut number = number.map(u64::from_be_bytes);
         planted_bug!(cx.config, ReuseReadContext, number = self.reads.first_round().or(number));
         if let Some(number) = number {
-            self.reads.confirm(number, index);
+            self.reads.confirm(number, index, cx.now);
         }
     }
 
@@ -620,7 +645,7 @@ impl Group {
 
         if must_sync {
             cx.unsynced.insert(self.id);
-            self.unsynced.add(cx.ticket, number);
+            self.unsynced.add(cx.ticket, number, cx.now);
         } else if !self.unsynced.follow(number) {
             self.raw.on_persist_ready(number);
         }
@@ -689,7 +714,7 @@ impl Group {
 
     /// The write `ticket` is durable.
     pub(crate) fn persisted(&mut self, ticket: u64, cx: &mut StepContext<'_>) -> Result<(), Fault> {
-        if let Some(number) = self.unsynced.durable(ticket) {
+        if let Some(number) = self.unsynced.durable(ticket, cx.now) {
             self.raw.on_persist_ready(number);
             let persisted = self.raw.raft.raft_log.persisted;
             self.raw.mut_store().persisted(persisted);

@@ -12,7 +12,7 @@ use duet_proto::{
     Consistency, DataRequest, EpochId, Error, Flow, Hlc, LeaseChange, LeaseId, NamespaceId, NamespaceName,
     NamespaceStatus, NodeId, Op, planted_bug, readable::size,
 };
-use duet_store::{Batch, DiskFull, Store, StoreError};
+use duet_store::{Batch, DiskFull, Store, StoreError, stages::Reply};
 use parking_lot::Mutex;
 use raft::eraftpb::ConfState;
 use tokio::{
@@ -26,7 +26,7 @@ use super::{
     group::{Fault, Group, StepContext},
     members,
     peers::Peers,
-    requests::{Read, Reply, WaitingWrite},
+    requests::{Read, WaitingWrite},
     snapshot_install,
     snapshot_send::{Ended, Sends},
     status,
@@ -39,6 +39,7 @@ use crate::{
     handle::{Board, Command},
     log::{FOUNDED, Keep, Listed, Log, LogPosition, Row},
     machine::{self, Machine, RequestIds, State, drop_history, get, state_key},
+    snapshot::{Installer, SnapshotId},
 };
 
 /// Each group may keep this much of its log in memory, however many groups there are.
@@ -163,7 +164,7 @@ impl Host {
             // An interrupted installation of a snapshot must be completed first: it replaces the
             // log.
             let mut log = Log::open(self.store.clone(), id, self.keep(), None)?;
-            snapshot_install::resume(&*self.store, id, &mut log)?;
+            let download = snapshot_install::resume(&*self.store, id, &mut log, now)?;
             let group = self.machine_group(id, name.clone());
             let machine = Machine::open(&*self.store, group)?;
             let applied = machine.as_ref().map(|m| LogPosition { index: m.applied(), term: m.state().term });
@@ -172,7 +173,8 @@ impl Host {
                 return Err(Fault("the replica has a log, but its state is missing".into()));
             }
             let place = machine.as_ref().and_then(Machine::place);
-            let group = Group::new(&self.config, id, name.clone(), log, machine, now)?;
+            let mut group = Group::new(&self.config, id, name.clone(), log, machine, now)?;
+            group.download = download;
             if let Some(place) = place {
                 self.config.feeds.of(id.namespace).begin(place);
             }
@@ -182,8 +184,8 @@ impl Host {
     }
 
     fn keep(&self) -> Keep {
-        let Config { keep_entries, keep_bytes, pursuit_bytes, piece_bytes, tail_bytes, .. } = self.config;
-        Keep { entries: keep_entries, bytes: keep_bytes, pursuit_bytes, piece_bytes, tail_bytes }
+        let Config { keep_entries, keep_bytes, piece_bytes, tail_bytes, .. } = self.config;
+        Keep { entries: keep_entries, bytes: keep_bytes, pursuit_bytes: u64::MAX, piece_bytes, tail_bytes }
     }
 
     fn machine_group(&self, id: EpochId, name: NamespaceName) -> machine::MachineContext {
@@ -331,7 +333,7 @@ impl Host {
         for id in self.ticking_if(|group| group.may_end(time_ms, now)) {
             for command in self.with(id, now, |group, cx| Ok(group.due_ends(time_ms, cx))).unwrap_or_default() {
                 // Nobody waits for the answer. The leader sees the effect, or proposes it again.
-                self.propose(id, &command, now + self.config.no_quorum_after, oneshot::channel().0, now);
+                self.propose(id, &command, now + self.config.no_quorum_after, Reply::unheard(), now);
             }
         }
         if self.ticks.is_multiple_of(u64::from(self.config.heartbeat)) {
@@ -342,12 +344,28 @@ impl Host {
                 }
             }
         }
-        for ended in self.sends.tick(now) {
+        let is_awaited = |to, id: SnapshotId| {
+            matches!(self.groups.get(&id.group()), Some(Slot::Running(group)) if group.awaits_snapshot(to, id))
+                && !self.config.has_planted(crate::Planted::CopiesStartOver)
+        };
+        for ended in self.sends.tick(now, is_awaited) {
             self.snapshot_ended(ended, now);
         }
         self.bulk.extend(self.sends.repeat_offers(now));
         self.update_metrics();
         self.ticking.retain(|id| matches!(self.groups.get(id), Some(Slot::Running(group)) if group.needs_ticks()));
+    }
+
+    /// Keeps the log for followers that are behind, and slows down the writers of those that cannot keep up. `spare` is the
+    /// free space of the disk beyond its reserve.
+    pub(crate) fn pace_copies(&mut self, spare: u64, now: Instant) {
+        for id in self.ticking_if(|group| group.is_leader() && !group.is_idle()) {
+            let sent = self.sends.sent(id);
+            self.with(id, now, |group, cx| {
+                group.pace_copies(&sent, spare, cx);
+                Ok(())
+            });
+        }
     }
 
     /// Tells `peers` which nodes share a group with this one.
@@ -447,6 +465,10 @@ impl Host {
                     group.told_to_sleep(from, term, last);
                     Ok(Ok(()))
                 }
+                Item::Throttle { term, rate } => {
+                    group.throttled(from, term, rate, cx);
+                    Ok(Ok(()))
+                }
                 Item::Wake => {
                     group.wake(cx, false);
                     Ok(Ok(()))
@@ -510,6 +532,9 @@ impl Host {
     }
 
     fn send_snapshot(&mut self, id: EpochId, to: NodeId, now: Instant) {
+        if let Some(ended) = self.sends.make_room(now) {
+            self.snapshot_ended(ended, now);
+        }
         match self.sends.offer(&self.store, id, to, now) {
             Ok(offer) => self.bulk.push((to, offer)),
             Err(ended) => self.snapshot_ended(ended, now),
@@ -539,7 +564,7 @@ impl Host {
     ) {
         let DataRequest { op, attempt, consistency, options, .. } = request;
         if let Err(error) = self.admit(id, op.is_write()) {
-            let _ = reply.send(Err(error));
+            reply.send(Err(error));
             return;
         }
         let first = self.requests.next();
@@ -547,7 +572,7 @@ impl Host {
         self.with(id, now, |group, cx| {
             if op.is_write() {
                 if let Some(full) = group.disk_full(cx, &op) {
-                    let _ = reply.send(Err(full));
+                    reply.send(Err(full));
                     return Ok(());
                 }
                 group.wake(cx, true);
@@ -556,7 +581,7 @@ impl Host {
                     // epoch become known.
                     let op = Op::Lease { id: LeaseId::default(), change: LeaseChange::Renew };
                     let renewal = machine::Write { request: first, proposed: stamp, attempt: None, op };
-                    let reply = oneshot::channel().0;
+                    let reply = Reply::unheard();
                     let renewal = WaitingWrite::of_engine(&machine::Command::Write(renewal), now, deadline, reply);
                     group.write(first.counter, renewal);
                 }
@@ -564,13 +589,13 @@ impl Host {
                 group.write(request.counter, WaitingWrite::of_client(write, options.key_owner, now, deadline, reply));
                 return Ok(());
             }
-            let read = Read { op, arrived: now, deadline, reply };
+            let read = Read { op, arrived: now, confirmed: None, deadline, reply };
             match consistency {
                 Consistency::Linearizable => {
                     group.wake(cx, true);
                     group.read(cx, read)
                 }
-                Consistency::Local => group.serve(cx, read),
+                Consistency::Local => group.read_locally(cx, read),
             }
         });
         self.dirty.insert(id);
@@ -606,7 +631,7 @@ impl Host {
         now: Instant,
     ) {
         if let Err(error) = self.admit(id, true) {
-            let _ = reply.send(Err(error));
+            reply.send(Err(error));
             return;
         }
         // Each member begins its part of a switch when it learns that the epoch has ended.
@@ -684,7 +709,7 @@ impl Host {
             }
             Command::Call { reply, .. } | Command::Propose { reply, .. } => {
                 let why = "the node is stopping".to_owned();
-                let _ = reply.send(Err(Error::Unavailable { node: self.config.node, why }));
+                reply.send(Err(Error::Unavailable { node: self.config.node, why }));
             }
             Command::Shutdown { reply } => drop(reply),
         }
@@ -802,6 +827,7 @@ impl Host {
         if keep_data {
             // The history ends with its epoch, and would count against the quota of disk space.
             drop_history(&mut self.batch, id.namespace);
+            Installer::disown_records(id.namespace, &mut self.batch);
         } else {
             Machine::destroy(id.namespace, &mut self.batch);
         }
@@ -819,10 +845,7 @@ impl Host {
                 self.job_done(id);
             }
             if let Some(mut status) = self.with(id, now, |group, cx| Ok(status::status(group, cx))) {
-                for member in status.members.iter_mut().filter(|member| self.sends.is_stalled(id, member.node, now)) {
-                    member.snapshot = true;
-                    member.active = false;
-                }
+                status.members.iter_mut().for_each(|member| self.sends.describe(id, member, now));
                 statuses.push(status);
             } else if let Some(Slot::Failed { name, .. }) = self.groups.get(&id) {
                 statuses.push(status::failed_status(id, name.clone()));
@@ -903,6 +926,13 @@ impl Host {
         self.metrics.frames += frames.len() as u64;
         let bulk = std::mem::take(&mut self.bulk).into_iter().map(|(to, message)| (to, message.encode())).collect();
         Step { frames, bulk, write, jobs: std::mem::take(&mut self.jobs) }
+    }
+
+    /// Returns whether a group has left reads for the next step, so that other tasks can run in between.
+    pub(crate) fn has_postponed_reads(&self) -> bool {
+        self.dirty
+            .iter()
+            .any(|id| matches!(self.groups.get(id), Some(Slot::Running(group)) if group.has_postponed_reads()))
     }
 
     /// Returns whether the next step has something to do even without input.

@@ -18,7 +18,7 @@ use duet_proto::{EpochId, NodeId};
 use raft::{Progress, ProgressState, RawNode, eraftpb::Message};
 use tokio::time::Instant;
 
-use super::{group::StepContext, wire::Item};
+use super::{copy_pace::CopyPace, group::StepContext, wire::Item};
 use crate::log::Log;
 
 /// Bytes of entries in a message. A single entry may be larger.
@@ -44,6 +44,8 @@ pub(super) fn exceeds_lane(append: &Message, bytes: u64) -> bool {
 #[derive(Debug)]
 pub(super) struct Leadership {
     pub(super) term: u64,
+    /// Present while followers receive a snapshot, or the log after it.
+    pub(super) copy_pace: Option<CopyPace>,
     /// The commit index that each follower was last told.
     announced: BTreeMap<u64, u64>,
     /// The commit index, and since when.
@@ -65,6 +67,7 @@ impl Leadership {
     pub(super) fn new(term: u64) -> Leadership {
         Leadership {
             term,
+            copy_pace: None,
             announced: BTreeMap::new(),
             committed: None,
             writes_are_rare: false,

@@ -132,7 +132,7 @@ fn entry_of(change: &ConfChangeV2) -> Entry {
     }
 }
 
-fn has_caught_up(raw: &RawNode<Log>, node: NodeId) -> bool {
+pub(super) fn has_caught_up(raw: &RawNode<Log>, node: NodeId) -> bool {
     let last = raw.raft.raft_log.last_index();
     raw.raft.prs().get(u64::from(node.0)).is_some_and(|progress| {
         progress.recent_active && progress.matched > 0 && progress.matched + CAUGHT_UP >= last

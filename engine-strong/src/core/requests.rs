@@ -3,13 +3,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{Action, Answer, Error, Level, Op, SessionId};
+use duet_proto::{Action, Error, Level, Op, SessionId, Stage, StageTimes};
+use duet_store::stages::Reply;
 use raft::eraftpb::Entry;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::time::Instant;
 
+use super::unsynced::Unsynced;
 use crate::machine::{self, Command, join};
-
-pub(crate) type Reply = oneshot::Sender<Result<Answer, Error>>;
 
 /// Bytes of entries in one proposal. A follower forwards it to the leader, so it must fit a frame.
 const PROPOSAL_BYTES: usize = 1 << 20;
@@ -36,6 +36,7 @@ pub(crate) struct WaitingWrite {
     alone: bool,
     /// How often the write was proposed. After the first time it may be in a log.
     proposals: u32,
+    first_proposed: Option<Instant>,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     pub(crate) reply: Reply,
@@ -65,19 +66,47 @@ impl WaitingWrite {
         };
         let data = command.encode();
         let version = command.version();
-        WaitingWrite { data, version, repeatable, alone, proposals: 0, arrived, deadline, reply }
+        WaitingWrite {
+            data,
+            version,
+            repeatable,
+            alone,
+            proposals: 0,
+            first_proposed: None,
+            arrived,
+            deadline,
+            reply,
+        }
     }
 
     /// Creates a write of the engine itself. Applying it twice does no harm.
     pub(crate) fn of_engine(command: &Command, arrived: Instant, deadline: Instant, reply: Reply) -> WaitingWrite {
         let data = command.encode();
         let version = command.version();
-        WaitingWrite { data, version, repeatable: true, alone: true, proposals: 0, arrived, deadline, reply }
+        WaitingWrite {
+            data,
+            version,
+            repeatable: true,
+            alone: true,
+            proposals: 0,
+            first_proposed: None,
+            arrived,
+            deadline,
+            reply,
+        }
     }
 
     /// Returns whether the write was proposed to an earlier leader and cannot be repeated.
     pub(crate) fn is_lost(&self, led_since: Instant) -> bool {
         self.proposals > 0 && !self.repeatable && self.arrived < led_since
+    }
+
+    /// Returns the time since the proposal. The disk and the replicas work side by side, so the replicas get only the time
+    /// by which they were slower.
+    pub(super) fn waits(&self, unsynced: &Unsynced, now: Instant) -> StageTimes {
+        let Some(proposed) = self.first_proposed else { return StageTimes::default() };
+        let disk = unsynced.longest_wait(proposed, now);
+        StageTimes::default().with(Stage::Disk, disk).with(Stage::Replicas, (now - proposed).saturating_sub(disk))
     }
 
     /// Turns the result of the state machine into the answer for the client. If the write was
@@ -180,6 +209,7 @@ impl Writes {
             if let Some(write) = self.all.get_mut(counter) {
                 repeated += u64::from(write.proposals > 0);
                 write.proposals += 1;
+                write.first_proposed.get_or_insert(now);
                 write.arrived = now;
                 if !write.repeatable {
                     self.bytes -= std::mem::take(&mut write.data).len();
@@ -243,8 +273,23 @@ impl Writes {
 pub(crate) struct Read {
     pub(crate) op: Op,
     pub(crate) arrived: Instant,
+    /// When a quorum has confirmed the commit index.
+    pub(crate) confirmed: Option<Instant>,
     pub(crate) deadline: Instant,
     pub(crate) reply: Reply,
+}
+
+impl Read {
+    /// Returns the time since the arrival: first for a quorum, then for the entries before the read.
+    pub(super) fn waits(&self, unsynced: &Unsynced, now: Instant) -> StageTimes {
+        let confirmed = self.confirmed.unwrap_or(now);
+        let waits = StageTimes::default().with(Stage::Replicas, confirmed - self.arrived);
+        if confirmed == now {
+            return waits;
+        }
+        let disk = unsynced.longest_wait(confirmed, now);
+        waits.with(Stage::Disk, disk).with(Stage::Log, (now - confirmed).saturating_sub(disk))
+    }
 }
 
 #[derive(Debug)]
@@ -263,6 +308,8 @@ pub(crate) struct Reads {
     rounds: BTreeMap<u64, Round>,
     /// Confirmed reads, by the index that must be applied first.
     confirmed: BTreeMap<u64, Vec<Read>>,
+    /// Reads that wait only for their turn, and need no quorum any more.
+    postponed: Vec<Read>,
     /// Recently lost rounds, less the answered ones.
     losses: u32,
     /// The number of reads in the last round. The next one begins with room for as many.
@@ -283,7 +330,7 @@ impl Reads {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
+        self.waiting.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty() && self.postponed.is_empty()
     }
 
     /// Returns whether a round should begin.
@@ -304,8 +351,9 @@ impl Reads {
     }
 
     /// A quorum has answered a round. Earlier rounds get their own answers.
-    pub(crate) fn confirm(&mut self, number: u64, index: u64) {
-        if let Some(round) = self.rounds.remove(&number) {
+    pub(crate) fn confirm(&mut self, number: u64, index: u64, now: Instant) {
+        if let Some(mut round) = self.rounds.remove(&number) {
+            round.reads.iter_mut().for_each(|read| read.confirmed = Some(now));
             self.losses = self.losses.saturating_sub(1);
             append(self.confirmed.entry(index).or_default(), round.reads);
         }
@@ -334,14 +382,27 @@ impl Reads {
 
     /// Removes and returns the reads that can be served when `applied` is applied.
     pub(crate) fn ready(&mut self, applied: u64) -> Vec<Read> {
-        let mut ready = Vec::new();
+        let mut ready = std::mem::take(&mut self.postponed);
         while let Some(first) = self.confirmed.first_entry().filter(|first| *first.key() <= applied) {
             append(&mut ready, first.remove());
         }
         ready
     }
 
-    /// Removes and returns the reads for which `over` is true.
+    /// Keeps reads that could be served now for the next step.
+    pub(crate) fn postpone(&mut self, reads: impl IntoIterator<Item = Read>) {
+        self.postponed.extend(reads);
+    }
+
+    pub(crate) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    pub(crate) fn take_postponed(&mut self) -> Vec<Read> {
+        std::mem::take(&mut self.postponed)
+    }
+
+    /// Removes and returns the reads for which `over` is true, except for postponed ones.
     pub(crate) fn take_if(&mut self, mut over: impl FnMut(&Read) -> bool) -> Vec<Read> {
         let lists = std::iter::once(&mut self.waiting)
             .chain(self.rounds.values_mut().map(|r| &mut r.reads))
@@ -379,11 +440,11 @@ mod tests {
         for (op, counter) in ops.into_iter().zip(1..) {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
             let write = machine::Write { request, proposed: Hlc(1), attempt: None, op };
-            writes.hold(counter, WaitingWrite::of_client(write, None, now, now, oneshot::channel().0));
+            writes.hold(counter, WaitingWrite::of_client(write, None, now, now, Reply::unheard()));
         }
         let seal = |request| Command::Seal { request, next: Epoch(2) };
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 99 };
-        writes.hold(99, WaitingWrite::of_engine(&seal(request), now, now, oneshot::channel().0));
+        writes.hold(99, WaitingWrite::of_engine(&seal(request), now, now, Reply::unheard()));
         let said = |entry: Entry| {
             let commands = Command::decode(&entry.data, Level::FIRST).unwrap().into_iter();
             commands.map(|c| if let Command::Write(write) = c { write.request.counter } else { 99 }).collect()
@@ -414,7 +475,7 @@ mod tests {
         let now = Instant::now();
         let write = |counter| {
             let request = RequestId { node: NodeId(1), boot: Boot(1), counter };
-            WaitingWrite::of_engine(&Command::DropTombstones { request }, now, now, oneshot::channel().0)
+            WaitingWrite::of_engine(&Command::DropTombstones { request }, now, now, Reply::unheard())
         };
         assert!(!writes.expects_answer(now), "the first write is forwarded at once");
         for last in [2, 4] {
@@ -432,7 +493,7 @@ mod tests {
         let mut writes = Writes::default();
         let mut now = Instant::now();
         let settle = Command::DropTombstones { request: RequestId { node: NodeId(1), boot: Boot(1), counter: 1 } };
-        writes.hold(1, WaitingWrite::of_engine(&settle, now, now, oneshot::channel().0));
+        writes.hold(1, WaitingWrite::of_engine(&settle, now, now, Reply::unheard()));
         let expired = || Err::<(), _>(Error::SessionExpired { floor: 2, seen: 0 });
         let mut after = Vec::new();
         for second in 0..40 {
@@ -454,9 +515,15 @@ mod tests {
         let now = Instant::now();
         let get = |number: u64| Op::Get { key: number.to_string().into() };
         for (number, index) in [(1, 7), (2, 7), (3, 8), (4, 9)] {
-            reads.push(Read { op: get(number), arrived: now, deadline: now, reply: oneshot::channel().0 });
+            reads.push(Read {
+                op: get(number),
+                arrived: now,
+                confirmed: None,
+                deadline: now,
+                reply: Reply::unheard(),
+            });
             reads.begin(number, now);
-            reads.confirm(number, index);
+            reads.confirm(number, index, now);
         }
         let mut ready = |applied| reads.ready(applied).into_iter().map(|read| read.op).collect::<Vec<_>>();
         assert_eq!(ready(6), []);
@@ -474,9 +541,9 @@ mod tests {
         let mut now = Instant::now();
         let mut number = 0;
         for turn in 0..3 {
-            let (reply, _) = oneshot::channel();
+            let reply = Reply::unheard();
             let deadline = now + latency * 10;
-            reads.push(Read { op: Op::Get { key: "k".into() }, arrived: now, deadline, reply });
+            reads.push(Read { op: Op::Get { key: "k".into() }, arrived: now, confirmed: None, deadline, reply });
             let mut under_way = Vec::new();
             while reads.ready(u64::MAX - 1).is_empty() {
                 assert!(now < deadline, "turn {turn} never ends");
@@ -487,7 +554,7 @@ mod tests {
                 }
                 now += Duration::from_millis(50);
                 for (number, _) in under_way.extract_if(.., |(_, due)| *due <= now) {
-                    reads.confirm(number, 1);
+                    reads.confirm(number, 1, now);
                 }
                 reads.retry_lost(now, patience);
             }

@@ -8,13 +8,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duet_proto::{EpochId, NodeId, portion::Portion};
-use duet_store::{Batch, Store, StoreError};
+use duet_proto::{EpochId, Level, NodeId, portion::Portion};
+use duet_store::{Batch, Store, StoreError, throttle::time_for};
 use raft::eraftpb::{ConfState, Snapshot};
 use tokio::time::Instant;
 
 use super::{
     group::{Fault, StepContext},
+    snapshot_send::{GIVE_UP, PAUSED_AFTER},
     wire::Bulk,
 };
 use crate::{
@@ -30,14 +31,13 @@ const WINDOW_TIME: Duration = Duration::from_secs(4);
 /// Chunks that have not arrived after this time are requested again. The time doubles with each
 /// request, because copies would delay the chunks that are still on their way.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// If the sender is silent for this long, the download ends.
-const GIVE_UP: Duration = Duration::from_secs(20);
 /// Steps of the move, of about 1 MiB each, in one step of the host.
 const MOVES: usize = 4;
 
 /// A snapshot whose chunks are arriving.
 pub(super) struct Download {
     pub(super) id: SnapshotId,
+    /// The sender. After a restart, it is unknown until its next message.
     pub(super) from: NodeId,
     installer: Option<Installer>,
     /// Chunks that were requested and have not arrived.
@@ -47,6 +47,8 @@ pub(super) struct Download {
     requested: Instant,
     heard: Instant,
     retry_after: Duration,
+    /// The earliest time of the next request. A store that is behind needs a pause after each chunk.
+    next_request: Instant,
 }
 
 impl Download {
@@ -55,7 +57,37 @@ impl Download {
         let margin = cx.peers.margin(from);
         let window = if margin.is_zero() { WINDOW.get() } else { WINDOW.get().div_ceil(2) } as u32;
         let retry_after = RETRY_AFTER + 2 * margin;
-        Download { id, from, installer: None, outstanding: 0, window, requested: now, heard: now, retry_after }
+        Download {
+            id,
+            from,
+            installer: None,
+            outstanding: 0,
+            window,
+            requested: now,
+            heard: now,
+            retry_after,
+            next_request: now,
+        }
+    }
+
+    /// Returns a download that a restart has interrupted.
+    fn interrupted(installer: Installer, now: Instant) -> Download {
+        Download {
+            id: installer.id(),
+            from: NodeId::default(),
+            installer: Some(installer),
+            outstanding: 0,
+            window: 1,
+            requested: now,
+            heard: now,
+            retry_after: RETRY_AFTER,
+            next_request: now,
+        }
+    }
+
+    /// Returns whether the download waits until a sender speaks up.
+    pub(super) fn is_paused(&self, now: Instant) -> bool {
+        !self.is_complete() && (self.from == NodeId::default() || now - self.heard > PAUSED_AFTER)
     }
 
     /// Returns whether all chunks have arrived. The installation begins once the group has a
@@ -64,10 +96,18 @@ impl Download {
         self.installer.as_ref().is_some_and(|installer| *installer.phase() == Phase::Staged)
     }
 
+    /// Returns whether a sender has just been asked. On a slow link, its repeated offers arrive together.
+    pub(super) fn has_just_asked(&self, sender: NodeId, now: Instant) -> bool {
+        self.from == sender && now - self.requested < RETRY_AFTER
+    }
+
     /// Continues with another sender. Snapshots with equal ids have equal content.
-    pub(super) fn continue_from(&mut self, from: NodeId, now: Instant) {
+    pub(super) fn continue_from(&mut self, from: NodeId, cx: &StepContext<'_>) {
+        if self.is_paused(cx.now) {
+            self.retry_after = RETRY_AFTER + 2 * cx.peers.margin(from);
+        }
         self.from = from;
-        self.heard = now;
+        self.heard = cx.now;
     }
 
     /// Requests the next chunks. A complete download requests none, which only tells the sender
@@ -93,19 +133,28 @@ impl Download {
         self.heard = cx.now;
         let mut batch = Batch::new();
         let accepted = match &mut self.installer {
-            None => Installer::begin(group, chunk, &mut batch).map(|installer| self.installer = Some(installer)),
+            None => Installer::begin(group, chunk, &mut batch).and_then(|mut installer| {
+                if cx.config.level() >= Level::TAGGED {
+                    installer.try_in_place(&**cx.store, &mut batch)?;
+                }
+                self.installer = Some(installer);
+                Ok(())
+            }),
             Some(installer) => installer.accept(chunk, &mut batch).map(|_| ()),
         };
         match accepted {
             Ok(()) => {
                 cx.store.write(batch)?;
+                if let Some(rate) = cx.store.write_rate() {
+                    self.next_request = self.next_request.max(cx.now) + time_for(chunk.len(), rate);
+                }
                 self.outstanding = self.outstanding.saturating_sub(1);
                 if !self.is_complete() && self.outstanding == 0 {
                     let in_time =
                         (WINDOW_TIME * self.window).as_millis() / (cx.now - self.requested).as_millis().max(1);
-                    self.window = in_time.clamp(1, WINDOW.get() as u128) as u32;
-                    let request = self.request(cx.now);
-                    cx.bulk.push((self.from, request));
+                    // A late chunk of an earlier request would make the link seem fast.
+                    self.window = in_time.clamp(1, WINDOW.get().min(2 * self.window as usize) as u128) as u32;
+                    self.request_if_due(cx);
                 }
                 Ok(true)
             }
@@ -122,18 +171,30 @@ impl Download {
     /// Repeats the request if its chunks are late. Returns false if the sender is gone.
     pub(super) fn tick(&mut self, cx: &mut StepContext<'_>) -> bool {
         let complete = self.is_complete();
-        if !complete && cx.now - self.heard > GIVE_UP {
-            return false;
+        if self.is_paused(cx.now) {
+            return cx.now - self.heard <= GIVE_UP;
+        }
+        if !complete && self.outstanding == 0 {
+            self.request_if_due(cx);
+            return true;
         }
         let retry_after = if complete { RETRY_AFTER } else { self.retry_after };
         if cx.now - self.requested.max(self.heard) > retry_after {
             if !complete {
                 self.retry_after *= 2;
+                self.window = 1;
             }
             let request = self.request(cx.now);
             cx.bulk.push((self.from, request));
         }
         true
+    }
+
+    fn request_if_due(&mut self, cx: &mut StepContext<'_>) {
+        if cx.now >= self.next_request {
+            let request = self.request(cx.now);
+            cx.bulk.push((self.from, request));
+        }
     }
 
     /// Deletes the staged chunks.
@@ -227,11 +288,15 @@ impl Installation {
 }
 
 /// Completes an installation that the end of the process interrupted. If its chunks had not all
-/// arrived, they are deleted.
-pub(super) fn resume(store: &dyn Store, id: EpochId, log: &mut Log) -> Result<(), Fault> {
-    let Some(mut installer) = Installer::resume(store, id.namespace)? else { return Ok(()) };
-    if !matches!(installer.phase(), Phase::Moving(_)) {
-        return abandon(installer, store);
+/// arrived, returns their download.
+pub(super) fn resume(store: &dyn Store, id: EpochId, log: &mut Log, now: Instant) -> Result<Option<Download>, Fault> {
+    let Some(mut installer) = Installer::resume(store, id.namespace)? else { return Ok(None) };
+    match installer.phase() {
+        Phase::Receiving(_) if installer.id().group() == id => {
+            return Ok(Some(Download::interrupted(installer, now)));
+        }
+        Phase::Receiving(_) | Phase::Staged => return abandon(installer, store).map(|()| None),
+        Phase::Moving(_) => {}
     }
     loop {
         let mut batch = Batch::new();
@@ -243,7 +308,8 @@ pub(super) fn resume(store: &dyn Store, id: EpochId, log: &mut Log) -> Result<()
         }
         store.write(batch)?;
         if done {
-            return Ok(store.sync()?);
+            store.sync()?;
+            return Ok(None);
         }
     }
 }

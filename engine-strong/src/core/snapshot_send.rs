@@ -3,21 +3,22 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use duet_proto::{EpochId, NodeId};
+use duet_proto::{EpochId, MemberProgress, NodeId};
 use duet_store::{Snapshot, Store};
 use tokio::time::Instant;
 
 use super::wire::Bulk;
 use crate::{
     log::{Row, stored_conf},
-    snapshot::{Capture, Part, Point, SnapshotError, SnapshotId},
+    snapshot::{Capture, Part, Point, Sent, SnapshotError, SnapshotId},
 };
 
 /// Snapshots that are sent at the same time. Each one keeps a store snapshot open.
 const MAX_SENDS: usize = 4;
-/// A receiver without requests for this long counts as gone. On a slow link, chunks take a while to
-/// arrive.
-const GIVE_UP: Duration = Duration::from_secs(20);
+/// If the other side is silent for this long, the link counts as broken. On a slow link, chunks take a while to arrive.
+pub(super) const PAUSED_AFTER: Duration = Duration::from_secs(20);
+/// Both sides keep a paused transfer for this long, and the sender repeats its offer.
+pub(super) const GIVE_UP: Duration = Duration::from_secs(600);
 /// An offer without an answer for this long counts as lost and is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a receiver has come no further for this long, `status` reports it. A link of 35 kB/s delivers the chunks of one
@@ -31,6 +32,12 @@ struct Sending {
     /// Chunks that the receiver has requested.
     due: u32,
     heard: Instant,
+}
+
+impl Sending {
+    fn is_paused(&self, now: Instant) -> bool {
+        now - self.heard > PAUSED_AFTER
+    }
 }
 
 /// How far a receiver has come. It outlasts a transfer, so that transfers that fail again and again are no progress.
@@ -82,7 +89,8 @@ impl Sends {
         let new = Progress { furthest: Part::Header, advanced: now, tried: now };
         self.progress.entry((group, to)).or_insert(new).tried = now;
         match capture(store.snapshot(), group) {
-            Ok(capture) => {
+            Ok(mut capture) => {
+                capture.expect_history(&**store);
                 let id = capture.header().id;
                 self.active.insert((group, to), Sending { capture, offered: Some(now), due: 0, heard: now });
                 Ok(Bulk::Offer { id })
@@ -92,6 +100,21 @@ impl Sends {
                 Err(failed)
             }
         }
+    }
+
+    /// Ends a paused transfer if it would keep another one from beginning.
+    pub(crate) fn make_room(&mut self, now: Instant) -> Option<Ended> {
+        if self.active.len() < MAX_SENDS {
+            return None;
+        }
+        let ((group, to), _) = self.active.extract_if(.., |_, sending| sending.is_paused(now)).next()?;
+        Some(Ended { group, to, done: false })
+    }
+
+    /// Returns the progress of a group's snapshots, by receiver.
+    pub(crate) fn sent(&self, group: EpochId) -> BTreeMap<NodeId, Sent> {
+        let of_group = self.active.iter().filter(|((of, _), _)| *of == group);
+        of_group.map(|((_, to), sending)| (*to, sending.capture.sent())).collect()
     }
 
     /// Handles a request for chunks.
@@ -142,15 +165,26 @@ impl Sends {
         self.progress.retain(|(of, _), _| *of != group);
     }
 
-    /// Returns whether a node needs a snapshot, and has come no further for a long time.
-    pub(crate) fn is_stalled(&self, group: EpochId, to: NodeId, now: Instant) -> bool {
-        self.progress.get(&(group, to)).is_some_and(|progress| now - progress.advanced > STALLED_AFTER)
+    /// Corrects the status of a follower whose transfer is paused, or has come no further for a long time.
+    pub(crate) fn describe(&self, group: EpochId, member: &mut MemberProgress, now: Instant) {
+        let transfer = (group, member.node);
+        if self.active.get(&transfer).is_some_and(|sending| now - sending.heard > PAUSED_AFTER + 2 * OFFER_TIMEOUT) {
+            // The follower is away, like any other one that does not answer.
+            member.snapshot = false;
+            member.active = false;
+        } else if self.progress.get(&transfer).is_some_and(|progress| now - progress.advanced > STALLED_AFTER) {
+            member.snapshot = true;
+            member.active = false;
+        }
     }
 
     /// Repeats offers without an answer, for example to nodes that were still starting.
     pub(crate) fn repeat_offers(&mut self, now: Instant) -> Vec<(NodeId, Bulk)> {
         let mut offers = Vec::new();
         for ((_, to), sending) in &mut self.active {
+            if sending.is_paused(now) {
+                sending.offered.get_or_insert(sending.heard);
+            }
             if let Some(offered) = sending.offered.as_mut().filter(|offered| now - **offered > OFFER_TIMEOUT) {
                 *offered = now;
                 offers.push((*to, Bulk::Offer { id: sending.capture.header().id }));
@@ -159,20 +193,25 @@ impl Sends {
         offers
     }
 
-    /// Ends transfers whose receivers are gone.
-    pub(crate) fn tick(&mut self, now: Instant) -> Vec<Ended> {
-        let is_gone = |sending: &Sending| now - sending.heard > GIVE_UP;
+    /// Ends transfers whose receivers are gone. A transfer that has begun stays as long as its group `is_awaiting` it.
+    pub(crate) fn tick(&mut self, now: Instant, is_awaiting: impl Fn(NodeId, SnapshotId) -> bool) -> Vec<Ended> {
+        let can_continue = |to, sending: &Sending| {
+            now - sending.heard <= GIVE_UP
+                && sending.capture.sent().bytes > 0
+                && is_awaiting(to, sending.capture.header().id)
+        };
         self.progress.retain(|transfer, progress| {
             if let Some(sending) = self.active.get(transfer) {
                 progress.tried = now;
-                if is_gone(sending) {
-                    // A receiver that has restarted begins again, and that is progress.
+                if sending.is_paused(now) {
+                    // A receiver that has restarted may begin again, and that is progress.
                     progress.furthest = Part::Header;
                 }
             }
-            now - progress.tried <= GIVE_UP
+            now - progress.tried <= PAUSED_AFTER
         });
-        let gone = self.active.extract_if(.., |_, sending| is_gone(sending));
+        let gone =
+            self.active.extract_if(.., |(_, to), sending| sending.is_paused(now) && !can_continue(*to, sending));
         gone.map(|((group, to), _)| Ended { group, to, done: false }).collect()
     }
 

@@ -1,14 +1,28 @@
 //! The parts of a group's state that are not durable yet.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::time::Instant;
+
+/// The number of finished writes whose time is remembered.
+const REMEMBERED: usize = 16;
 
 /// The `Ready`s of Raft that wait for the disk. A ticket names the write of one step.
 #[derive(Debug, Default)]
 pub(super) struct Unsynced {
-    /// The ticket of the write and the number of the `Ready`, in order.
-    readies: VecDeque<(u64, u64)>,
+    readies: VecDeque<Waiting>,
+    /// The end and the duration of finished writes. Each took longer than all later ones.
+    slowest: VecDeque<(Instant, Duration)>,
     /// The write that makes the current term and vote durable.
     vote: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Waiting {
+    ticket: u64,
+    /// The number of the `Ready`.
+    ready: u64,
+    since: Instant,
 }
 
 impl Unsynced {
@@ -17,15 +31,15 @@ impl Unsynced {
     }
 
     /// Adds a `Ready` that is written with `ticket`.
-    pub(super) fn add(&mut self, ticket: u64, ready: u64) {
-        self.readies.push_back((ticket, ready));
+    pub(super) fn add(&mut self, ticket: u64, ready: u64, now: Instant) {
+        self.readies.push_back(Waiting { ticket, ready, since: now });
     }
 
     /// Adds a `Ready` that writes nothing. It counts as durable when the ones before it are.
     /// Returns false if they already are.
     pub(super) fn follow(&mut self, ready: u64) -> bool {
-        let Some(ticket) = self.last() else { return false };
-        self.readies.push_back((ticket, ready));
+        let Some(&last) = self.readies.back() else { return false };
+        self.readies.push_back(Waiting { ready, ..last });
         true
     }
 
@@ -41,16 +55,36 @@ impl Unsynced {
     }
 
     /// Removes everything up to the write `ticket`. Returns the last `Ready` that is durable now.
-    pub(super) fn durable(&mut self, ticket: u64) -> Option<u64> {
+    pub(super) fn durable(&mut self, ticket: u64, now: Instant) -> Option<u64> {
         let mut last = None;
-        while let Some((_, ready)) = self.readies.pop_front_if(|(write, _)| *write <= ticket) {
-            last = Some(ready);
+        while let Some(waiting) = self.readies.pop_front_if(|waiting| waiting.ticket <= ticket) {
+            self.remember(now, now - waiting.since);
+            last = Some(waiting.ready);
         }
         self.vote = self.vote.filter(|vote| *vote > ticket);
         last
     }
 
+    /// Returns the longest time between `since` and `now` for which the group has waited for one write.
+    pub(super) fn longest_wait(&self, since: Instant, now: Instant) -> Duration {
+        let under_way = self.readies.front().map(|waiting| (now, now - waiting.since));
+        let finished = self.slowest.iter().rev().copied().take_while(|(end, _)| *end > since);
+        finished.chain(under_way).map(|(end, took)| took.min(end - since)).max().unwrap_or_default()
+    }
+
+    fn remember(&mut self, end: Instant, took: Duration) {
+        while self.slowest.pop_back_if(|(_, earlier)| *earlier <= took).is_some() {}
+        // Writes that share a sync end together, and the first one has waited longest.
+        if self.slowest.back().is_some_and(|(last, _)| *last == end) {
+            return;
+        }
+        if self.slowest.len() == REMEMBERED {
+            self.slowest.pop_front();
+        }
+        self.slowest.push_back((end, took));
+    }
+
     fn last(&self) -> Option<u64> {
-        self.readies.back().map(|(ticket, _)| *ticket)
+        self.readies.back().map(|waiting| waiting.ticket)
     }
 }

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | 8 | namespace |
 //! | 4 | epoch |
-//! | 1 | kind: 1 a message of raft-rs (protobuf); 2 fall asleep; 3 wake up; 4 replicated on every member; 5 the node's disk is full |
+//! | 1 | kind: 1 a message of raft-rs (protobuf); 2 fall asleep; 3 wake up; 4 replicated on every member; 5 the node's disk is full; 6 a limit for writes |
 //! | 4 | length of the rest |
 //!
 //! Each message of the lane `bulk` is a version byte and a [`Bulk`] in postcard.
@@ -28,6 +28,7 @@ const SLEEP: u8 = 2;
 const WAKE: u8 = 3;
 const REPLICATED: u8 = 4;
 const FULL: u8 = 5;
+const THROTTLE: u8 = 6;
 
 /// Bytes of a frame, and of the entries in a message. A single item or entry may be larger.
 const FRAME_BYTES: usize = 4 << 20;
@@ -46,6 +47,8 @@ pub(crate) enum Item {
     Wake,
     /// From the leader: every member has the log durably up to `index`, so it can be cut there.
     Replicated { term: u64, index: u64 },
+    /// From the leader, from feature level 5 on: each member may take only so many bytes of writes per second.
+    Throttle { term: u64, rate: u64 },
 }
 
 /// Messages to peers, packed into as few frames as possible.
@@ -68,6 +71,7 @@ impl Outbox {
             Item::Sleep { .. } => (SLEEP, 16),
             Item::Wake => (WAKE, 0),
             Item::Replicated { .. } => (REPLICATED, 16),
+            Item::Throttle { .. } => (THROTTLE, 16),
         };
         let frame = self.begin((to, flow), group, kind, length);
         match item {
@@ -75,9 +79,11 @@ impl Outbox {
                 // Encoding fails only if the buffer is full, and this one grows.
                 let _ = message.encode(frame);
             }
-            Item::Sleep { term, last: index } | Item::Replicated { term, index } => {
+            Item::Sleep { term, last: number }
+            | Item::Replicated { term, index: number }
+            | Item::Throttle { term, rate: number } => {
                 frame.put_u64_le(*term);
-                frame.put_u64_le(*index);
+                frame.put_u64_le(*number);
             }
             Item::Wake => {}
         }
@@ -224,6 +230,7 @@ pub(crate) fn read(mut frame: Bytes, wanted: impl Fn(NamespaceId) -> bool) -> Re
             (SLEEP, 16) => Item::Sleep { term: body.get_u64_le(), last: body.get_u64_le() },
             (WAKE, 0) => Item::Wake,
             (REPLICATED, 16) => Item::Replicated { term: body.get_u64_le(), index: body.get_u64_le() },
+            (THROTTLE, 16) => Item::Throttle { term: body.get_u64_le(), rate: body.get_u64_le() },
             (FULL, 16) => {
                 read.full = Some(DiskFull { free: body.get_u64_le(), reserve: body.get_u64_le() });
                 continue;

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{EpochId, Error, Hlc, NamespaceId, NodeId, Op};
-use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError, pausable};
+use duet_store::{Busy, Committer, DiskGuard, NodeClock, Standing, Store, StoreError, pausable, stages::Reply};
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -116,6 +116,7 @@ impl StrongEngine {
             node: config.node,
             drivers: inboxes.into_iter().collect(),
             appliers: appliers.into(),
+            throttle: config.throttle.clone(),
             journal: config.journal.clone(),
             board,
             store,
@@ -211,6 +212,7 @@ impl Driver {
                     break;
                 }
                 self.host.tick(self.disk.check().err(), self.clock.passed_ms(), now);
+                self.host.pace_copies(self.disk.spare(), now);
                 // After a pause of the process, do not repeat the missed ticks. No peer could be
                 // heard in that time.
                 self.next_tick = (self.next_tick + self.config.tick).max(now);
@@ -223,6 +225,8 @@ impl Driver {
             if gathers {
                 tokio::task::yield_now().await;
                 self.outlet.release();
+            } else if self.host.has_postponed_reads() {
+                tokio::task::yield_now().await;
             }
             if self.shutdown.is_some() && self.has_ended(now) {
                 break;
@@ -306,9 +310,7 @@ impl Driver {
             Command::Call { id, request, deadline, reply } if self.shutdown.is_none() => {
                 match if request.op.is_write() { self.check_write(id, &request.op) } else { Ok(Hlc::ZERO) } {
                     Ok(stamp) => self.host.call(id, *request, stamp, deadline, reply, now),
-                    Err(error) => {
-                        let _ = reply.send(Err(error));
-                    }
+                    Err(error) => reply.send(Err(error)),
                 }
             }
             Command::Propose { id, command, deadline, reply } if self.shutdown.is_none() => {
@@ -320,7 +322,7 @@ impl Driver {
                     // the group's last time, which may be that of an old write.
                     let proposed = Hlc::from_millis(self.clock.now_ms());
                     let time = machine::Command::Timestamps { request: first, proposed, count: 1 };
-                    self.host.propose(id, &time, deadline, oneshot::channel().0, now);
+                    self.host.propose(id, &time, deadline, Reply::unheard(), now);
                 }
                 self.host.propose(id, &command, deadline, reply, now);
             }

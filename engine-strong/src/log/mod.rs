@@ -49,7 +49,7 @@ pub(crate) const FOUNDED: LogPosition = LogPosition { index: 1, term: 1 };
 pub(crate) struct Keep {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// Bytes that are kept for a follower that is catching up.
+    /// Bytes that are kept for a follower that is catching up. The leader sets them by its free disk space.
     pub(crate) pursuit_bytes: u64,
     /// The log is cut in pieces of at least this size.
     pub(crate) piece_bytes: u64,
@@ -84,6 +84,8 @@ pub(crate) struct Log {
     /// Runs of entries by their last index, with their bytes.
     pieces: VecDeque<(u64, u64)>,
     bytes: u64,
+    /// The bytes that were appended since the log was opened.
+    appended: u64,
 }
 
 impl Log {
@@ -129,6 +131,7 @@ impl Log {
             tail_bytes: 0,
             pieces: VecDeque::new(),
             bytes: 0,
+            appended: 0,
         }
     }
 
@@ -263,6 +266,20 @@ impl Log {
         self.bytes
     }
 
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.appended
+    }
+
+    /// Returns the size of the entries after `index`, in whole pieces.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        self.pieces.iter().rev().take_while(|(last, _)| *last > index).map(|(_, size)| size).sum()
+    }
+
+    /// Sets the bytes that are kept for a follower that is catching up.
+    pub(crate) fn keep_for_pursuit(&mut self, bytes: u64) {
+        self.keep.pursuit_bytes = bytes;
+    }
+
     /// Returns how many pieces after `index` fit into `room` bytes, or `None` if all do.
     pub(crate) fn pieces_within(&self, index: u64, mut room: u64) -> Option<usize> {
         let after = self.pieces.partition_point(|(last, _)| *last <= index);
@@ -330,6 +347,7 @@ impl Log {
             None => self.pieces.push_back((entry.index, size as u64)),
         }
         self.bytes += size as u64;
+        self.appended += size as u64;
         self.tail_bytes += weight(&entry);
         self.tail.push_back(entry);
         self.trim();

@@ -57,8 +57,8 @@ pub(crate) use self::{
     history::{AsOf, changes_after, compaction, gaps, page_at},
     leases::needed_leases,
     rows::{
-        answer_key, answer_position, answers, clear, drop_answers, drop_history, extra_range, get, install_key,
-        leased_row, put, staging, state_key, timeline_key,
+        answer_key, answer_position, answers, clear, drop_answers, drop_history, extra_range, get, in_place_key,
+        install_key, leased_row, put, staging, state_key, timeline_key,
     },
     sessions::{Sessions, Verdict, decode_row, recall},
 };
@@ -364,6 +364,7 @@ impl Machine {
             batch.delete(Family::Namespace, state_key(namespace));
             batch.delete(Family::Namespace, install_key(namespace));
         }
+        Installer::disown_records(namespace, batch);
     }
 
     /// Returns the group.

@@ -74,6 +74,11 @@ pub(crate) fn install_key(namespace: NamespaceId) -> Bytes {
     layout::namespace_key(namespace, INSTALL, &[])
 }
 
+/// Returns the key of the marker of an installation that writes its records in place.
+pub(crate) fn in_place_key(namespace: NamespaceId) -> Bytes {
+    layout::namespace_key(namespace, INSTALL, &[1])
+}
+
 /// Returns the key of the answers at a position. For the beginning of a position, returns where the
 /// answers from there on begin.
 pub(crate) fn answer_key(namespace: NamespaceId, position: &[u8]) -> Bytes {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{Epoch, NamespaceId, Record, next_key};
-use duet_store::Snapshot;
+use duet_store::{Snapshot, Store, stored_size};
 
 use super::{Body, CHUNK_BYTES, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
 use crate::machine::{State, get, state_key};
@@ -17,7 +17,22 @@ pub struct Capture {
     /// The number of the chunk that follows the extra rows, once their last chunk has been cut. A released
     /// receiver asks for [`Part::End`] both before and after these rows, so only the number tells the two apart.
     after_extra: Option<u32>,
+    /// The size of all rows, roughly.
+    size: u64,
+    /// The number of chunks that were cut at least once, and their size.
+    cut: (u32, u64),
 }
+
+/// The progress of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sent {
+    pub(crate) bytes: u64,
+    /// An estimate of the bytes that follow.
+    pub(crate) left: u64,
+}
+
+/// The size of an encoded record beside its key and its value, roughly.
+const RECORD_BYTES: u64 = 32;
 
 impl Capture {
     /// Captures the state of a group. `host` contains the members as of the same store snapshot.
@@ -35,7 +50,26 @@ impl Capture {
             return Err(SnapshotError::Nothing);
         }
         let id = SnapshotId { namespace, epoch, index: state.applied.index, term: state.term };
-        Ok(Capture { snapshot, header: Header { id, state, host }, next: Point::START, after_extra: None })
+        let size = stored_size(&*snapshot, namespace).ok().flatten().unwrap_or(0) + state.summary.keys * RECORD_BYTES;
+        Ok(Capture {
+            snapshot,
+            header: Header { id, state, host },
+            next: Point::START,
+            after_extra: None,
+            size,
+            cut: (0, 0),
+        })
+    }
+
+    /// Adds the history to the expected size. Only the store's tables know its size.
+    pub(crate) fn expect_history(&mut self, store: &dyn Store) {
+        self.size += store.table_bytes(&Section::Extra.range(self.header.id.namespace, &[])).unwrap_or(0);
+    }
+
+    /// Returns the progress.
+    pub(crate) fn sent(&self) -> Sent {
+        let (_, bytes) = self.cut;
+        Sent { bytes, left: self.size.saturating_sub(bytes).max(bytes / 100) }
     }
 
     /// Returns the header.
@@ -74,7 +108,12 @@ impl Capture {
         if let Body::Rows { section: Section::Extra, more: false, .. } = body {
             self.after_extra = Some(self.next.number);
         }
-        Ok(Some((number, Chunk { id: self.header.id, number, body }.encode())))
+        let chunk = Chunk { id: self.header.id, number, body }.encode();
+        let (chunks, bytes) = self.cut;
+        if number >= chunks {
+            self.cut = (self.next.number, bytes + chunk.len() as u64);
+        }
+        Ok(Some((number, chunk)))
     }
 
     fn has_extra(&self) -> Result<bool, SnapshotError> {

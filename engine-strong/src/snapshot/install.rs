@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Body, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
 use crate::machine::{
-    MachineContext, Position, answer_key, answer_position, clear, decode_row, extra_range, get, install_key,
-    leased_row, put, staging, state_key,
+    MachineContext, Position, answer_key, answer_position, clear, decode_row, extra_range, get, in_place_key,
+    install_key, leased_row, put, staging, state_key,
 };
 
 /// Bytes of keys and values that one step of the move copies.
@@ -46,6 +46,9 @@ pub struct Installer {
     header: Header,
     phase: Phase,
     tally: Summary,
+    /// Whether the records arrive in their final place. The key of the marker says so.
+    #[serde(skip)]
+    is_in_place: bool,
 }
 
 impl Installer {
@@ -68,10 +71,36 @@ impl Installer {
             return Err(SnapshotError::Mismatch { what });
         }
         clear(batch, staging(id.namespace));
+        Installer::disown_records(id.namespace, batch);
         let phase = Phase::Receiving(Point { number: 1, part: Part::first(Section::Records) });
-        let installer = Installer { header, phase, tally: Summary::default() };
+        let installer = Installer { header, phase, tally: Summary::default(), is_in_place: false };
         installer.mark(batch);
         Ok(installer)
+    }
+
+    /// Lets a new installation write its records in place, unless the namespace has other data than that of an earlier attempt.
+    /// `batch` is that of [`Installer::begin`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn try_in_place(&mut self, view: &dyn View, batch: &mut Batch) -> Result<(), StoreError> {
+        let live = self.header.id.namespace;
+        let (family, from, to) = Section::Records.range(live, &[]);
+        let has_row = |key: Bytes| view.get(Family::Namespace, &key).map(|row| row.is_some());
+        let has_records = view.scan(family, &from, Some(&to))?.next().is_some();
+        if has_row(state_key(live))? || has_records && !has_row(in_place_key(live))? {
+            return Ok(());
+        }
+        clear(batch, live);
+        batch.delete(Family::Namespace, install_key(live));
+        self.is_in_place = true;
+        self.mark(batch);
+        Ok(())
+    }
+
+    /// Ends the claim of an installation to the records in place. Without this, it could delete those of a later epoch.
+    pub(crate) fn disown_records(namespace: NamespaceId, batch: &mut Batch) {
+        batch.delete(Family::Namespace, in_place_key(namespace));
     }
 
     /// Returns the installation that the end of the process interrupted. In the phase
@@ -80,6 +109,11 @@ impl Installer {
     /// # Errors
     /// If the marker cannot be read.
     pub fn resume(view: &dyn View, namespace: NamespaceId) -> Result<Option<Installer>, StoreError> {
+        if view.get(Family::Namespace, &state_key(namespace))?.is_none()
+            && let Some(installer) = get::<Installer>(view, &in_place_key(namespace))?
+        {
+            return Ok(Some(Installer { is_in_place: true, ..installer }));
+        }
         get(view, &install_key(namespace))
     }
 
@@ -119,10 +153,11 @@ impl Installer {
         if number != wanted.number {
             return Err(SnapshotError::OutOfOrder { expected: wanted.number, found: number });
         }
+        let mut lists = Batch::new();
         let (phase, tally, rows) = match (body, &wanted.part) {
             (Body::Rows { section, more, rows }, part) if part.continues(section) && (!more || !rows.is_empty()) => {
                 let after = if let Part::Rows { after, .. } = part { after.as_ref() } else { None };
-                let tally = self.check(section, after, &rows)?;
+                let tally = self.check(section, after, &rows, &mut lists)?;
                 let receiving = |part| Phase::Receiving(Point { number: number + 1, part });
                 let phase = match rows.last().filter(|_| more) {
                     Some((last, _)) => receiving(Part::Rows { section, after: Some(last.clone()) }),
@@ -146,10 +181,13 @@ impl Installer {
         self.phase = phase;
         self.tally = tally;
         if let Some((section, rows)) = rows {
+            let is_final = self.is_in_place && section == Section::Records;
+            let namespace = if is_final { id.namespace } else { staging(id.namespace) };
             for (key, value) in rows {
-                put_row(batch, staging(id.namespace), section, &key, value);
+                put_row(batch, namespace, section, &key, value);
             }
         }
+        batch.append(lists);
         self.mark(batch);
         Ok(&self.phase)
     }
@@ -164,6 +202,11 @@ impl Installer {
         let live = self.header.id.namespace;
         let part = match &self.phase {
             Phase::Receiving(_) => return Err(SnapshotError::Phase { phase: self.phase.name() }),
+            Phase::Staged if self.is_in_place => {
+                self.is_in_place = false;
+                Installer::disown_records(live, batch);
+                Section::Records.end()
+            }
             Phase::Staged => {
                 batch.delete(Family::Namespace, state_key(live));
                 clear(batch, live);
@@ -186,13 +229,17 @@ impl Installer {
         Ok(done)
     }
 
-    /// Deletes the staged rows. The old data stays.
+    /// Deletes the rows that have arrived. The old data stays.
     ///
     /// # Errors
     /// If the move has begun, because the old data is already deleted.
     pub fn abandon(self, batch: &mut Batch) -> Result<(), SnapshotError> {
         if let Phase::Moving(_) = self.phase {
             return Err(SnapshotError::Phase { phase: self.phase.name() });
+        }
+        if self.is_in_place {
+            clear(batch, self.header.id.namespace);
+            Installer::disown_records(self.header.id.namespace, batch);
         }
         self.clean(batch);
         Ok(())
@@ -217,9 +264,7 @@ impl Installer {
             if section == Section::Records {
                 let record = Record::decode(&key, value.clone())
                     .map_err(|error| SnapshotError::Record { key: key.clone(), error })?;
-                for row in layout::lists(live, &key, &record).chain(leased_row(live, &key, &record)) {
-                    batch.put(Family::Namespace, row, Bytes::new());
-                }
+                list_record(batch, live, &key, &record);
             }
             put_row(batch, live, section, &key, value);
             if size >= MOVE_BYTES.get() {
@@ -230,12 +275,13 @@ impl Installer {
         Ok(if section == Section::Answers { Part::first(Section::Extra) } else { section.end() })
     }
 
-    /// Checks the rows that follow the key `before`. Returns the tally with them.
+    /// Checks the rows that follow the key `before`. Returns the tally with them. Records in place are added to `lists`.
     fn check(
         &self,
         section: Section,
         before: Option<&Bytes>,
         rows: &[(Bytes, Bytes)],
+        lists: &mut Batch,
     ) -> Result<Summary, SnapshotError> {
         let mut tally = self.tally;
         let mut before = before;
@@ -249,6 +295,9 @@ impl Installer {
                     let record = Record::decode(key, value.clone())
                         .map_err(|error| SnapshotError::Record { key: key.clone(), error })?;
                     tally.replace(key, None, Some(&record));
+                    if self.is_in_place {
+                        list_record(lists, self.header.id.namespace, key, &record);
+                    }
                 }
                 Section::Extra => {
                     let (from, to) = extra_range(self.header.id.namespace);
@@ -276,13 +325,21 @@ impl Installer {
     }
 
     fn mark(&self, batch: &mut Batch) {
-        put(batch, install_key(self.header.id.namespace), self);
+        let key = if self.is_in_place { in_place_key } else { install_key };
+        put(batch, key(self.header.id.namespace), self);
     }
 
     fn clean(&self, batch: &mut Batch) {
         let namespace = self.header.id.namespace;
         batch.delete(Family::Namespace, install_key(namespace));
         clear(batch, staging(namespace));
+    }
+}
+
+/// Adds a record to the lists of tombstones, deadlines and leased keys.
+fn list_record(batch: &mut Batch, namespace: NamespaceId, key: &Bytes, record: &Record) {
+    for row in layout::lists(namespace, key, record).chain(leased_row(namespace, key, record)) {
+        batch.put(Family::Namespace, row, Bytes::new());
     }
 }
 

@@ -18,6 +18,9 @@
 //! the counts must match the header. Then the receiver *moves* the rows: the first step deletes the
 //! old state, the last one writes the new state, and the marker records the progress in between.
 //!
+//! A new replica has no old data to serve. It writes the records *in place* at once, and stages only the other rows. It has no
+//! state until the last step, so nothing reads these records before.
+//!
 //! After a crash the replica therefore has the old data and a stage that can continue, or a move
 //! that [`Installer::resume`] completes from the local disk, or the new data. The store's log is
 //! ordered, so only the last step needs a sync, before the node reports the installation.
@@ -34,6 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::State;
 
+pub(crate) use self::capture::Sent;
 pub use self::{
     capture::Capture,
     install::{Installer, Phase},

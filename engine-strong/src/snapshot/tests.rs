@@ -68,6 +68,18 @@ fn capture(store: &MemoryStore) -> Capture {
     Capture::new(store.snapshot(), group().namespace, group().epoch, "members".into()).unwrap()
 }
 
+fn records(store: &MemoryStore) -> Vec<(duet_store::Family, Bytes, Bytes)> {
+    dump(store).into_iter().filter(|(family, ..)| *family == duet_store::Family::Data).collect()
+}
+
+fn begin_in_place(store: &MemoryStore, sender: &mut Capture) -> Installer {
+    let mut batch = Batch::new();
+    let mut installer = Installer::begin(&group(), &sender.next_chunk().unwrap().unwrap().1, &mut batch).unwrap();
+    installer.try_in_place(store, &mut batch).unwrap();
+    store.write(batch).unwrap();
+    installer
+}
+
 /// A receiver that remembers only what its store has.
 struct Receiver {
     store: Arc<MemoryStore>,
@@ -128,6 +140,49 @@ impl Receiver {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_new_replica_writes_its_records_once_and_continues_after_each_chunk(
+        source in steps(60), earlier in steps(20), history in prop::option::of(0u8..20),
+    ) {
+        let source = holding(&source);
+        history.inspect(|values| add_history(&source, *values));
+        let store = MemoryStore::new();
+        let mut receiver = Receiver { old: Vec::new(), store: store.clone(), installer: None };
+
+        // Another snapshot has arrived before, but was never installed.
+        for mut sender in [capture(&holding(&earlier)), capture(&source)] {
+            begin_in_place(&store, &mut sender);
+            while let Some((_, chunk)) = sender.next_chunk().unwrap() {
+                receiver.installer = Installer::resume(&*store, group().namespace).unwrap();
+                if receiver.installer.as_ref().map(Installer::phase) != Some(&Phase::Staged) {
+                    receiver.take(&chunk).unwrap();
+                }
+                prop_assert!(Machine::open(&*store, group()).unwrap().is_none());
+            }
+        }
+        prop_assert_eq!(records(&store), records(&source));
+        while !receiver.step() {}
+
+        let mut batch = Batch::new();
+        open(&store).measure(&*store, &mut batch).unwrap();
+        store.write(batch).unwrap();
+        prop_assert_eq!(dump(&*store), dump(&*source));
+    }
+
+    #[test]
+    fn the_records_of_an_earlier_epoch_outlast_a_failed_copy(source in steps(20), old in steps(20)) {
+        let store = holding(&old);
+        let before = records(&store);
+        let mut batch = Batch::new();
+        Machine::forget(group().namespace, &mut batch);
+        store.write(batch).unwrap();
+
+        let mut batch = Batch::new();
+        begin_in_place(&store, &mut capture(&holding(&source))).abandon(&mut batch).unwrap();
+        store.write(batch).unwrap();
+        prop_assert_eq!(records(&store), before);
+    }
 
     #[test]
     fn whatever_happens_on_the_way_the_end_is_equal(

@@ -154,7 +154,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
     ("web", "The console, for the users in the table of permissions; see docs/console.md"),
     ("api", "The HTTP API, for curl and for programs in any language; see docs/http.md"),
     ("limits", "Limits for clients"),
-    ("audit", "The files of namespaces that record their requests (duet ns record); see docs/teams.md"),
+    ("audit", "The files of namespaces that record their requests (duet ns record); see docs/audit.md"),
     ("disk", "Disk space and memory of the store"),
     (
         "log",
@@ -420,6 +420,12 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key("log.format", Kind::Choice(&["text", "json"]), Default("text"), "Format of the log lines"),
     key("log.level", Kind::Directives, Default("info"), "Log level, or directives such as `info,duet_node=debug`"),
+    key(
+        "log.slow_ms",
+        number("ms", 0, 600_000),
+        Default("200"),
+        "Time from which the log and `duet top` show a request with its stages; 0 turns this off",
+    ),
     key(
         "timing.tick_ms",
         number("ms", 5, 1000),

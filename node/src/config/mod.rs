@@ -148,6 +148,8 @@ pub struct Log {
     pub json: bool,
     /// A level or directives.
     pub level: String,
+    /// The time from which a request counts as slow. `None` means never.
+    pub slow: Option<Duration>,
 }
 
 /// All timers.
@@ -210,7 +212,7 @@ impl Resolved {
             disk: read.disk(),
             gossip: None,
             threads: None,
-            log: Log { json: false, level: "info".into() },
+            log: Log { json: false, level: "info".into(), slow: Some(Duration::from_millis(200)) },
             timing: read.timing(),
         }
     }
@@ -355,7 +357,11 @@ impl Reader<'_> {
             disk: self.disk(),
             threads: self.optional("threads"),
             gossip: (self.text("gossip")? == "on").then(|| Duration::from_millis(self.number("timing.gossip_ms"))),
-            log: Log { json: self.text("log.format")? == "json", level: self.text("log.level")?.to_owned() },
+            log: Log {
+                json: self.text("log.format")? == "json",
+                level: self.text("log.level")?.to_owned(),
+                slow: Some(self.number("log.slow_ms")).filter(|ms| *ms > 0).map(Duration::from_millis),
+            },
             timing: self.timing(),
         })
     }

@@ -11,6 +11,7 @@ mod durable;
 mod eventual;
 mod gossip;
 mod placement;
+mod pressure;
 mod requests;
 mod switch;
 mod teams;
@@ -50,6 +51,7 @@ pub(crate) use self::{
     conflicts::Conflicts,
     deferred::{Backlog, Deferred},
     placement::Placement,
+    pressure::Pressure,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -13,6 +13,7 @@ mod host;
 mod key_owner;
 mod outbox;
 mod queries;
+mod timing;
 
 use std::pin::pin;
 
@@ -21,9 +22,10 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
-    Query, Request, Response, Role, WatchStart, Who, deferred::Defer, limits, readable::span,
+    Query, Request, Response, Role, Stage, WatchStart, Who, deferred::Defer, limits, readable::span,
 };
 use duet_router::NamespaceState;
+use duet_store::stages;
 use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 
@@ -54,6 +56,10 @@ struct Deadline {
 }
 
 impl Deadline {
+    fn began(self) -> Instant {
+        self.at - self.timeout
+    }
+
     /// Returns the time at which the service stops waiting for the answer to a request.
     fn end(self, request: &Request) -> Instant {
         self.at + GRACE + hold(request).unwrap_or_default()
@@ -76,7 +82,14 @@ impl<'a> Service<'a> {
         // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
         let counted = if route == Route::Local { Some(self.admit(request, deadline)?) } else { None };
         let result = match origin {
-            Origin::Client(client, charge) => self.call_for_client(client, charge, request, route, deadline).await,
+            Origin::Client(client, charge) => {
+                let timed = pin!(async {
+                    let mut result = self.call_for_client(client, charge, request, route, deadline).await;
+                    timing::end(self.node, &client.requester().who, request, deadline.began(), &mut result);
+                    result
+                });
+                stages::measure(timed).await
+            }
             Origin::Monitor => Box::pin(self.call_for_monitor(request, route, deadline)).await,
         };
         if let Some(counted) = counted {
@@ -89,6 +102,7 @@ impl<'a> Service<'a> {
     async fn run_forwarded(self, request: &Request, timeout: Duration) -> Result<Response, Error> {
         let deadline = self.deadline(timeout, Route::Local);
         let counted = self.admit(request, deadline)?;
+        let _stage = stages::enter_at(Stage::Other, deadline.began());
         let result = self.run_here(request, deadline).await;
         counted.end(result.as_ref().err());
         result
@@ -96,7 +110,7 @@ impl<'a> Service<'a> {
 
     /// Counts a request that runs on this node, and refuses it if the node is stopping or sick.
     fn admit(self, request: &Request, deadline: Deadline) -> Result<CountedRequest<'a>, Error> {
-        let counted = self.node.count_request(request, deadline.at - deadline.timeout);
+        let counted = self.node.count_request(request, deadline.began());
         match self.node.admit(request) {
             Ok(()) => Ok(counted),
             Err(refusal) => {
@@ -140,16 +154,25 @@ impl<'a> Service<'a> {
         let request = with_owner.as_deref().unwrap_or(request);
 
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
-        let permit = client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?;
+        let permit = {
+            let _stage = stages::enter_at(Stage::Gate, deadline.began());
+            client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?
+        };
         // A future in a variable would be copied when it is awaited.
         let run = || self.run(request, route, deadline);
-        let result = match data.op.watch() {
+        let mut result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
             None if data.options.defer != Defer::Never && route == Route::Local => {
                 Box::pin(self.run_or_defer(&client.requester().who, request, deadline)).await
             }
             None => run().await,
         };
+        if let Ok(Response::Data(answer)) = &mut result
+            && let Err(refusal) =
+                self.node.router().gate().hold_answer(&data.namespace, &data.op, &mut answer.outcome)
+        {
+            result = Err(refusal);
+        }
         match &result {
             Ok(Response::Data(Answer { outcome: Outcome::Deferred(_), .. })) => permit.end_deferred(),
             result => permit.end(result.as_ref().err()),
@@ -264,13 +287,13 @@ impl<'a> Service<'a> {
                 })
             }
             Route::Node(node) => {
-                let relayed = Box::pin(self.node.forwarder()?.relay(node, request, left()));
+                let relayed = timing::forward(self.node.forwarder()?.relay(node, request, left()));
                 let answer = timeout_at(deadline.end(request), relayed).await;
                 answer.unwrap_or_else(|_| Err(late(request, deadline)))
             }
             Route::Member(None) if let Some(answer) = self.read_directly(request, deadline).await => answer,
             // The forwarder has a timer of its own.
-            Route::Member(only) => Box::pin(self.node.forwarder()?.send(only, request, left())).await,
+            Route::Member(only) => timing::forward(self.node.forwarder()?.send(only, request, left())).await,
         }
     }
 

@@ -62,6 +62,8 @@ async fn report(node: &Node) -> NodeReport {
         wanted_members: router.wanted_members(),
         signs: node.certificates().authority().is_some(),
         renewal_fault: node.certificates().renewal_fault(),
+        copies: node.copies(),
+        slow_requests: node.slow_requests().list(),
         unknown: Default::default(),
     }
 }
@@ -93,6 +95,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         held_back,
         outboxes,
         wanted_members,
+        copies,
+        slow_requests,
         signs: _,
         renewal_fault: _,
         cut_off_since_ms: _,
@@ -112,6 +116,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
     usage.retain(|usage| client.sees(&usage.namespace));
     storage.retain(|storage| client.sees(&storage.namespace));
     wanted_members.retain(|(name, _)| client.sees(name));
+    copies.retain(|(name, _)| client.sees(name));
+    slow_requests.retain(|request| client.sees(&request.namespace));
     held_back.retain(|(name, _)| client.sees(name));
     outboxes.retain(|outbox| client.sees(&outbox.namespace));
     conflicts.retain(|(name, _)| client.sees(name));

@@ -65,8 +65,9 @@ pub(crate) fn with_keys(mut event: AuditEvent, op: &Op) -> AuditEvent {
     event
 }
 
-/// Returns the name of an operation. It is the same for all protocols.
-pub(crate) fn action(op: &Op) -> &'static str {
+/// Returns the name of an operation in logs.
+#[must_use]
+pub fn action(op: &Op) -> &'static str {
     match op {
         Op::Get { .. } => "get",
         Op::Scan { .. } | Op::Past { .. } | Op::RevisionAt { .. } | Op::Items(_) | Op::List(_) => "scan",

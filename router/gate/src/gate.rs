@@ -5,14 +5,15 @@ use std::{
     fmt,
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use bytes::Bytes;
 use duet_proto::{
-    Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Proof, RecentClient, RecentRequests,
-    Requester, Ungranted, Who, audit::AuditEvent,
+    Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Op, Outcome, Proof, RecentClient,
+    RecentRequests, Requester, Ungranted, Who, audit::AuditEvent,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -22,9 +23,18 @@ use tokio::{
 };
 
 use crate::{
-    ClientContext, Files, Planted, Policy, changes::Changes, comparisons::Comparisons, event::bounds,
-    fair_queue::FairQueue, lease_shares::LeaseCount, rate::Rate, recent::Recent, recorder::Recorder,
-    refusals::Refusals, write_window::WriteWindow,
+    ClientContext, Files, Planted, Policy,
+    answers::{HeldAnswers, SMALL_BYTES},
+    changes::Changes,
+    comparisons::Comparisons,
+    event::bounds,
+    fair_queue::FairQueue,
+    lease_shares::LeaseCount,
+    rate::Rate,
+    recent::Recent,
+    recorder::Recorder,
+    refusals::Refusals,
+    write_window::WriteWindow,
 };
 
 /// The time for which a refusal waits for news of the catalog. A node that is cut off then decides by its last view.
@@ -37,6 +47,9 @@ pub type Refresh = Box<dyn Fn(Instant) -> BoxFuture<'static, Result<(), Error>> 
 pub trait Memory: fmt::Debug + Send + Sync {
     /// Returns the most bytes of writes that one namespace may have in flight.
     fn write_bytes(&self) -> usize;
+
+    /// Returns the most bytes of answers that the node should hold for its clients.
+    fn answer_bytes(&self) -> usize;
 
     /// Returns an explanation if the budget is nearly used up. The gate calls this for each request.
     fn shortage(&self) -> Option<String>;
@@ -79,6 +92,8 @@ pub struct Gate {
     /// The revision of the policy.
     pub(crate) revision: AtomicU64,
     tenants: Mutex<BTreeMap<NamespaceName, Arc<Tenant>>>,
+    /// The size of the large answers in memory.
+    answer_bytes: Arc<AtomicUsize>,
     contexts: Mutex<Vec<Weak<ClientContext>>>,
     pub(crate) fair_queue: Arc<FairQueue>,
     pub(crate) catalog_margin: Mutex<Duration>,
@@ -97,6 +112,7 @@ pub(crate) struct Tenant {
     /// The cost of the requests that run or wait for their turn.
     pub(crate) in_flight: AtomicU64,
     pub(crate) writes: WriteWindow,
+    pub(crate) answers: Arc<HeldAnswers>,
     pub(crate) leases: LeaseCount,
     pub(crate) requests: Mutex<Rate>,
     pub(crate) changes: Mutex<Changes>,
@@ -128,6 +144,7 @@ impl Gate {
             revision: AtomicU64::new(policy.revision()),
             policy: watch::Sender::new(policy),
             tenants: Mutex::default(),
+            answer_bytes: Arc::default(),
             contexts: Mutex::default(),
             fair_queue: FairQueue::new(config.activity.clone()),
             catalog_margin: Mutex::default(),
@@ -204,10 +221,62 @@ impl Gate {
         }
         let (in_flight, leases, requests, changes, watches, comparisons, recent) = Default::default();
         let writes = WriteWindow::new(self.config.memory.as_ref().map_or(usize::MAX, |memory| memory.write_bytes()));
-        let tenant =
-            Arc::new(Tenant { id, in_flight, writes, leases, requests, changes, watches, comparisons, recent });
+        let answers = HeldAnswers::new(self.answer_bytes.clone());
+        let tenant = Arc::new(Tenant {
+            id,
+            in_flight,
+            writes,
+            answers,
+            leases,
+            requests,
+            changes,
+            watches,
+            comparisons,
+            recent,
+        });
         tenants.insert(name.clone(), tenant.clone());
         tenant
+    }
+
+    /// Counts the rows of an answer among the memory of their namespace, until they are dropped.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if there is no room for a large answer. A write has run already, so its answer always passes.
+    pub fn hold_answer(&self, name: &NamespaceName, op: &Op, outcome: &mut Outcome) -> Result<(), Error> {
+        let Some(answers) = self.answers(name, outcome.row_bytes()) else { return Ok(()) };
+        if !op.is_write() {
+            self.check_room_for_answers(name, &answers)?;
+        }
+        answers.hold_rows(outcome);
+        Ok(())
+    }
+
+    /// Returns the same encoded answer. It counts among the memory of its namespace, until it is dropped.
+    #[must_use]
+    pub fn hold_encoded(&self, name: &NamespaceName, encoded: Bytes) -> Bytes {
+        let bytes = encoded.len();
+        match self.answers(name, bytes) {
+            Some(answers) => answers.hold(encoded, bytes),
+            None => encoded,
+        }
+    }
+
+    pub(crate) fn check_room_for_answers(&self, name: &NamespaceName, answers: &HeldAnswers) -> Result<(), Error> {
+        self.config.memory.as_ref().map_or(Ok(()), |memory| answers.check_room(name, &**memory))
+    }
+
+    /// Returns the account for an answer of some size, unless the answer is small.
+    fn answers(&self, name: &NamespaceName, bytes: usize) -> Option<Arc<HeldAnswers>> {
+        if bytes < SMALL_BYTES {
+            return None;
+        }
+        Some(self.tenant(name, self.policy().id(name)?).answers.clone())
+    }
+
+    /// Returns the counter with the size of the large answers that wait for their clients.
+    #[must_use]
+    pub fn answer_bytes(&self) -> Arc<AtomicUsize> {
+        self.answer_bytes.clone()
     }
 
     /// Returns the number of open watches of a namespace.

@@ -21,6 +21,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod answers;
 mod changes;
 mod comparisons;
 mod context;
@@ -41,7 +42,7 @@ mod rights_table;
 mod write_window;
 
 pub use context::{Charge, ClientContext, ReadLeases};
-pub use event::{describe, describe_default_quota, describe_setting, escaped, lines};
+pub use event::{action, describe, describe_default_quota, describe_setting, escaped, lines};
 pub use gate::{Config, Counts, Gate, Memory, Refresh};
 pub use listing::{exported, shown, whoami};
 pub use permit::Permit;

@@ -152,6 +152,11 @@ fn too_many_writes(access: &NamespaceAccess) -> Error {
 
 /// Refuses an operation if memory is short. A namespace with little in flight is not the cause, and is still served.
 fn within_memory(access: &NamespaceAccess, tenant: &Tenant, op: &Op) -> Result<(), Error> {
+    // The answer of a write cannot be refused afterwards, and that of a scan would be read in vain.
+    let has_reads = op.has_reads() || matches!(op, Op::Transaction { reads, .. } if !reads.is_empty());
+    if has_reads && (op.is_write() || reads_many(op)) {
+        access.client.gate.check_room_for_answers(&access.name, &tenant.answers)?;
+    }
     let in_use = match op.watch() {
         Some(watch) if matches!(watch.start, WatchStart::After(_)) => 0,
         Some(_) => tenant.watches.load(Relaxed),
@@ -208,17 +213,25 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
     Ok(())
 }
 
-/// Returns the number of small requests that an operation is worth.
-fn weight(op: &Op) -> u32 {
+/// Returns whether an operation passes a range of keys.
+fn reads_many(op: &Op) -> bool {
     let scans = |action: &Action| match action {
         Action::Read { range, .. } | Action::Delete { range, .. } => range.only_key().is_none(),
         _ => false,
     };
-    let base = match op {
+    match op {
         Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::List(_) | Op::Conflicts(_) | Op::RevisionAt { .. } => {
-            SCAN_WEIGHT
+            true
         }
-        Op::Batch { actions } if actions.iter().any(scans) => SCAN_WEIGHT,
+        Op::Batch { actions } => actions.iter().any(scans),
+        _ => false,
+    }
+}
+
+/// Returns the number of small requests that an operation is worth.
+fn weight(op: &Op) -> u32 {
+    let base = match op {
+        _ if reads_many(op) => SCAN_WEIGHT,
         Op::Batch { actions } => 1 + actions.len() as u32 / 8,
         Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,
         _ => 1,

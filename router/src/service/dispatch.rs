@@ -9,9 +9,9 @@ use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
     Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, Op,
-    QuorumView, Token, deferred::Replay, planted_bug,
+    QuorumView, Stage, Token, deferred::Replay, planted_bug,
 };
-use duet_store::Standing;
+use duet_store::{Standing, stages};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
     epoch_check::{EpochCheck, check_epoch},
     freshness, held_locks, monitor, past, read_quorum,
     reconcile::has_current_replica,
-    reservations, sessions, storage, watch,
+    reservations, sessions, storage, throttling, watch,
 };
 use crate::catalog::{NamespaceRecord, NamespaceState, View, plan::predecessor};
 
@@ -37,6 +37,9 @@ const CATALOG_WAIT: Duration = Duration::from_millis(300);
 /// Sends a request to the engine of the namespace's mode. During a switch, holds it until the
 /// next epoch.
 pub(super) async fn run(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    if throttling::may_apply(router, &request.op) {
+        Box::pin(throttling::wait(router, request, deadline)).await?;
+    }
     match attempt(router, request, deadline).await {
         Err(Error::Changing { .. }) => {}
         answer => return answer,
@@ -143,6 +146,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         }
         let time = request.options.complete_before;
         if time > Hlc::ZERO && view.cluster_level().level >= Level::TAGGED {
+            let _stage = stages::enter(Stage::Replicas);
             let all = Box::pin(read_quorum::all_writes_before(router, &record, time, deadline)).await?;
             token.get_or_insert_with(|| all.clone()).join(&all);
         }
@@ -161,10 +165,12 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if request.op.is_write() {
         let settings = view.settings_of(record.id);
         if let Some(limit) = settings.max_disk {
+            let _stage = stages::enter(Stage::Gate);
             Box::pin(storage::check_disk_quota(router, &record, limit, request, deadline)).await?;
         }
         let quota = settings.quota();
         if quota.bytes.is_some() || quota.keys.is_some() {
+            let _stage = stages::enter(Stage::Gate);
             _reservation = Box::pin(reservations::reserve(router, &record, quota, request, deadline)).await?;
         }
     }

@@ -16,8 +16,9 @@ use std::{
 use duet_engine_eventual::Frontier;
 use duet_proto::{
     Age, Answer, Class, Consistency, DataRequest, Epoch, Error, Freshness, Meta, Mode, NamespaceId, NamespaceName,
-    Op, Token, planted_bug,
+    Op, Stage, Token, planted_bug,
 };
+use duet_store::stages;
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::{
@@ -239,6 +240,7 @@ impl Replica<'_> {
 
     /// Returns the result of a round that has begun after this call.
     async fn quorum_frontier(&self, name: &NamespaceName, deadline: Instant) -> Result<Frontier, Error> {
+        let _stage = stages::enter(Stage::Replicas);
         let Replica { router, record, tracker } = self;
         let arrived = Instant::now();
         let earlier = tracker.rounds.load(SeqCst);

@@ -73,6 +73,7 @@ mod storage;
 mod survey;
 mod switch_status;
 mod system_group;
+mod throttling;
 mod tie_breaker;
 mod timestamps;
 mod voters;

@@ -19,6 +19,9 @@ use crate::{
     export::Export,
 };
 
+/// Each block becomes a table of its own. So many fill one of the usual size.
+const MERGED_BLOCKS: u64 = 10;
+
 /// The turn to store a block of a restore or of a fallback copy. So the node has only one block in memory.
 pub(super) type BlockTurn = tokio::sync::Mutex<()>;
 
@@ -109,6 +112,9 @@ pub(super) async fn settle(
     let mut batch = Batch::new();
     if !has_replica() {
         Machine::destroy(id, &mut batch);
+    } else if progress.blocks >= MERGED_BLOCKS {
+        let (from, to) = layout::prefix_range(layout::namespace_prefix(id));
+        router.strong.store().merge_tables((Family::Data, from, to));
     }
     batch.delete(Family::Node, key(id));
     Ok(router.committer.submit(batch).await?)

@@ -1,9 +1,9 @@
-//! Reclaims the disk space of deleted rows.
+//! Compactions on request: they reclaim the disk space of deleted rows, and join small tables.
 
 use std::{sync::Arc, thread};
 
 use parking_lot::Mutex;
-use rocksdb::{CompactOptions, DB};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::handle;
 use crate::{Batch, Edit, Family, RowRange, layout};
@@ -17,6 +17,8 @@ pub(super) struct Reclaimer {
     ranges: Arc<Mutex<Vec<RowRange>>>,
     /// The thread that compacts the ranges. The database must not be closed on that thread.
     compaction: Mutex<Option<thread::JoinHandle<()>>>,
+    /// The last thread that joins tables. Each waits for the one before.
+    merge: Mutex<Option<thread::JoinHandle<()>>>,
 }
 
 impl Reclaimer {
@@ -76,9 +78,25 @@ impl Reclaimer {
         *compaction = thread::Builder::new().name("reclaim".into()).spawn(compact).ok();
     }
 
+    /// Rewrites the tables of a range in their usual size.
+    pub(super) fn merge(&self, db: &Arc<DB>, (family, from, to): RowRange) {
+        let mut last = self.merge.lock();
+        let before = last.take();
+        let db = db.clone();
+        let merge = move || {
+            drop(before.map(thread::JoinHandle::join));
+            let Ok(handle) = handle(&db, family) else { return };
+            let mut options = CompactOptions::default();
+            options.set_exclusive_manual_compaction(false);
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+            db.compact_range_cf_opt(handle, Some(from), Some(to), &options);
+        };
+        *last = thread::Builder::new().name("merge".into()).spawn(merge).ok();
+    }
+
     /// Stops the compaction before the database is closed.
     pub(super) fn stop(&self, db: &DB) {
-        if let Some(thread) = self.compaction.lock().take() {
+        for thread in [&self.compaction, &self.merge].into_iter().filter_map(|thread| thread.lock().take()) {
             // On a completely full disk, the compaction could wait forever.
             db.cancel_all_background_work(false);
             let _ = thread.join();
@@ -101,5 +119,31 @@ fn note(ranges: &mut Vec<RowRange>, range: RowRange) {
             }
         }
         *ranges = joined;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{RocksOptions, RocksStore},
+        *,
+    };
+    use crate::{Store, View};
+
+    #[test]
+    fn the_small_tables_of_a_restore_become_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(folder.path(), &RocksOptions::default()).unwrap();
+        for key in ["a", "b", "c"] {
+            let mut batch = Batch::new();
+            batch.put(Family::Data, key, vec![7; 1 << 20]);
+            assert!(store.ingest(batch).is_empty());
+        }
+        assert_eq!(store.db.live_files().unwrap().len(), 3);
+
+        store.merge_tables((Family::Data, "a".into(), "d".into()));
+        store.reclaimer.merge.lock().take().unwrap().join().unwrap();
+        assert_eq!(store.db.live_files().unwrap().len(), 1);
+        assert_eq!(store.scan(Family::Data, b"", None).unwrap().count(), 3);
     }
 }

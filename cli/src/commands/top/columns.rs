@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn refusals_are_seen_and_none_are_quiet() {
-        let sample = Sample { at: std::time::Duration::ZERO, report: strong([Some(1); 3]) };
+        let sample = Sample { at: std::time::Duration::ZERO, report: strong([Some(1); 3]), slow: Vec::new() };
         let line = &mut Screen::new(None, &sample).namespaces[0];
         assert_eq!(refused(line), ("–".into(), DIM), "one look alone");
         line.requests = Some(Traffic::default());

@@ -24,6 +24,8 @@ const GAP: u16 = 2;
 const ROOMY: u16 = 12;
 /// If more namespaces than these have the same message, they share one line.
 const FOLDED: usize = 3;
+/// The number of slow requests on the screen. The JSON document has all.
+const SLOW_REQUESTS: usize = 5;
 
 /// The contents of a frame, and their age.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub(super) struct Shown<'a> {
 
 /// The height at which all rows fit.
 pub(super) fn whole(screen: &Screen, view: &View) -> u16 {
-    let rows = screen.nodes.len() + view.pick(&screen.namespaces).len() + screen.notes.len() + screen.problems.len();
+    let rows = screen.nodes.len() + view.pick(&screen.namespaces).len() + messages(screen).len();
     // The title, two headers, and empty lines between the parts.
     u16::try_from(rows + 6).unwrap_or(u16::MAX).max(ROOMY)
 }
@@ -240,7 +242,9 @@ fn keys(view: &View) -> String {
 
 fn messages(screen: &Screen) -> Vec<Text> {
     let problems = fold(&screen.problems).into_iter().map(|text| (format!("✗ {text}"), BAD));
-    problems.chain(screen.notes.iter().map(|text| (format!("· {text}"), WARN))).collect()
+    let slow = screen.slow.iter().take(SLOW_REQUESTS).map(ToString::to_string);
+    let notes = screen.notes.iter().cloned().chain(slow);
+    problems.chain(notes.map(|text| (format!("· {text}"), WARN))).collect()
 }
 
 /// Joins equal messages of many namespaces into one line. Otherwise, a node that is down would fill
@@ -283,7 +287,7 @@ mod tests {
     };
 
     fn screen(applied: [Option<u64>; 3]) -> Screen {
-        Screen::new(None, &Sample { at: Duration::ZERO, report: strong(applied) })
+        Screen::new(None, &Sample { at: Duration::ZERO, report: strong(applied), slow: Vec::new() })
     }
 
     fn shown<'a>(screen: &'a Screen, view: &'a View) -> Shown<'a> {

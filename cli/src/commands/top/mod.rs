@@ -27,7 +27,7 @@ use duet_cli_common::{
     output::Printer,
 };
 use duet_client::Client;
-use duet_report::collect;
+use duet_report::{collect, copies, slow};
 use ratatui::{
     Terminal,
     backend::{TermionBackend, TestBackend},
@@ -102,12 +102,13 @@ fn text(width: u16, height: u16, shown: &Shown<'_>) -> String {
 
 /// Asks all nodes.
 async fn look(client: &Client, begun: Instant) -> Result<Sample, Failure> {
-    let mut report = collect::report(client).await?;
+    let (mut report, answers) = collect::look(client).await?;
     let at = begun.elapsed();
+    report.notes.extend(copies::of(&answers).iter().map(ToString::to_string));
     if timeout(ASIDE, collect::add_switches(client, &mut report)).await.is_err() {
         report.notes.push("switches and late writes are missing, because the catalog does not answer".into());
     }
-    Ok(Sample { at, report })
+    Ok(Sample { at, report, slow: slow::of(&answers) })
 }
 
 /// Asks all nodes after a pause.
@@ -203,8 +204,11 @@ mod tests {
 
     #[test]
     fn a_failed_look_leaves_what_was_seen() {
-        let sample =
-            |seconds, applied| Sample { at: Duration::from_secs(seconds), report: strong([Some(applied); 3]) };
+        let sample = |seconds, applied| Sample {
+            at: Duration::from_secs(seconds),
+            report: strong([Some(applied); 3]),
+            slow: Vec::new(),
+        };
         let mut state = State { before: None, now: sample(1, 10), failed: None, view: View::default() };
         state.heard(Err(Failure::failed("nobody answers")));
         assert!(state.failed.is_some() && state.before.is_none() && state.now.at == Duration::from_secs(1));
@@ -215,7 +219,10 @@ mod tests {
 
     #[test]
     fn a_frame_that_is_printed_holds_everything() {
-        let screen = Screen::new(None, &Sample { at: Duration::ZERO, report: strong([Some(1), None, None]) });
+        let screen = Screen::new(
+            None,
+            &Sample { at: Duration::ZERO, report: strong([Some(1), None, None]), slow: Vec::new() },
+        );
         let view = View::default();
         let shown = Shown { screen: &screen, view: &view, stale: None, live: false };
         let frame = text(WIDTH, draw::whole(&screen, &view), &shown);

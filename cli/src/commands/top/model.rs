@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duet_proto::{Mode, NodeId, Phase, QuorumHealth};
 use duet_report::{
+    slow::SlowRow,
     status::{NamespaceRow, NodeRow, Report},
     traffic::{self, Traffic},
 };
@@ -15,6 +16,7 @@ pub(super) struct Sample {
     /// The time since the start of the command.
     pub(super) at: Duration,
     pub(super) report: Report,
+    pub(super) slow: Vec<SlowRow>,
 }
 
 /// The contents of the screen.
@@ -26,6 +28,8 @@ pub(super) struct Screen {
     /// Switches under way, and late writes that are awaited.
     pub(super) notes: Vec<String>,
     pub(super) problems: Vec<String>,
+    /// The slowest requests of the last minute.
+    pub(super) slow: Vec<SlowRow>,
 }
 
 /// A node. Optional fields are `None` if it did not answer.
@@ -115,6 +119,7 @@ impl Screen {
             namespaces,
             notes,
             problems: report.problems.clone(),
+            slow: now.slow.clone(),
         }
     }
 }
@@ -189,7 +194,7 @@ pub(super) mod tests {
     }
 
     fn at(seconds: u64, report: Report) -> Sample {
-        Sample { at: Duration::from_secs(seconds), report }
+        Sample { at: Duration::from_secs(seconds), report, slow: Vec::new() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Answer, NamespaceId, NodeId};
+use duet_proto::{Answer, NamespaceId, NodeId, planted_bug};
 use duet_store::Batch;
 
 use super::{Fault, Group, StepContext, notify_members};
@@ -10,6 +10,9 @@ use crate::{
     core::{applier::ApplyResult, wire::Item},
     machine::Applied,
 };
+
+/// The size of the answers to reads in one step. Their requests run before the next step, so the budget of memory can refuse them.
+pub(super) const STEP_READ_BYTES: usize = 4 << 20;
 
 impl Group {
     /// Returns whether committed entries are to be applied now. A follower without requests of its
@@ -52,9 +55,13 @@ impl Group {
         if self.applier.machine().is_some() {
             let reads = self.reads.ready(self.applied());
             cx.store.warm(self.id.namespace, &mut reads.iter().flat_map(|read| read.op.keys()));
-            for read in reads {
-                self.serve(cx, read)?;
+            let mut reads = reads.into_iter();
+            while self.served_bytes < STEP_READ_BYTES
+                && let Some(read) = reads.next()
+            {
+                self.served_bytes += self.serve(cx, read)?;
             }
+            self.reads.postpone(reads);
             self.compact_log(cx);
         }
         Ok(())
@@ -69,7 +76,9 @@ impl Group {
             let own = (applied.request.node, applied.request.boot) == (self.node, self.boot);
             if let Some(write) = own.then(|| self.writes.take(applied.request.counter)).flatten() {
                 let result = write.answer(applied.result);
-                let _ = write.reply.send(result.map(|outcome| Answer { outcome, meta: meta.clone() }));
+                let mut waits = write.waits(&self.unsynced, cx.now);
+                planted_bug!(cx.config, DiskTimeForgotten, waits = write.waits(&Default::default(), cx.now));
+                write.reply.send_after(waits, result.map(|outcome| Answer { outcome, meta: meta.clone() }));
             }
         }
     }

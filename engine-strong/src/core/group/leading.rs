@@ -9,6 +9,7 @@ use super::{Group, StepContext, notify_members};
 use crate::{
     Config, GroupError, MembersChange, Membership,
     core::{members, peers::Peers, wire::Item},
+    log::FOUNDED,
 };
 
 impl Group {
@@ -51,6 +52,21 @@ impl Group {
         self.wake(cx, false);
         self.raw.transfer_leader(u64::from(to.0));
         Ok(())
+    }
+
+    /// Logs a change of the leader. The first election of a group is no news.
+    pub(super) fn log_election(&self, cx: &StepContext<'_>) {
+        let namespace = &self.name;
+        let term = self.raw.raft.term;
+        let (_, previous) = self.led_by;
+        match self.leader() {
+            Some(leader) if term > FOUNDED.term + 1 => {
+                let without_leader_ms = if previous == 0 { (cx.now - self.led_since).as_millis() as u64 } else { 0 };
+                tracing::info!(%namespace, %leader, term, without_leader_ms, "a namespace has a new leader");
+            }
+            None if previous != 0 => tracing::info!(%namespace, previous, term, "a namespace has lost its leader"),
+            _ => {}
+        }
     }
 
     /// Returns whether this replica leads and is not handing over.

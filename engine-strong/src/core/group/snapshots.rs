@@ -32,7 +32,8 @@ impl Group {
             return;
         }
         match &mut self.download {
-            Some(download) if download.id == id => download.continue_from(from, cx.now),
+            Some(download) if download.id == id && download.has_just_asked(from, cx.now) => return,
+            Some(download) if download.id == id => download.continue_from(from, cx),
             download => *download = Some(Download::new(id, from, cx)),
         }
         cx.bulk.extend(self.download.as_mut().map(|download| (from, download.request(cx.now))));
@@ -47,6 +48,9 @@ impl Group {
     ) -> Result<(), Fault> {
         if self.applier.installation().is_some_and(|current| current.id == id && current.from == from) {
             return Ok(());
+        }
+        if let Some(paused) = self.download.as_mut().filter(|current| current.id == id && current.is_paused(cx.now)) {
+            paused.continue_from(from, cx);
         }
         let group = self.machine_group();
         let Some(download) = self.download.as_mut().filter(|current| current.id == id && current.from == from) else {
@@ -66,6 +70,13 @@ impl Group {
         if arriving { self.abandon_download(cx) } else { Ok(()) }
     }
 
+    /// Asks for late chunks again. Ends the download if its sender is gone, or the log has brought the same entries.
+    pub(super) fn tick_download(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        let Some(download) = &mut self.download else { return Ok(()) };
+        let is_outdated = download.is_paused(cx.now) && download.id.index <= self.raw.raft.raft_log.committed;
+        if is_outdated || !download.tick(cx) { self.abandon_download(cx) } else { Ok(()) }
+    }
+
     pub(super) fn abandon_download(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         self.download.take().map_or(Ok(()), |download| download.abandon(&**cx.store))
     }
@@ -80,7 +91,7 @@ impl Group {
                 cx.bulk.push((download.from, Bulk::Done { id }));
                 return self.abandon_download(cx);
             }
-            if self.leader().is_none() || !self.unsynced.is_empty() {
+            if self.leader().is_none() || !self.unsynced.is_empty() || self.reads.has_postponed() {
                 return Ok(());
             }
             self.take_back(cx)?;

@@ -15,10 +15,14 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Boot, DataRequest, Epoch, EpochId, Error, Hlc, Mutation, NamespaceId, NamespaceName, NodeId, Op, Outcome,
+    Answer, Boot, DataRequest, Epoch, EpochId, Hlc, Mutation, NamespaceId, NamespaceName, NodeId, Op, Outcome,
     SessionId, WriteId,
 };
-use duet_store::{Batch, Store, memory::MemoryStore};
+use duet_store::{
+    Batch, Store,
+    memory::MemoryStore,
+    stages::{PendingAnswer, Reply},
+};
 use goldenscript::{Command as Line, Runner};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -37,8 +41,6 @@ const ID: EpochId = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
 const TICK: Duration = Duration::from_millis(50);
 const CHUNKS: usize = 4;
 
-type Waiting = oneshot::Receiver<Result<Answer, Error>>;
-
 struct Node {
     host: Host,
     store: Arc<MemoryStore>,
@@ -52,7 +54,7 @@ struct Script {
     net: VecDeque<(u32, u32, Bytes)>,
     bulk: VecDeque<(u32, u32, Bytes)>,
     cut: BTreeSet<u32>,
-    waiting: BTreeMap<String, Waiting>,
+    waiting: BTreeMap<String, PendingAnswer>,
     sequence: u64,
 }
 
@@ -189,7 +191,7 @@ impl Script {
             self.sequence += 1;
             WriteId { session: SessionId(1), sequence: self.sequence, answered_below: 0, seen: 0, epoch: ID.epoch }
         });
-        let (reply, waiting) = oneshot::channel();
+        let (reply, waiting) = Reply::channel();
         let call = DataRequest { attempt, ..DataRequest::new(NamespaceName::system(), op) };
         let deadline = self.now + Duration::from_secs(10);
         let name = format!("{name}{}", self.waiting.len() + 1);
@@ -198,9 +200,9 @@ impl Script {
     }
 
     fn answers(&mut self, out: &mut String) {
-        self.waiting.retain(|name, waiting| match waiting.try_recv() {
-            Err(_) => true,
-            Ok(answer) => {
+        self.waiting.retain(|name, waiting| match waiting.try_take() {
+            None => true,
+            Some(answer) => {
                 let text = match answer {
                     Ok(Answer { outcome: Outcome::Value(found), meta }) => {
                         let value = found.map_or("nothing".into(), |(_, value)| format!("{}", value.escape_ascii()));

@@ -136,6 +136,10 @@ impl duet_gate::Memory for UsedUp {
         usize::MAX
     }
 
+    fn answer_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     fn shortage(&self) -> Option<String> {
         Some("no memory".into())
     }
@@ -151,4 +155,37 @@ async fn without_memory_only_busy_namespaces_are_refused() {
     );
     drop(large);
     assert_eq!(outcome(&app, "a.one", &put("k")).await, "ok");
+}
+
+#[derive(Debug)]
+struct FourMebibytes;
+
+impl duet_gate::Memory for FourMebibytes {
+    fn write_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    fn answer_bytes(&self) -> usize {
+        4 << 20
+    }
+
+    fn shortage(&self) -> Option<String> {
+        None
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_counts_for_its_namespace_until_it_is_dropped() {
+    let node = Node::with(Config { memory: Some(Arc::new(FourMebibytes)), ..Config::default() });
+    let read = |name: &str, bytes: usize| {
+        let mut answer = duet_proto::Outcome::Value(Some((Default::default(), vec![0; bytes].into())));
+        node.gate.hold_answer(&name.parse().unwrap(), &Op::Get { key: "k".into() }, &mut answer).ok().map(|()| answer)
+    };
+    let unread = Vec::from_iter((0..10).map_while(|_| read("a.one", 1 << 20)));
+    assert_eq!(unread.len(), 4);
+    assert!(read("a.one", 100).is_some());
+    assert!(read("b.one", 1 << 20).is_some());
+
+    drop(unread);
+    assert_eq!(node.gate.answer_bytes().load(std::sync::atomic::Ordering::Relaxed), 0);
 }

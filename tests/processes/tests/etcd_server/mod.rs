@@ -3,7 +3,7 @@
 //! Most tests also run against etcd itself, with `DUET_ETCD_REFERENCE=1`. They demand no more than etcd gives.
 
 mod auth;
-mod frames;
+pub(crate) mod frames;
 mod limits;
 mod lines;
 mod probes;

@@ -3,11 +3,13 @@
 mod access;
 mod audit;
 mod certificates;
+mod memory;
 mod quotas;
 mod resources;
 mod restores;
 mod rewinds;
 mod rights;
+mod slow_requests;
 mod switches;
 
 use std::{

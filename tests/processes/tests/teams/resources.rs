@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use super::*;
 
 /// Starts one node with further settings.
-fn one_node(settings: &str, program: Option<std::path::PathBuf>) -> Result<Site> {
+pub(super) fn one_node(settings: &str, program: Option<std::path::PathBuf>) -> Result<Site> {
     let ports = [Port::claim()?, Port::claim()?];
     let listener = format!("etcd.listeners = {{ \"127.0.0.1:{}\" = \"team-a.shop\" }}", ports[0].number());
     let host = Host { settings: format!("{listener}\n{settings}"), program, ..Host::local() };
@@ -97,18 +97,4 @@ fn a_batch_deletes_a_range_of_large_values_at_once() -> Result<()> {
         }
         Ok(())
     })
-}
-
-#[test]
-#[ignore = "make test-all: takes long"]
-fn many_large_values_need_little_memory() -> Result<()> {
-    let mut site = one_node("limits.memory_bytes = 536870912", None)?;
-    site.run(
-        "ops",
-        "bench team-a.shop -y --clients 128 --connections 8 --keys 1000 --value-size 1000000 --duration 4s",
-    )?;
-    let status = fs::read_to_string(format!("/proc/{}/status", site.cluster.pid(1)?))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    ensure!(peak.is_some_and(|kib: u64| (100 << 10..512 << 10).contains(&kib)), "{peak:?} KiB");
-    Ok(())
 }

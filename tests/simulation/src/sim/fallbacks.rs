@@ -8,7 +8,7 @@ use duet_store::{Family, Store, View, layout};
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, World,
+    Bug, Finding, Plan, World,
     disks::rows,
     duet,
     placement::{Run, check},
@@ -108,7 +108,8 @@ pub fn run_outdated_survivors(seed: u64, planted: Option<Bug>) -> Result<(), Fin
 /// If it deletes its data while the other members are down, or does not catch up once they are back.
 pub fn run_outdated_and_full(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let mut run = Run::start(seed, 5, "", planted).await?;
+        // Node 3 must not count as dead. It would lose its vote, and the catalog could not tell it of the changes.
+        let mut run = Run::of(&Plan { nodes: 5, ..Plan::scripted(seed) }, planted).await?;
         let operator = run.world.client(3, Role::Admin).await?;
         drop(fill(&mut run, 3).await?);
         let old = run.admin.namespaces().await.map_err(text)?;
@@ -122,6 +123,7 @@ pub fn run_outdated_and_full(seed: u64, planted: Option<Bug>) -> Result<(), Find
         disk.set_free_space(run.world.disk_reserve() + 1);
         run.world.boot(3).await?;
         sleep(Duration::from_secs(15)).await;
+        run.admin.hold_balance(true).await.map_err(|error| format!("the catalog has no quorum: {error}"))?;
         has_no_fallback(&run.world, 3)?;
         for info in old.iter().filter(|info| !info.name.is_system()) {
             check(rows(&*disk, info.id)?.len() > KEYS, &format!("the last copy of {} is lost", info.name))?;

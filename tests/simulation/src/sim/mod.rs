@@ -9,6 +9,7 @@
 //! answers. The other functions follow scripts, for faults that need several steps in the right order.
 
 mod availability;
+mod busy_copies;
 mod clocks;
 mod copies;
 mod cut_off;
@@ -46,6 +47,7 @@ mod saves;
 mod sessions;
 mod settings;
 mod shapes;
+mod slow_requests;
 mod stopping;
 mod watch;
 mod ways;
@@ -54,6 +56,7 @@ mod world;
 use std::{fmt, future::Future, time::Duration};
 
 pub use availability::{AvailabilityCase, run_availability};
+pub use busy_copies::{run_broken_copy, run_busy_copy};
 pub use clocks::run_ahead;
 pub use copies::run_copied;
 pub use cut_off::run_cut_off_node;
@@ -87,6 +90,7 @@ pub use saves::{run_cut_off_old_backup, run_cut_off_save};
 pub use sessions::{SessionCase, run_sessions};
 pub use settings::run_settings;
 pub use shapes::{run_growth, run_repair_after_switch};
+pub use slow_requests::run_slow_requests;
 pub use stopping::run_stopping;
 use tokio::time::{Instant, sleep};
 pub use world::{Bug, World};

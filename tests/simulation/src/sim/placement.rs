@@ -20,7 +20,7 @@ pub(super) async fn at_rest(admin: &Admin, wanted: impl Fn(&Balance) -> bool) ->
         if rests {
             Ok(balance)
         } else {
-            Err(format!("the cluster does not come to rest:\n{}", duet_report::balance::render(&balance, &[])))
+            Err(format!("the cluster does not come to rest:\n{}", duet_report::balance::render(&balance, &[], &[])))
         }
     })
     .await
@@ -245,9 +245,11 @@ impl Run {
         zones: &'static str,
         planted: Option<Bug>,
     ) -> Result<Run, String> {
-        let mut world =
-            World::start(&Plan { nodes, zones, dead_after: Some(DEAD_AFTER), ..Plan::scripted(seed) }, planted)
-                .await?;
+        Run::of(&Plan { nodes, zones, dead_after: Some(DEAD_AFTER), ..Plan::scripted(seed) }, planted).await
+    }
+
+    pub(super) async fn of(plan: &Plan, planted: Option<Bug>) -> Result<Run, String> {
+        let mut world = World::start(plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
         newest_level(&client).await?;
         Ok(Run { world, admin: client.admin(), client, names: Vec::new() })

@@ -379,6 +379,13 @@ impl World {
         }
     }
 
+    /// Sets the links from all other nodes to one. `None` makes them as fast as the others.
+    pub(super) fn set_links_to(&self, node: u32, link: Option<&Link>) {
+        for from in self.machines.keys() {
+            self.net.set_link(address(*from).ip(), address(node).ip(), link.cloned());
+        }
+    }
+
     /// Returns whether the builds of all machines support a feature level.
     pub(super) fn supports(&self, level: Level) -> bool {
         self.machines.values().all(|machine| machine.build.supports(level))

@@ -1,0 +1,89 @@
+//! The requests that took longer than `log.slow_ms`: a line in the log for each, and the slowest ones for `duet top`.
+
+use std::time::Duration;
+
+use duet_proto::{SlowRequest, Stage};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// A request is listed for this time.
+const LISTED_FOR: Duration = Duration::from_secs(60);
+const LISTED: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct SlowRequests(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The slowest first. One stall hits many requests, so each namespace has only one for each cause.
+    listed: Vec<(Instant, SlowRequest)>,
+    /// The number of all, by their longest stage.
+    counts: [u64; Stage::ALL.len()],
+}
+
+impl SlowRequests {
+    pub(crate) fn add(&self, request: SlowRequest) {
+        log(&request);
+        let cause = request.stages.longest();
+        let total = request.stages.total();
+        let mut state = self.0.lock();
+        state.counts[cause as usize] += 1;
+
+        let listed = &mut state.listed;
+        let is_alike = |other: &SlowRequest| other.namespace == request.namespace && other.stages.longest() == cause;
+        listed.retain(|(at, other)| at.elapsed() < LISTED_FOR && !(is_alike(other) && other.stages.total() <= total));
+        if !listed.iter().any(|(_, other)| is_alike(other)) {
+            let place = listed.partition_point(|(_, other)| other.stages.total() > total);
+            listed.insert(place, (Instant::now(), request));
+            listed.truncate(LISTED);
+        }
+    }
+
+    pub(crate) fn list(&self) -> Vec<SlowRequest> {
+        let state = self.0.lock();
+        state.listed.iter().filter(|(at, _)| at.elapsed() < LISTED_FOR).map(|(_, request)| request.clone()).collect()
+    }
+
+    pub(crate) fn count(&self, cause: Stage) -> u64 {
+        self.0.lock().counts[cause as usize]
+    }
+}
+
+fn log(request: &SlowRequest) {
+    let ms = |stage| request.stages.of(stage).as_millis() as u64;
+    tracing::info!(
+        namespace = %request.namespace,
+        action = %request.action,
+        outcome = %request.outcome,
+        ms = request.stages.total().as_millis() as u64,
+        gate_ms = ms(Stage::Gate),
+        forwarder_ms = ms(Stage::Forwarder),
+        log_ms = ms(Stage::Log),
+        disk_ms = ms(Stage::Disk),
+        replicas_ms = ms(Stage::Replicas),
+        other_ms = ms(Stage::Other),
+        traceparent = request.traceparent.map(tracing::field::display),
+        "a request was slow"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::StageTimes;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_slowest_request_of_each_cause_is_listed_for_a_minute() {
+        let slow = SlowRequests::default();
+        for (stage, seconds) in [(Stage::Disk, 2), (Stage::Disk, 3), (Stage::Gate, 4), (Stage::Disk, 1)] {
+            let stages = StageTimes::default().with(stage, Duration::from_secs(seconds));
+            slow.add(SlowRequest { stages, ..SlowRequest::default() });
+        }
+        assert_eq!(Vec::from_iter(slow.list().iter().map(|request| request.stages.total().as_secs())), [4, 3]);
+
+        tokio::time::advance(LISTED_FOR).await;
+        assert_eq!(slow.list(), []);
+        assert_eq!(slow.count(Stage::Disk), 3);
+    }
+}

@@ -1,0 +1,134 @@
+//! The budget of memory holds for large requests, large answers, and clients that read nothing.
+
+use std::{io::Read, net::TcpStream, path::PathBuf};
+
+use duet_etcd::wire::etcdserverpb::RangeRequest;
+use duet_proto::{Consistency, DataRequest, KeyRange, Op, Request, ScanLimit};
+use prost::Message;
+use tokio::runtime::Runtime;
+
+use super::{resources::one_node, *};
+use crate::etcd_server::frames::{Frames, Received};
+
+const BUDGET: u64 = 256 << 20;
+const UNREAD: &str = "duet_unread_answers_bytes";
+
+/// A control group below the test's own. The kernel kills a process that exceeds its limit.
+struct ControlGroup(PathBuf);
+
+impl ControlGroup {
+    /// Returns `None` if the machine gives this user no such group.
+    fn with_limit(bytes: u64) -> Option<ControlGroup> {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let of_version_1 = groups.lines().find_map(|line| line.split_once(":memory:"));
+        let (own, file) = match of_version_1 {
+            Some((_, own)) => (format!("/memory{own}"), "memory.limit_in_bytes"),
+            None => (groups.lines().find_map(|line| line.strip_prefix("0::"))?.into(), "memory.max"),
+        };
+        let folder = PathBuf::from(format!("/sys/fs/cgroup{own}/duet-test-{}", std::process::id()));
+        fs::create_dir(&folder).ok()?;
+        let group = ControlGroup(folder);
+        fs::File::options()
+            .write(true)
+            .open(group.0.join(file))
+            .ok()?
+            .write_all(bytes.to_string().as_bytes())
+            .ok()?;
+        Some(group)
+    }
+}
+
+impl Drop for ControlGroup {
+    fn drop(&mut self) {
+        fs::remove_dir(&self.0).ok();
+    }
+}
+
+/// Returns a size in the status of the node's process, in bytes.
+fn memory(site: &mut Site, name: &str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", site.cluster.pid(1)?))?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+    Ok(kib.context("the node has ended")?.parse::<u64>()? << 10)
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn many_large_values_need_little_memory() -> Result<()> {
+    let mut site = one_node("limits.memory_bytes = 536870912", None)?;
+    site.run(
+        "ops",
+        "bench team-a.shop -y --clients 128 --connections 8 --keys 1000 --value-size 1000000 --duration 4s",
+    )?;
+    let peak = memory(&mut site, "VmHWM:")?;
+    ensure!((100 << 20..512 << 20).contains(&peak), "{peak} bytes");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn clients_that_read_nothing_need_little_memory() -> Result<()> {
+    let group = ControlGroup::with_limit(BUDGET);
+    let port = Port::claim()?;
+    let api = format!("127.0.0.1:{}", port.number());
+    let mut site =
+        one_node(&format!("limits.memory_bytes = {BUDGET}\napi.listen = {api:?}\napi.anonymous = \"admin\""), None)?;
+    match &group {
+        Some(group) => fs::write(group.0.join("cgroup.procs"), site.cluster.pid(1)?.to_string())?,
+        None => println!("there is no control group, so only the size of the process is checked"),
+    }
+    site.all("ops", &["ns set-history team-a.shop 10m", "ns create team-b.shop"])?;
+    for name in NAMESPACES {
+        site.succeed("ops", &format!("bench {name} -y --workload get --clients 1 --keys 10 --value-size 1000000 --duration 1ms --warm-up 0s"))?;
+    }
+
+    // Each client asks for more than its sockets hold.
+    for path in ["keys", "watch?present=true"] {
+        let request = format!("GET /v1/ns/team-a.shop/{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        let connect = |_| {
+            let mut client = TcpStream::connect(&api)?;
+            client.write_all(request.repeat(6).as_bytes())?;
+            Ok(client)
+        };
+        let mut clients = (0..200).map(connect).collect::<Result<Vec<_>>>()?;
+        clients[0].read_exact(&mut [0])?;
+        others_are_served_beside(&mut site, clients).context(path)?;
+    }
+
+    // Each of etcd's ranges is assembled from ten pages.
+    let range = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() }.encode_to_vec();
+    let mut clients = Vec::new();
+    for _ in 0..40 {
+        let mut client = Frames::connect(&format!("127.0.0.1:{}", site.ports[0][0].number()))?;
+        let call = client.begin("/etcdserverpb.KV/Range", &[]);
+        client.message(call, &range);
+        client.send()?;
+        while client.next()? == Received::Other {}
+        clients.push(client);
+    }
+    others_are_served_beside(&mut site, clients).context("etcd's API")?;
+
+    // Duet's own protocol brings all requests at once.
+    let runtime = Runtime::new()?;
+    for consistency in [Consistency::Linearizable, Consistency::Local] {
+        let mut client = runtime.block_on(site.cluster.direct(1))?;
+        let scan = Op::Scan { range: KeyRange::all(), limit: ScanLimit::default(), cursor: None };
+        let scan = Request::Data(DataRequest { consistency, ..DataRequest::new(NAMESPACES[0].parse()?, scan) });
+        runtime.block_on(async {
+            let requests = (0..500).map(|_| client.send(scan.clone(), PATIENCE)).collect::<Result<Vec<_>>>()?;
+            client.answer(requests[499]).await
+        })?;
+    }
+
+    let peak = memory(&mut site, "VmHWM:")? - memory(&mut site, "RssFile:")?;
+    ensure!(peak < BUDGET, "the node has used {} MiB", peak >> 20);
+    Ok(())
+}
+
+/// Waits until some clients of the first team fill its part of the budget. Ends them after the other team was served.
+fn others_are_served_beside(site: &mut Site, clients: impl Sized) -> Result<()> {
+    site.cluster.wait_metric(1, UNREAD, |bytes| bytes > (BUDGET / 7) as f64)?;
+    ensure!(site.succeed("ops", "scan team-b.shop --limit 1")?.len() > 100);
+    site.succeed("ops", "put team-a.shop small 1")?;
+    drop(clients);
+    site.cluster.wait_metric(1, UNREAD, |bytes| bytes == 0.0)
+}

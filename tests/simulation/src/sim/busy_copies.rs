@@ -1,0 +1,110 @@
+//! Runs in which a new replica has a narrow link: its writers are faster, or the link breaks.
+
+use std::time::Duration;
+
+use duet_client::{Namespace, NewNamespace};
+use duet_proto::{CopyProgress, Mode, NodeId, Phase};
+use duet_report::collect::reports_of;
+use duet_transport::sim::Link;
+use tokio::time::sleep;
+
+use super::{
+    Bug, Finding, Plan,
+    placement::{Run, check},
+    simulate, text, until,
+};
+
+const NAME: &str = "busy";
+/// The node of the new replica. Its link delivers 125 kB in a second.
+const NEW: u32 = 3;
+const VALUE_BYTES: usize = 4096;
+
+/// Writes faster than the link of a new strong replica delivers. The seed decides which member takes the writes.
+///
+/// # Errors
+/// If the replica does not catch up, or a write fails.
+pub fn run_busy_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let (run, namespace) = begin_copy(seed, Mode::Strong, 250, planted).await?;
+        let writer = namespace.on(NodeId(1 + seed as u32 % 2));
+        let mut pace = tokio::time::interval(Duration::from_millis(28));
+        pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let write = async {
+            loop {
+                pace.tick().await;
+                writer.put("hot", vec![1; VALUE_BYTES]).await.map_err(text)?;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = has_moved(&run) => ended,
+            failed = write => failed,
+        }?;
+        run.finish().await
+    })
+}
+
+/// Interrupts a copy for longer than any timeout. The seed chooses the mode, and a partition or a restart.
+///
+/// # Errors
+/// If the copy reports no progress, or starts over.
+pub fn run_broken_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mode = if seed & 2 == 0 { Mode::Strong } else { Mode::Eventual };
+        let (mut run, namespace) = begin_copy(seed, mode, 1500, planted).await?;
+        sleep(Duration::from_secs(25)).await;
+        until(async || {
+            let copy = progress(&run).await?;
+            check(copy.percent >= 70 && copy.left_ms.is_some(), &format!("the copy stands at {copy:?}"))
+        })
+        .await?;
+
+        if seed & 1 == 0 {
+            run.world.cut(&[NEW], false, true);
+        } else {
+            run.world.shut_down(NEW).await;
+        }
+        // Another snapshot would differ from the first one.
+        until(async || namespace.put("meanwhile", "v").await.map_err(text)).await?;
+        sleep(Duration::from_secs(40)).await;
+        run.world.cut(&[NEW], false, false);
+        run.world.boot(NEW).await?;
+
+        sleep(Duration::from_secs(8)).await;
+        let percent = progress(&run).await?.percent;
+        check(percent >= 70, &format!("the copy has started over, and stands at {percent} %"))?;
+        // The whole copy takes longer than this.
+        tokio::time::timeout(Duration::from_secs(35), has_moved(&run))
+            .await
+            .map_err(|_| "the copy has started over")??;
+        run.finish().await
+    })
+}
+
+async fn begin_copy(seed: u64, mode: Mode, values: usize, planted: Option<Bug>) -> Result<(Run, Namespace), String> {
+    let mut run = Run::of(&Plan { nodes: 3, ..Plan::scripted(seed) }, planted).await?;
+    run.create(NAME, NewNamespace { mode, members: vec![NodeId(1), NodeId(2)], ..NewNamespace::strong() }).await?;
+    let namespace = run.client.namespace(NAME).map_err(text)?;
+    for first in (0..values).step_by(50) {
+        let puts = (first..first + 50).map(|number| namespace.put(format!("key {number}"), vec![0; VALUE_BYTES]));
+        futures::future::try_join_all(puts).await.map_err(text)?;
+    }
+
+    run.world.set_links_to(NEW, Some(&Link::distant(Duration::from_millis(40), 0.0, 1)));
+    run.admin.set_members(NAME, [1, 2, NEW].map(NodeId).into()).await.map_err(text)?;
+    Ok((run, namespace))
+}
+
+async fn progress(run: &Run) -> Result<CopyProgress, String> {
+    let reports = reports_of(&run.client, &[1, 2, NEW].map(NodeId)).await;
+    let mut copies = reports.into_values().flat_map(|report| report.copies).map(|(_, copy)| copy);
+    copies.find(|copy| copy.node == NodeId(NEW)).ok_or_else(|| "no node reports the copy".into())
+}
+
+async fn has_moved(run: &Run) -> Result<(), String> {
+    until(async || {
+        let info = run.admin.namespace(NAME).await.map_err(text)?;
+        check(info.phase == Phase::Stable && info.members.len() == 3, "the new replica does not catch up")
+    })
+    .await
+}
