@@ -212,7 +212,7 @@ impl Resolved {
             disk: read.disk(),
             gossip: None,
             threads: None,
-            log: Log { json: false, level: "info".into(), slow: Some(Duration::from_millis(200)) },
+            log: Log { json: false, level: "info".into(), slow: read.slow() },
             timing: read.timing(),
         }
     }
@@ -360,10 +360,14 @@ impl Reader<'_> {
             log: Log {
                 json: self.text("log.format")? == "json",
                 level: self.text("log.level")?.to_owned(),
-                slow: Some(self.number("log.slow_ms")).filter(|ms| *ms > 0).map(Duration::from_millis),
+                slow: self.slow(),
             },
             timing: self.timing(),
         })
+    }
+
+    fn slow(&self) -> Option<Duration> {
+        Some(self.number("log.slow_ms")).filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
     fn value(&self, key: &'static str) -> Result<&Value, Fault> {
