@@ -34,6 +34,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Steps of the move, of about 1 MiB each, in one step of the host.
 const MOVES: usize = 4;
 
+/// Returns the time until a request is first repeated, on a link with this margin.
+fn first_retry(margin: Duration) -> Duration {
+    RETRY_AFTER + 2 * margin
+}
+
 /// A snapshot whose chunks are arriving.
 pub(super) struct Download {
     pub(super) id: SnapshotId,
@@ -56,7 +61,7 @@ impl Download {
         let now = cx.now;
         let margin = cx.peers.margin(from);
         let window = if margin.is_zero() { WINDOW.get() } else { WINDOW.get().div_ceil(2) } as u32;
-        let retry_after = RETRY_AFTER + 2 * margin;
+        let retry_after = first_retry(margin);
         Download {
             id,
             from,
@@ -104,7 +109,7 @@ impl Download {
     /// Continues with another sender. Snapshots with equal ids have equal content.
     pub(super) fn continue_from(&mut self, from: NodeId, cx: &StepContext<'_>) {
         if self.is_paused(cx.now) {
-            self.retry_after = RETRY_AFTER + 2 * cx.peers.margin(from);
+            self.retry_after = first_retry(cx.peers.margin(from));
         }
         self.from = from;
         self.heard = cx.now;
