@@ -52,6 +52,12 @@ impl Port {
     pub fn number(&self) -> u16 {
         self.number
     }
+
+    /// Returns the address of the port on loopback.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.number())
+    }
 }
 
 #[cfg(test)]

@@ -153,7 +153,7 @@ async fn connect(folder: &TempDir, port: &Port) -> Result<Http> {
     roots.add_parsable_certificates(CertificateDer::pem_file_iter(folder.path().join("apiserver.crt"))?.flatten());
     let config = ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
     let config = config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-    Http::open(&format!("127.0.0.1:{}", port.number()), Some(&Arc::new(config).into())).await
+    Http::open(&port.address(), Some(&Arc::new(config).into())).await
 }
 
 fn request(method: &str, path: &str) -> Builder {

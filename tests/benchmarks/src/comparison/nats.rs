@@ -40,7 +40,7 @@ impl Nats {
         let folder = TempDir::with_prefix("duet-bench-nats-")?;
         let claim = |_| Ok(Ports { clients: Port::claim()?, peers: Port::claim()? });
         let ports = (0..3).map(claim).collect::<Result<Vec<_>>>()?;
-        let routes: Vec<_> = ports.iter().map(|ports| format!("nats://{}", address(&ports.peers))).collect();
+        let routes: Vec<_> = ports.iter().map(|ports| format!("nats://{}", ports.peers.address())).collect();
         let account = |name| json!({ "jetstream": "enabled", "users": [{ "user": name, "password": name }] });
         let accounts: BTreeMap<_, _> = accounts.iter().map(|name| (name, account(name))).collect();
 
@@ -49,9 +49,9 @@ impl Nats {
             let data = folder.path().join(index.to_string());
             let config = json!({
                 "server_name": index.to_string(),
-                "listen": address(&ports.clients),
+                "listen": ports.clients.address(),
                 "jetstream": { "store_dir": data, "sync_interval": "always" },
-                "cluster": { "name": "bench", "listen": address(&ports.peers), "routes": routes },
+                "cluster": { "name": "bench", "listen": ports.peers.address(), "routes": routes },
                 "accounts": accounts,
             });
             let file = data.with_extension("conf");
@@ -79,7 +79,7 @@ impl Nats {
             "deny_delete": true,
         });
 
-        let first = address(&self.ports[0].clients);
+        let first = self.ports[0].clients.address();
         let create = async || {
             let client = NatsClient::connect(&first, account).await?;
             let reply = timeout(RETRY_AFTER, client.request(&subject, config.to_string().as_bytes())).await??;
@@ -88,7 +88,7 @@ impl Nats {
             Ok(reply["cluster"]["leader"].as_str().context("the bucket has no leader")?.parse::<usize>()?)
         };
         let leader = self.servers[0].until(create).await?;
-        Ok(BucketAddress { account, name: name.into(), leader: address(&self.ports[leader].clients) })
+        Ok(BucketAddress { account, name: name.into(), leader: self.ports[leader].clients.address() })
     }
 }
 
@@ -165,8 +165,4 @@ struct Reply {
 struct ApiError {
     err_code: u32,
     description: String,
-}
-
-fn address(port: &Port) -> String {
-    format!("127.0.0.1:{}", port.number())
 }

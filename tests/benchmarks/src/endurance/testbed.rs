@@ -96,7 +96,7 @@ impl Testbed {
         for (number, &protocol) in protocols.iter().enumerate() {
             let nodes = self.listeners.iter().cycle().skip(number).take(self.listeners.len());
             let ports = nodes.map(|node| if protocol == Protocol::Etcd { &node.etcd[name] } else { &node.http });
-            ways.push(Way::new(protocol, self.session(name)?, ports.map(address).collect()));
+            ways.push(Way::new(protocol, self.session(name)?, ports.map(Port::address).collect()));
         }
         Ok(ways)
     }
@@ -166,13 +166,9 @@ impl Listeners {
     }
 
     fn settings(&self) -> String {
-        let http = address(&self.http);
+        let http = self.http.address();
         let etcd: Vec<_> =
-            self.etcd.iter().map(|(name, port)| format!("\"{}\" = \"{name}\"", address(port))).collect();
+            self.etcd.iter().map(|(name, port)| format!("\"{}\" = \"{name}\"", port.address())).collect();
         format!("api.listen = \"{http}\"\napi.anonymous = \"client\"\netcd.listeners = {{ {} }}", etcd.join(", "))
     }
-}
-
-fn address(port: &Port) -> String {
-    format!("127.0.0.1:{}", port.number())
 }

@@ -77,8 +77,9 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
         None => println!("there is no control group, so only the size of the process is checked"),
     }
     site.all("ops", &["ns set-history team-a.shop 10m", "ns create team-b.shop"])?;
+    let fill = "--workload get --clients 1 --keys 10 --value-size 1000000 --duration 1ms --warm-up 0s";
     for name in NAMESPACES {
-        site.succeed("ops", &format!("bench {name} -y --workload get --clients 1 --keys 10 --value-size 1000000 --duration 1ms --warm-up 0s"))?;
+        site.succeed("ops", &format!("bench {name} -y {fill}"))?;
     }
 
     // Each client asks for more than its sockets hold.
