@@ -27,13 +27,14 @@ impl RefusedKeys {
     /// Returns whether a client with these certificates is refused. Its own comes first.
     #[must_use]
     pub fn refuses(&self, chain: &[CertificateDer<'static>]) -> bool {
-        self.0.borrow().refuses(chain)
+        read(chain).is_none_or(|chain| self.0.borrow().refuses(&chain))
     }
 
     /// Waits until a client with these certificates is refused.
     pub async fn wait_for(&self, chain: &[CertificateDer<'static>]) {
+        let Some(chain) = read(chain) else { return };
         // The channel cannot close, because `self` is a sender.
-        self.0.subscribe().wait_for(|refused| refused.refuses(chain)).await.ok();
+        self.0.subscribe().wait_for(|refused| refused.refuses(&chain)).await.ok();
     }
 
     pub(crate) fn contains(&self, key: Fingerprint) -> bool {
@@ -54,13 +55,17 @@ impl RefusedKeys {
     }
 }
 
+/// Returns `None` if a certificate cannot be read. It might be a revoked one.
+fn read(chain: &[CertificateDer<'static>]) -> Option<Vec<Facts>> {
+    chain.iter().map(|certificate| Facts::read(certificate).ok()).collect()
+}
+
 impl Refused {
-    fn refuses(&self, chain: &[CertificateDer<'static>]) -> bool {
-        let chain = Vec::from_iter(chain.iter().filter_map(|certificate| Facts::read(certificate).ok()));
+    fn refuses(&self, chain: &[Facts]) -> bool {
         let Some(own) = chain.first() else { return false };
         let revoked = self.tls.revoked();
         let is_of_cluster = self.tls.inner.chain.facts.iter().any(|ours| ours.issuer == own.issuer);
         self.keys.contains(&own.key())
-            || if is_of_cluster { revoked.holds(&chain) } else { revoked.holds_foreign(&chain) }
+            || if is_of_cluster { revoked.holds(chain) } else { revoked.holds_foreign(chain) }
     }
 }

@@ -179,3 +179,10 @@ fn a_list_is_read_however_it_was_saved() {
         assert!(error.contains(why), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_ports_refuse_a_certificate_that_cannot_be_read() {
+    let refused = World::new(1).node(1).refused_keys();
+    assert!(refused.refuses(&[vec![0x30, 0].into()]));
+    assert!(!refused.refuses(&[]), "a client may use a password instead");
+}
