@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     fs::{self, DirBuilder, File},
-    io,
+    io, iter,
     num::NonZero,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -98,6 +98,7 @@ pub struct RocksStore {
     durable: AtomicU64,
     reclaimer: Reclaimer,
     tuner: Tuner,
+    parallel_compactions: usize,
     ingester: ingest::Ingester,
     poison: OnceLock<StoreError>,
     writes: AtomicU64,
@@ -157,6 +158,8 @@ impl RocksStore {
             synced: Mutex::new(synced),
             reclaimer: Reclaimer::default(),
             tuner: Tuner::new(),
+            // RocksDB keeps a quarter of its jobs for flushes.
+            parallel_compactions: (options.background_jobs - (options.background_jobs / 4).max(1)).max(1) as usize,
             ingester: ingest::Ingester::new(path),
             poison: OnceLock::new(),
             writes: AtomicU64::new(0),
@@ -368,9 +371,8 @@ impl Store for RocksStore {
         for file in self.db.live_files().unwrap_or_default() {
             *levels.entry(file.column_family_name).or_default().entry(file.level).or_default() += file.size as u64;
         }
-        let compaction =
-            levels.values().map(|levels| compaction_space(levels, self.tuner.shape())).max().unwrap_or(0);
-        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compaction
+        let compactions = compactions_space(levels.values(), self.tuner.shape(), self.parallel_compactions);
+        LOG_BYTES + self.sum(properties::SIZE_ALL_MEM_TABLES) + compactions
     }
 
     fn reclaim(&self) {
@@ -565,13 +567,26 @@ fn check_tables(db: &DB, folder: &Path) -> Result<(), StoreError> {
     missing.map_or(Ok(()), |what| Err(StoreError::corrupt(format!("the table file {what}; {REPLACE_ADVICE}"))))
 }
 
-/// Returns the free space that the largest compaction of a family needs. `levels` has the bytes in each of its levels.
-fn compaction_space(levels: &BTreeMap<i32, u64>, shape: Shape) -> u64 {
-    // A compaction of level 0 merges all its tables with the first non-empty level below it.
-    let first: u64 = levels.values().take(if levels.contains_key(&0) { 2 } else { 0 }).sum();
-    let input = levels.values().sum::<u64>().min(first.max(shape.compaction_bytes + TABLE_BYTES));
+/// Returns the free space for the largest compactions that can run at the same time. Each family has the bytes in its levels.
+fn compactions_space<'a>(
+    families: impl Iterator<Item = &'a BTreeMap<i32, u64>>,
+    shape: Shape,
+    parallel: usize,
+) -> u64 {
+    let usual = shape.compaction_bytes + TABLE_BYTES;
+    let mut inputs = Vec::new();
+    for levels in families {
+        // A compaction of level 0 merges all its tables with the first non-empty level below it.
+        let first: u64 = levels.values().take(if levels.contains_key(&0) { 2 } else { 0 }).sum();
+        let mut rest: u64 = levels.values().sum();
+        for most in iter::once(first.max(usual)).chain(iter::repeat(usual)).take(parallel) {
+            inputs.push(rest.min(most));
+            rest = rest.saturating_sub(most);
+        }
+    }
+    inputs.sort_unstable();
     // RocksDB allocates each output file in advance, with a tenth more than it expects. The last one may stay nearly empty.
-    input + input.min(TABLE_BYTES) * 11 / 10
+    inputs.into_iter().rev().take(parallel).map(|input| input + input.min(TABLE_BYTES) * 11 / 10).sum()
 }
 
 /// The most table files that are open at the same time.
@@ -720,12 +735,13 @@ mod tests {
     #[test]
     fn a_compaction_needs_space_for_its_input_and_for_a_preallocated_table() {
         let mebibytes = |levels: &[(i32, u64)]| {
-            compaction_space(&levels.iter().map(|(level, size)| (*level, size << 20)).collect(), SMALL_VALUES) >> 20
+            let levels = levels.iter().map(|(level, size)| (*level, size << 20)).collect();
+            compactions_space(iter::once(&levels), SMALL_VALUES, 2) >> 20
         };
         assert_eq!(mebibytes(&[]), 0);
         assert_eq!(mebibytes(&[(0, 10)]), 21);
         assert_eq!(mebibytes(&[(0, 48), (6, 64)]), 147);
-        assert_eq!(mebibytes(&[(5, 500), (6, 5000)]), 195);
+        assert_eq!(mebibytes(&[(5, 500), (6, 5000)]), 390, "two run at the same time");
     }
 
     #[test]
