@@ -1,6 +1,6 @@
 //! Applies committed entries to the state machine.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -73,6 +73,9 @@ impl Machine {
         if changes.ends_history {
             drop_history(batch, namespace);
         }
+        for rows in changes.compacted {
+            batch.delete_range(Family::Namespace, rows.start, rows.end);
+        }
         put_replaced(batch, namespace, &changes.history);
         self.table.write(&self.state.summary, batch);
         conflicts::put_found(batch, namespace, &changes.conflicts);
@@ -115,6 +118,8 @@ impl Machine {
 pub(super) struct Changes {
     /// Replaced records of the history, by revision and key.
     pub(super) history: BTreeMap<(u64, Bytes), Replaced>,
+    /// The rows in the list of changes that compactions have deleted.
+    pub(super) compacted: Vec<Range<Bytes>>,
     /// Whether the stored history must be deleted.
     ends_history: bool,
     /// New rows of leases, or `None` for those that have ended.

@@ -35,6 +35,9 @@ use super::{
 /// Rows that one compaction deletes, and that one read of changes looks at.
 const ROWS: Portion = Portion::new("rows of the history", if cfg!(test) { 3 } else { 4096 }, 2);
 
+/// From this many changes on, a compaction deletes their list as a range. Each deleted range costs all readers a little.
+const RANGE_ROWS: Portion = Portion::new("compacted range", if cfg!(test) { 2 } else { 256 }, 2);
+
 /// After passing this many rows of the history, a reader seeks the next one that it needs. A key may have millions.
 const PASSED: Portion = Portion::new("passed versions", if cfg!(test) { 2 } else { 16 }, 1);
 
@@ -107,11 +110,18 @@ impl ApplyRun<'_> {
         timeline.compacted = timeline.compacted.max(upto);
         timeline.stored_from = upto;
         self.changes.history = self.changes.history.split_off(&(upto, Bytes::new()));
-        for row in self.view.scan(Family::Namespace, &from, Some(&revision_key(namespace, upto, &[])))? {
+        let to = revision_key(namespace, upto, &[]);
+        let mut listed = Vec::new();
+        for row in self.view.scan(Family::Namespace, &from, Some(&to))? {
             let (row, _) = row?;
             let (revision, key) = split_revision_key(&row)?;
             self.table.set_row(history_key(namespace, &key, revision), false);
-            self.table.set_row(row, false);
+            listed.push(row);
+        }
+        if listed.len() < RANGE_ROWS.get() {
+            listed.into_iter().for_each(|row| self.table.set_row(row, false));
+        } else {
+            self.changes.compacted.push(from..to);
         }
         Ok(())
     }
