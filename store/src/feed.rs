@@ -397,6 +397,12 @@ impl Feed {
         Some(state.first - 1 + after as u64)
     }
 
+    /// Returns whether a watcher waits for a change.
+    #[must_use]
+    pub fn has_watchers(&self) -> bool {
+        self.lock().waiting.has_watchers()
+    }
+
     /// Returns whether the feed has dropped changes for lack of room. Otherwise it has all since its replica was opened or copied.
     #[must_use]
     pub fn has_overflowed(&self) -> bool {

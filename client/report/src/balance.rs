@@ -65,7 +65,8 @@ pub fn render(balance: &Balance, copies: &[CopyRow], problems: &[String]) -> Str
     );
     if !silent.is_empty() && is_idle(balance) && balance.blocked.is_empty() && standstill(balance).is_none() {
         text += &format!(
-            "· the replicas of {} are made again when the silence reaches `timing.dead_after_s`\n",
+            "· the replicas of {} are made again when the silence reaches `timing.dead_after_s`, \
+             if another node can take them\n",
             crate::past::nodes(&silent)
         );
     }

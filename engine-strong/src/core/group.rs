@@ -444,6 +444,10 @@ impl Group {
             let waits = read.waits(&self.unsynced, now);
             read.reply.send_after(waits, Err(error));
         }
+        for read in self.reads.take_postponed_if(|read| now >= read.deadline) {
+            let waits = read.waits(&self.unsynced, now);
+            read.reply.send_after(waits, Err(timed_out(now, read.arrived, "earlier reads of large values")));
+        }
     }
 
     /// Ends the replica and answers all requests that wait.
@@ -455,7 +459,7 @@ impl Group {
             };
             write.reply.send(Err(error));
         }
-        for read in self.reads.take_if(|_| true).into_iter().chain(self.reads.take_postponed()) {
+        for read in self.reads.take_if(|_| true).into_iter().chain(self.reads.take_postponed_if(|_| true)) {
             read.reply.send(Err(Error::Unavailable { node: self.node, why: why.to_owned() }));
         }
     }

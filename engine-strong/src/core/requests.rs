@@ -398,8 +398,9 @@ impl Reads {
         !self.postponed.is_empty()
     }
 
-    pub(crate) fn take_postponed(&mut self) -> Vec<Read> {
-        std::mem::take(&mut self.postponed)
+    /// Removes and returns the postponed reads for which `over` is true.
+    pub(crate) fn take_postponed_if(&mut self, mut over: impl FnMut(&Read) -> bool) -> Vec<Read> {
+        self.postponed.extract_if(.., |read| over(read)).collect()
     }
 
     /// Removes and returns the reads for which `over` is true, except for postponed ones.

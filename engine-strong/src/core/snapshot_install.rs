@@ -42,7 +42,7 @@ fn first_retry(margin: Duration) -> Duration {
 /// A snapshot whose chunks are arriving.
 pub(super) struct Download {
     pub(super) id: SnapshotId,
-    /// The sender. After a restart, it is unknown until its next message.
+    /// The sender. After a restart, it is unknown until a leader is heard.
     pub(super) from: NodeId,
     installer: Option<Installer>,
     /// Chunks that were requested and have not arrived.
@@ -90,9 +90,13 @@ impl Download {
         }
     }
 
+    pub(super) fn lacks_sender(&self) -> bool {
+        self.from == NodeId::default()
+    }
+
     /// Returns whether the download waits until a sender speaks up.
     pub(super) fn is_paused(&self, now: Instant) -> bool {
-        !self.is_complete() && (self.from == NodeId::default() || now - self.heard > PAUSED_AFTER)
+        !self.is_complete() && (self.lacks_sender() || now - self.heard > PAUSED_AFTER)
     }
 
     /// Returns whether all chunks have arrived. The installation begins once the group has a

@@ -204,7 +204,7 @@ pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Bala
         held: view.balance_held,
         outage: placement::outage(&facts.nodes),
         nodes: shares.into_values().collect(),
-        running: advancing.map(progress).collect(),
+        running: advancing.map(|namespace| progress(namespace, &facts)).collect(),
         planned: moves
             .replicas
             .iter()
@@ -217,15 +217,21 @@ pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Bala
 }
 
 /// Describes a running change of members.
-fn progress(namespace: &Namespace) -> Move {
+fn progress(namespace: &Namespace, facts: &Facts) -> Move {
     let record = &namespace.record;
     let before = record.before().first().map_or(&record.members, |earlier| &earlier.nodes);
+    let to = Vec::from_iter(record.target().iter().copied().filter(|node| !before.contains(node)));
+    let silent = to
+        .iter()
+        .copied()
+        .find(|node| facts.nodes.get(node).is_some_and(|node| node.health >= placement::Health::Silent));
     Move {
         namespace: namespace.name.clone(),
         leadership: false,
         from: record.involved().into_iter().filter(|node| !record.target().contains(node)).collect(),
-        to: record.target().iter().copied().filter(|node| !before.contains(node)).collect(),
+        to,
         why: match record.state {
+            _ if let Some(node) = silent => format!("waiting for node {node}, which is silent"),
             NamespaceState::Settling { .. } => "waiting until all members have the earlier writes".into(),
             _ => format!("copying {}", size(namespace.bytes)),
         },

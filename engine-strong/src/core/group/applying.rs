@@ -15,7 +15,7 @@ use crate::{
 pub(super) const STEP_READ_BYTES: usize = 4 << 20;
 
 impl Group {
-    /// Returns whether committed entries are to be applied now. A follower without requests of its
+    /// Returns whether committed entries are to be applied now. A follower without requests or watchers of its
     /// own gathers a few, and applies the rest at the next tick.
     pub(super) fn is_apply_due(&self) -> bool {
         !self.applier.is_idle()
@@ -23,7 +23,8 @@ impl Group {
                 || self.is_leader()
                 || self.is_busy()
                 || self.id.namespace == NamespaceId::SYSTEM
-                || self.applier.is_due(self.raw.raft.raft_log.last_index()))
+                || self.applier.is_due(self.raw.raft.raft_log.last_index())
+                || self.feed.has_watchers())
     }
 
     /// Applies committed entries and answers the writes among them that arrived here.

@@ -38,7 +38,7 @@ impl Group {
             return;
         }
         let followers = self.followers_of_copies(sent, pace, cx);
-        for (node, follower) in &followers {
+        for (node, follower) in followers.iter().filter(|(_, follower)| follower.is_heard) {
             let total = if follower.has_snapshot { 0 } else { follower.received + follower.left };
             let remaining = Remaining { is_catching_up: follower.has_snapshot, left: follower.left, total };
             cx.config.copies.note(self.id.namespace, *node, remaining, cx.now);

@@ -72,8 +72,13 @@ impl Group {
 
     /// Asks for late chunks again. Ends the download if its sender is gone, or the log has brought the same entries.
     pub(super) fn tick_download(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        let leader = self.leader().filter(|leader| *leader != self.node);
         let Some(download) = &mut self.download else { return Ok(()) };
         let is_outdated = download.is_paused(cx.now) && download.id.index <= self.raw.raft.raft_log.committed;
+        if let Some(leader) = leader.filter(|_| download.lacks_sender()) {
+            // The leader would notice the restart only after a long silence.
+            download.continue_from(leader, cx);
+        }
         if is_outdated || !download.tick(cx) { self.abandon_download(cx) } else { Ok(()) }
     }
 
@@ -91,12 +96,16 @@ impl Group {
                 cx.bulk.push((download.from, Bulk::Done { id }));
                 return self.abandon_download(cx);
             }
-            if self.leader().is_none() || !self.unsynced.is_empty() || self.reads.has_postponed() {
+            if self.leader().is_none() || !self.unsynced.is_empty() {
                 return Ok(());
             }
             self.take_back(cx)?;
             if let Some(installation) = self.download.take().and_then(Download::into_installation) {
                 self.applier.install(installation);
+            }
+            // These get the refusal of any read during an installation, so their clients turn to another replica.
+            for read in self.reads.take_postponed_if(|_| true) {
+                self.serve(cx, read)?;
             }
         }
         let Some(installation) = self.applier.installation() else { return Ok(()) };

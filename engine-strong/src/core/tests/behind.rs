@@ -10,7 +10,7 @@ const MIB: usize = 1 << 20;
 
 impl Script {
     /// Writes `count` values at the same time.
-    fn fill(&mut self, count: usize, size: usize) {
+    pub(super) fn fill(&mut self, count: usize, size: usize) {
         for n in 0..count {
             let mutation = Mutation::put(format!("k{n}"), vec![b'x'; size]);
             self.call("put", 1, Op::Write { mutation });
@@ -65,7 +65,7 @@ impl Script {
     }
 }
 
-fn led_by_one() -> Script {
+pub(super) fn led_by_one() -> Script {
     let mut script = Script::new();
     for id in 1..=3 {
         script.create(id, &[1, 2, 3]);
@@ -149,6 +149,27 @@ fn an_offer_that_is_lost_is_made_again() {
         assert!(script.now - lost < Duration::from_secs(3), "it is waited for as if it had arrived");
         script.turn();
         while script.deliver() {}
+        script.tick();
+    }
+}
+
+#[test]
+fn a_receiver_that_has_restarted_asks_for_the_rest() {
+    let mut script = joined_by_two(30);
+    while script.nodes[&2].store.stats().written_bytes < 10 << 20 {
+        script.turn();
+        while script.deliver() {}
+        script.tick();
+    }
+
+    let store = script.nodes.remove(&2).unwrap().store;
+    script.run_all(&mut String::new());
+    script.boot(2, store, 2);
+
+    let restarted = script.now;
+    while script.applied(1) != script.applied(2) {
+        assert!(script.now - restarted < Duration::from_secs(3), "it waits for another offer");
+        script.run_all(&mut String::new());
         script.tick();
     }
 }

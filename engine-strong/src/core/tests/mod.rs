@@ -19,7 +19,7 @@ use duet_proto::{
     SessionId, WriteId,
 };
 use duet_store::{
-    Batch, Store,
+    Batch, Feed, Store,
     memory::MemoryStore,
     stages::{PendingAnswer, Reply},
 };
@@ -36,6 +36,7 @@ use crate::{Config, GroupSpec, Sorter, handle::Command, log::Row};
 
 mod behind;
 mod members;
+mod readers;
 
 const ID: EpochId = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
 const TICK: Duration = Duration::from_millis(50);
@@ -46,6 +47,7 @@ struct Node {
     store: Arc<MemoryStore>,
     writes: VecDeque<Unpersisted>,
     boot: u64,
+    feed: Arc<Feed>,
 }
 
 struct Script {
@@ -73,6 +75,7 @@ impl Script {
 
     fn boot(&mut self, id: u32, store: Arc<MemoryStore>, boot: u64) {
         let config = Config::new(NodeId(id), Boot(boot));
+        let feed = config.feeds.of(ID.namespace);
         let host = Host::open(
             config,
             Sorter::new(1).share(0),
@@ -81,7 +84,7 @@ impl Script {
             Arc::default(),
             self.now,
         );
-        self.nodes.insert(id, Node { host, store, writes: VecDeque::new(), boot });
+        self.nodes.insert(id, Node { host, store, writes: VecDeque::new(), boot, feed });
     }
 
     fn command<T>(&mut self, at: u32, command: impl FnOnce(oneshot::Sender<T>) -> Command) {

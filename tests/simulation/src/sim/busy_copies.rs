@@ -97,8 +97,9 @@ async fn begin_copy(seed: u64, mode: Mode, values: usize, planted: Option<Bug>) 
 
 async fn progress(run: &Run) -> Result<CopyProgress, String> {
     let reports = reports_of(&run.client, &[1, 2, NEW].map(NodeId)).await;
+    let answering = Vec::from_iter(reports.keys().copied());
     let mut copies = reports.into_values().flat_map(|report| report.copies).map(|(_, copy)| copy);
-    copies.find(|copy| copy.node == NodeId(NEW)).ok_or_else(|| "no node reports the copy".into())
+    copies.find(|copy| copy.node == NodeId(NEW)).ok_or_else(|| format!("none of {answering:?} reports the copy"))
 }
 
 async fn has_moved(run: &Run) -> Result<(), String> {
