@@ -103,6 +103,7 @@ impl Kind {
 /// A request under way: where it will be counted.
 pub(crate) struct OpenRequest {
     kind: Kind,
+    is_write: bool,
     namespace: Option<Arc<Namespace>>,
 }
 
@@ -178,12 +179,16 @@ impl Requests {
         // The node holds a watch until there is a change, which says nothing about its speed.
         let data = request.data().filter(|data| data.op.watch().is_none());
         let namespace = data.and_then(|data| self.namespace(&data.namespace, exists));
-        OpenRequest { kind: Kind::of(request), namespace }
+        OpenRequest { kind: Kind::of(request), is_write: request.is_write(), namespace }
     }
 
     /// Counts a request that cannot be read.
     pub(crate) fn malformed(&self, error: &Error) {
-        self.answered(&OpenRequest { kind: Kind::Malformed, namespace: None }, Some(error), Duration::ZERO);
+        self.answered(
+            &OpenRequest { kind: Kind::Malformed, is_write: false, namespace: None },
+            Some(error),
+            Duration::ZERO,
+        );
     }
 
     fn namespace(&self, name: &NamespaceName, exists: impl FnOnce(&NamespaceName) -> bool) -> Option<Arc<Namespace>> {
@@ -200,10 +205,7 @@ impl Requests {
     pub(crate) fn answered(&self, asked: &OpenRequest, error: Option<&Error>, took: Duration) {
         self.inner.kinds[asked.kind as usize].count(error, took);
         if let Some(namespace) = &asked.namespace {
-            let figures = match asked.kind {
-                Kind::Get | Kind::Scan => &namespace.reads,
-                _ => &namespace.writes,
-            };
+            let figures = if asked.is_write { &namespace.writes } else { &namespace.reads };
             figures.count(error, took);
         }
     }
@@ -295,6 +297,15 @@ mod tests {
         let mut out = String::new();
         text::encode(&mut out, &registry).unwrap();
         out
+    }
+
+    /// The HTTP API and etcd's API read single keys this way.
+    #[test]
+    fn a_batch_that_only_reads_counts_as_a_read() {
+        let requests = Requests::default();
+        let batch = asks("orders", Op::Batch { actions: vec![duet_proto::Action::get("k".into())] });
+        requests.answered(&requests.asked(&batch, |_| true), None, Duration::ZERO);
+        assert!(shown(&requests).contains(r#"{namespace="orders",op="read",outcome="ok"} 1"#));
     }
 
     #[test]
