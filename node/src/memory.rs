@@ -11,7 +11,7 @@ use std::{
 
 use duet_proto::readable::size;
 use parking_lot::Mutex;
-use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
+use sysinfo::System;
 
 /// The smallest budget, in bytes. It also applies if the amount of memory is unknown.
 pub(crate) const LEAST: usize = 256 << 20;
@@ -97,12 +97,8 @@ pub(crate) fn available() -> usize {
 fn installed() -> Result<u64, sysinfo::Error> {
     let mut system = System::new()?;
     system.refresh_memory();
-    let me = get_current_pid()?;
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, ProcessRefreshKind::nothing());
-    let group = system.process(me).and_then(Process::cgroup_limits);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = [group.map(|limits| limits.total_memory), lowest_limit(Path::new("/sys/fs/cgroup"), &groups)];
-    Ok(limits.into_iter().flatten().fold(system.total_memory(), u64::min))
+    Ok(lowest_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX).min(system.total_memory()))
 }
 
 /// Returns the lowest limit of the process's control groups and their parents. `groups` is the content of `/proc/self/cgroup`.
