@@ -25,7 +25,7 @@ use tracing_subscriber::{
 
 use crate::config::Log;
 
-mod rate_limit;
+pub(crate) mod rate_limit;
 
 /// Changes the log level while the process runs.
 pub struct Level {

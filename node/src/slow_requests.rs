@@ -1,14 +1,18 @@
-//! The requests that took longer than `log.slow_ms`: a line in the log for each, and the slowest ones for `duet top`.
+//! The requests that took longer than `log.slow_ms`: lines in the log, and the slowest ones for `duet top`.
 
 use std::time::Duration;
 
-use duet_proto::{SlowRequest, Stage};
+use duet_proto::{NamespaceName, SlowRequest, Stage};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::log::rate_limit::{MAX_LINES, WINDOW};
 
 /// A request is listed for this time.
 const LISTED_FOR: Duration = Duration::from_secs(60);
 const LISTED: usize = 16;
+/// The lines that one namespace may log in [`WINDOW`], with and without a trace. A busy one would otherwise take all lines.
+const LINES: usize = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct SlowRequests(Mutex<State>);
@@ -19,11 +23,37 @@ struct State {
     listed: Vec<(Instant, SlowRequest)>,
     /// The number of all, by their longest stage.
     counts: [u64; Stage::ALL.len()],
+    logged: Vec<Line>,
+}
+
+#[derive(Debug)]
+struct Line {
+    at: Instant,
+    namespace: NamespaceName,
+    is_traced: bool,
+}
+
+impl State {
+    /// Counts a line for a request, unless too many were logged.
+    fn may_log(&mut self, request: &SlowRequest) -> bool {
+        let now = Instant::now();
+        let is_traced = request.traceparent.is_some();
+        self.logged.retain(|line| now - line.at < WINDOW);
+        let alike =
+            self.logged.iter().filter(|line| line.namespace == request.namespace && line.is_traced == is_traced);
+        if alike.count() >= LINES || self.logged.len() as u64 >= MAX_LINES {
+            return false;
+        }
+        self.logged.push(Line { at: now, namespace: request.namespace.clone(), is_traced });
+        true
+    }
 }
 
 impl SlowRequests {
     pub(crate) fn add(&self, request: SlowRequest) {
-        log(&request);
+        if self.0.lock().may_log(&request) {
+            log(&request);
+        }
         let cause = request.stages.longest();
         let total = request.stages.total();
         let mut state = self.0.lock();
@@ -72,6 +102,19 @@ mod tests {
     use duet_proto::StageTimes;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_namespace_leaves_lines_for_the_others() {
+        let mut state = State::default();
+        let mut lines = |name: &str| {
+            let request = SlowRequest { namespace: name.parse().unwrap(), ..SlowRequest::default() };
+            (0..100).filter(|_| state.may_log(&request)).count()
+        };
+        assert_eq!([lines("busy"), lines("quiet"), lines("busy")], [LINES, LINES, 0]);
+
+        tokio::time::advance(WINDOW).await;
+        assert_eq!(lines("busy"), LINES);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_slowest_request_of_each_cause_is_listed_for_a_minute() {

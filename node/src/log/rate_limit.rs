@@ -15,9 +15,9 @@ use tracing::{Event, Level, Metadata, Subscriber, callsite::Identifier};
 use tracing_subscriber::{Layer, layer::Context};
 
 /// The number of lines that one place in the code may write in a [`WINDOW`].
-const MAX_LINES: u64 = 20;
+pub(crate) const MAX_LINES: u64 = 20;
 /// The time after which the count begins again.
-const WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const WINDOW: Duration = Duration::from_secs(10);
 
 /// Counts lines by their place in the code. Debug lines are not limited, because they are only
 /// written on request.
