@@ -220,9 +220,12 @@ impl Watched {
         let arrivals = Arc::new(Arrivals { watchers, next: AtomicU64::new(0), missing: Mutex::default() });
         let mut tasks = JoinSet::new();
         for connection in connections.iter().cycle().take(watchers) {
-            let mut answers = connection.watch([WATCHED, &end(WATCHED)], None).await?;
+            // With an open stream of requests, the watch would still get the writes of later rounds.
+            let (open, closed) = oneshot::channel::<()>();
+            let mut answers = connection.watch_until([WATCHED, &end(WATCHED)], None, closed).await?;
             let arrivals = arrivals.clone();
             tasks.spawn(async move {
+                let _open = open;
                 while let Ok(Some(answer)) = answers.message().await {
                     arrivals.take(&answer);
                 }
