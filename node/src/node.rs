@@ -309,7 +309,7 @@ impl Node {
         metrics.collect(Pressure {
             slow_requests: slow_requests.clone(),
             throttle,
-            answer_bytes: router.gate().answer_bytes(),
+            answers: router.gate().answer_counts().clone(),
         });
         let of_moves = router.clone();
         metrics.collect(Placement(move || of_moves.metrics()));
@@ -484,6 +484,11 @@ impl Node {
             self.catalog_problem(),
             inner.disk.check().err().map(|_| Problem::new(DiskFull, "the disk is full")),
             inner.router.gate().memory_shortage().map(|why| Problem::new(Memory, why)),
+            inner
+                .router
+                .gate()
+                .answer_shortage()
+                .map(|why| Problem { stops_writes: false, ..Problem::new(Memory, why) }),
         ];
         found.into_iter().flatten().collect()
     }

@@ -38,6 +38,10 @@ pub const SCAN_BYTES: u32 = 1 << 20;
 pub const SCAN_PASSED: usize = 4096;
 /// Larger frames have a stream of their own between client and node, in bytes.
 pub const INLINE_VALUE: usize = 64 << 10;
+
+/// The size from which an unread answer counts for a node's budget of memory, in bytes. A smaller one needs less memory than
+/// its request, and each connection has a limit for those.
+pub const COUNTED_ANSWER: usize = 1 << 10;
 /// The largest frame of the client protocol, in bytes.
 pub const CLIENT_FRAME: usize = VALUE_MAX + TXN_BYTES + (64 << 10);
 /// The largest frame between nodes, in bytes.

@@ -6,7 +6,7 @@
 use std::{fmt, future::poll_fn, task::Poll, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
-use duet_proto::frame;
+use duet_proto::{frame, limits::COUNTED_ANSWER};
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{RecvStream, SendStream};
 use tokio::{sync::Notify, time::timeout};
@@ -15,6 +15,8 @@ use crate::Refusal;
 
 /// Bodies below this size are copied into one buffer. Larger ones are passed by reference.
 const COPY_BELOW: usize = 8 << 10;
+/// Behind a backlog of this size, an answer keeps its buffer, because a copy would escape the node's budget of memory.
+const BACKLOG: usize = 256 << 10;
 /// Chunks that are read from QUIC in one call.
 const CHUNKS: usize = 32;
 /// Stands for the length of a frame before the position of the sender's disk. No frame is so long.
@@ -114,7 +116,8 @@ impl Outbox {
         if !was_empty && queue.bytes + size > limit {
             return Err(Refused::Full);
         }
-        if body.len() < COPY_BELOW {
+        let copy_below = if queue.bytes < BACKLOG { COPY_BELOW } else { COUNTED_ANSWER };
+        if body.len() < copy_below {
             frame::put(body, &mut queue.tail);
         } else {
             let length = u32::try_from(body.len()).map_err(|_| Refused::Full)?;
@@ -394,6 +397,16 @@ mod tests {
 
     fn body(size: usize) -> Bytes {
         vec![7; size].into()
+    }
+
+    #[test]
+    fn a_backlog_keeps_the_buffers_of_its_answers() {
+        let outbox = Outbox::default();
+        let answers = Vec::from_iter((0..1000).map(|_| body(4096)));
+        for answer in &answers {
+            outbox.push(answer, usize::MAX).unwrap();
+        }
+        assert_eq!(answers.iter().filter(|answer| answer.is_unique()).count(), BACKLOG / 4096);
     }
 
     #[tokio::test]

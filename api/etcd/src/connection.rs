@@ -14,10 +14,7 @@ use std::{
     convert::Infallible,
     future::poll_fn,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -29,9 +26,10 @@ use axum::{
 };
 use bytes::Bytes;
 use duet_front::Caller;
+use duet_proto::limits::COUNTED_ANSWER;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
@@ -40,9 +38,10 @@ use crate::{
     service::{Api, unknown},
     stream_budget::{ConnectionBudget, StreamBudget},
     unary::Unary,
+    unread::Unread,
 };
 
-/// The size from which a request is large. Smaller parts of answers do not count as unread.
+/// The size from which a request is large.
 const LARGE: usize = 16 << 10;
 /// Large requests that are under way at the same time.
 const LARGE_REQUESTS: usize = 64;
@@ -50,8 +49,6 @@ const LARGE_REQUESTS: usize = 64;
 const UNKNOWN_STREAMS: usize = 16;
 /// Reads that run at the same time.
 const READS: usize = 128;
-/// The size of unread answers from which calls for keys wait.
-const UNREAD: usize = 32 << 20;
 
 /// The service of a connection. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -85,6 +82,13 @@ impl Connection {
         }))
     }
 
+    /// Returns when the client has left an answer unread for long, while the node lacks the memory for other answers.
+    pub(crate) async fn hinders_others(&self) {
+        let State { api, caller, unread, .. } = &*self.0;
+        unread.hinders_others(|| api.gate().answer_counts().refused()).await;
+        tracing::warn!(address = %caller.address, "closed the connection of an etcd client that does not read its answers");
+    }
+
     /// Answers a request.
     pub(crate) async fn answer(self, mut request: Request<Incoming>) -> Result<Response<Answer>, Infallible> {
         let state = &*self.0;
@@ -97,7 +101,7 @@ impl Connection {
             _ => None,
         };
         if for_keys {
-            state.unread.budget().await;
+            state.unread.wait_for_room().await;
         }
         let mut call = method.map(|method| state.counts.begin(method));
         let is_unary = method.is_some_and(Method::is_unary);
@@ -318,16 +322,16 @@ impl Answer {
             if let Some(call) = call {
                 call.sent(data.len());
             }
-            let data = if data.len() < LARGE { data } else { caller.hold(api.gate(), data) };
             let framed = match budget {
                 Some(budget) => budget.frame(data),
                 None => Err(data),
             };
-            match framed {
-                Ok(data) => data,
-                Err(data) if data.len() < LARGE => data,
-                Err(data) => Bytes::from_owner(Part::new(data, unread.clone())),
+            let delays_calls = framed.is_err();
+            let (Ok(data) | Err(data)) = framed;
+            if data.len() < COUNTED_ANSWER {
+                return data;
             }
+            unread.hold(caller.hold(api.gate(), data), delays_calls)
         }))))
     }
 }
@@ -358,53 +362,6 @@ impl hyper::body::Body for Answer {
         match self.body.size_hint().exact() {
             Some(rest) => SizeHint::with_exact(rest + first as u64),
             None => SizeHint::default(),
-        }
-    }
-}
-
-/// The answers that a client has not read.
-#[derive(Debug, Default)]
-struct Unread {
-    size: AtomicUsize,
-    less: Notify,
-}
-
-impl Unread {
-    /// Waits until the client has read most of its answers.
-    async fn budget(&self) {
-        loop {
-            let less = self.less.notified();
-            if self.size.load(SeqCst) < UNREAD {
-                return;
-            }
-            less.await;
-        }
-    }
-}
-
-/// A part of an answer. The connection drops it when it is sent.
-struct Part {
-    data: Bytes,
-    unread: Arc<Unread>,
-}
-
-impl Part {
-    fn new(data: Bytes, unread: Arc<Unread>) -> Part {
-        unread.size.fetch_add(data.len(), SeqCst);
-        Part { data, unread }
-    }
-}
-
-impl AsRef<[u8]> for Part {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        if self.unread.size.fetch_sub(self.data.len(), SeqCst) >= UNREAD {
-            self.unread.less.notify_waiters();
         }
     }
 }

@@ -56,6 +56,7 @@ mod snapshot;
 mod stream_budget;
 mod txn;
 mod unary;
+mod unread;
 mod wait_queue;
 mod watch;
 pub mod wire;

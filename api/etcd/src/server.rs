@@ -121,6 +121,7 @@ impl Protocol for EtcdProtocol {
         let Ok(Some(received)) = timeout(HEADER, first_bytes(&mut stream)).await else { return };
         let connection = Connection::new(self.router.clone(), self.api.clone(), caller);
         let service = service_fn(|request| connection.clone().answer(request));
+        let mut hinders_others = pin!(connection.hinders_others());
         let starter = Starter::default();
         let mut builder = Builder::new(starter.clone());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER);
@@ -150,6 +151,7 @@ impl Protocol for EtcdProtocol {
                     return;
                 }
                 () = &mut revoked => return,
+                () = &mut hinders_others => return,
                 _ = stop.wait_for(|stop| *stop), if !stopping => {
                     stopping = true;
                     connection.connection.as_mut().graceful_shutdown();

@@ -79,7 +79,7 @@ pub(crate) fn document(document: impl Serialize) -> Answer {
     let mut text =
         serde_json::to_vec(&document).map_err(|error| duet_client::Error::Malformed { why: error.to_string() })?;
     text.push(b'\n');
-    if text.len() > crate::body::SMALL_BYTES {
+    if text.len() >= duet_proto::limits::COUNTED_ANSWER {
         // The budget of memory counts only the length.
         text.shrink_to_fit();
     }

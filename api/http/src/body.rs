@@ -20,7 +20,7 @@ use crate::problem::Problem;
 /// The time in which a body must arrive.
 const ARRIVAL: Duration = Duration::from_secs(30);
 /// Bodies up to this size need no room, so large ones cannot keep them out.
-pub(crate) const SMALL_BYTES: usize = 16 << 10;
+const SMALL_BYTES: usize = 16 << 10;
 /// The bytes of all larger bodies in the process.
 static ROOM: Semaphore = Semaphore::const_new(64 << 20);
 

@@ -13,13 +13,13 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
+use duet_proto::limits::COUNTED_ANSWER;
 use futures::{FutureExt, TryStreamExt};
 use tower_service::Service as _;
 
 use crate::{
     Authenticator,
     answer::Answer,
-    body::SMALL_BYTES,
     call::Call,
     openapi, origin,
     problem::Problem,
@@ -124,7 +124,7 @@ async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answ
 /// Lets a large body count for the node's budget of memory, until the connection has sent it.
 fn counted(call: &Call, body: Body) -> Body {
     let length = body.size_hint().exact();
-    let is_small = length.is_some_and(|length| length <= SMALL_BYTES as u64);
+    let is_small = length.is_some_and(|length| length < COUNTED_ANSWER as u64);
     let Some(namespace) = (!is_small).then(|| call.name().parse().ok()).flatten() else { return body };
     let authenticator = call.users.authenticator.clone();
     let mut parts = body.into_data_stream().map_ok(move |part| match authenticator.node() {

@@ -1,13 +1,8 @@
 //! The signs of a node under pressure: slow requests, writes that must wait, and answers that no client reads.
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-};
+use std::{fmt, sync::Arc};
 
+use duet_gate::AnswerCounts;
 use duet_proto::Stage;
 use duet_store::throttle::Throttle;
 use prometheus_client::{
@@ -23,7 +18,7 @@ use crate::slow_requests::SlowRequests;
 pub(crate) struct Pressure {
     pub(crate) slow_requests: Arc<SlowRequests>,
     pub(crate) throttle: Arc<Throttle>,
-    pub(crate) answer_bytes: Arc<AtomicUsize>,
+    pub(crate) answers: Arc<AnswerCounts>,
 }
 
 impl Collector for Pressure {
@@ -39,8 +34,8 @@ impl Collector for Pressure {
         let throttled = out.encode_descriptor("throttled_writes", help, None, MetricType::Counter)?;
         ConstCounter::new(self.throttle.delayed()).encode(throttled)?;
 
-        let help = "Large answers that wait for their clients";
+        let help = "Answers that wait for their clients";
         let unread = out.encode_descriptor("unread_answers", help, Some(&Unit::Bytes), MetricType::Gauge)?;
-        ConstGauge::new(self.answer_bytes.load(Relaxed) as u64).encode(unread)
+        ConstGauge::new(self.answers.bytes() as u64).encode(unread)
     }
 }

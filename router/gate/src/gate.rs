@@ -5,7 +5,7 @@ use std::{
     fmt,
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Activity, Error, Guest, Missing, NamespaceId, NamespaceName, NodeId, Op, Outcome, Proof, RecentClient,
-    RecentRequests, Requester, Ungranted, Who, audit::AuditEvent,
+    RecentRequests, Requester, Ungranted, Who, audit::AuditEvent, limits::COUNTED_ANSWER,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ use tokio::{
 
 use crate::{
     ClientContext, Files, Planted, Policy,
-    answers::{HeldAnswers, SMALL_BYTES},
+    answers::{AnswerCounts, HeldAnswers},
     changes::Changes,
     comparisons::Comparisons,
     event::bounds,
@@ -92,8 +92,7 @@ pub struct Gate {
     /// The revision of the policy.
     pub(crate) revision: AtomicU64,
     tenants: Mutex<BTreeMap<NamespaceName, Arc<Tenant>>>,
-    /// The size of the large answers in memory.
-    answer_bytes: Arc<AtomicUsize>,
+    answer_counts: Arc<AnswerCounts>,
     contexts: Mutex<Vec<Weak<ClientContext>>>,
     pub(crate) fair_queue: Arc<FairQueue>,
     pub(crate) catalog_margin: Mutex<Duration>,
@@ -144,7 +143,7 @@ impl Gate {
             revision: AtomicU64::new(policy.revision()),
             policy: watch::Sender::new(policy),
             tenants: Mutex::default(),
-            answer_bytes: Arc::default(),
+            answer_counts: Arc::default(),
             contexts: Mutex::default(),
             fair_queue: FairQueue::new(config.activity.clone()),
             catalog_margin: Mutex::default(),
@@ -221,7 +220,7 @@ impl Gate {
         }
         let (in_flight, leases, requests, changes, watches, comparisons, recent) = Default::default();
         let writes = WriteWindow::new(self.config.memory.as_ref().map_or(usize::MAX, |memory| memory.write_bytes()));
-        let answers = HeldAnswers::new(self.answer_bytes.clone());
+        let answers = HeldAnswers::new(self.answer_counts.clone());
         let tenant = Arc::new(Tenant {
             id,
             in_flight,
@@ -241,11 +240,12 @@ impl Gate {
     /// Counts the rows of an answer among the memory of their namespace, until they are dropped.
     ///
     /// # Errors
-    /// [`Error::Overloaded`] if there is no room for a large answer. A write has run already, so its answer always passes.
+    /// [`Error::Overloaded`] if there is no room for it. A write has run already, so its answer always passes.
     pub fn hold_answer(&self, name: &NamespaceName, op: &Op, outcome: &mut Outcome) -> Result<(), Error> {
-        let Some(answers) = self.answers(name, outcome.row_bytes()) else { return Ok(()) };
+        let bytes = outcome.row_bytes();
+        let Some(answers) = self.answers(name, bytes) else { return Ok(()) };
         if !op.is_write() {
-            self.check_room_for_answers(name, &answers)?;
+            self.check_room_for_answers(name, &answers, bytes)?;
         }
         answers.hold_rows(outcome);
         Ok(())
@@ -261,22 +261,27 @@ impl Gate {
         }
     }
 
-    pub(crate) fn check_room_for_answers(&self, name: &NamespaceName, answers: &HeldAnswers) -> Result<(), Error> {
-        self.config.memory.as_ref().map_or(Ok(()), |memory| answers.check_room(name, &**memory))
+    pub(crate) fn check_room_for_answers(
+        &self,
+        name: &NamespaceName,
+        answers: &HeldAnswers,
+        bytes: usize,
+    ) -> Result<(), Error> {
+        self.config.memory.as_ref().map_or(Ok(()), |memory| answers.check_room(name, bytes, &**memory))
     }
 
     /// Returns the account for an answer of some size, unless the answer is small.
     fn answers(&self, name: &NamespaceName, bytes: usize) -> Option<Arc<HeldAnswers>> {
-        if bytes < SMALL_BYTES {
+        if bytes < COUNTED_ANSWER {
             return None;
         }
         Some(self.tenant(name, self.policy().id(name)?).answers.clone())
     }
 
-    /// Returns the counter with the size of the large answers that wait for their clients.
+    /// Returns the counters of the answers that wait for their clients.
     #[must_use]
-    pub fn answer_bytes(&self) -> Arc<AtomicUsize> {
-        self.answer_bytes.clone()
+    pub fn answer_counts(&self) -> &Arc<AnswerCounts> {
+        &self.answer_counts
     }
 
     /// Returns the number of open watches of a namespace.
@@ -318,6 +323,12 @@ impl Gate {
     #[must_use]
     pub fn memory_shortage(&self) -> Option<String> {
         self.config.memory.as_ref()?.shortage()
+    }
+
+    /// Returns an explanation if the gate refuses reads because of unread answers.
+    #[must_use]
+    pub fn answer_shortage(&self) -> Option<String> {
+        self.answer_counts.shortage(self.config.memory.as_deref()?)
     }
 
     /// Returns the counters.

@@ -41,6 +41,7 @@ mod refusals;
 mod rights_table;
 mod write_window;
 
+pub use answers::AnswerCounts;
 pub use context::{Charge, ClientContext, ReadLeases};
 pub use event::{action, describe, describe_default_quota, describe_setting, escaped, lines};
 pub use gate::{Config, Counts, Gate, Memory, Refresh};

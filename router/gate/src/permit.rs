@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     Charge, Planted,
+    answers::LARGE_BYTES,
     context::NamespaceAccess,
     event::{action, with_keys},
     fair_queue::{FREE, Seat},
@@ -23,7 +24,7 @@ const LITTLE: u64 = 8;
 /// The weight of a read of many keys.
 const SCAN_WEIGHT: u32 = 8;
 /// A request through another protocol than Duet's takes about so many times the processor time.
-const GUEST_FACTOR: u32 = 2;
+const GUEST_FACTOR: u32 = 4;
 
 /// A request that may run. It counts as in flight, or among the watches, until it is dropped.
 #[derive(Debug, Default)]
@@ -155,7 +156,7 @@ fn within_memory(access: &NamespaceAccess, tenant: &Tenant, op: &Op) -> Result<(
     // The answer of a write cannot be refused afterwards, and that of a scan would be read in vain.
     let has_reads = op.has_reads() || matches!(op, Op::Transaction { reads, .. } if !reads.is_empty());
     if has_reads && (op.is_write() || reads_many(op)) {
-        access.client.gate.check_room_for_answers(&access.name, &tenant.answers)?;
+        access.client.gate.check_room_for_answers(&access.name, &tenant.answers, LARGE_BYTES)?;
     }
     let in_use = match op.watch() {
         Some(watch) if matches!(watch.start, WatchStart::After(_)) => 0,
@@ -196,7 +197,8 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
     // A team that is at its quota must not keep the cluster's administrator from a backup.
     let is_exempt = access.client.requester.rules_cluster()
         && matches!(op, Op::Batch { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::List(_))
-        && !op.is_write();
+        && !op.is_write()
+        && action(op) != "get";
     if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues && !is_exempt)
         && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
         && !always_works(op)

@@ -37,6 +37,21 @@ async fn requests_and_watches_have_quotas_but_deletes_have_none() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_scans_of_an_administrator_are_free() {
+    let mut node = Node::new();
+    node.catalog.terms.quota = Quota { requests: Some(1), ..Quota::default() };
+    node.publish();
+    let admin =
+        node.gate.context(Requester { who: Who::Client { name: "ops".into(), role: Role::Admin }, address: None });
+
+    let get = Op::Batch { actions: vec![Action::get("k".into())] };
+    assert_eq!(outcome(&admin, "a.one", &get).await, "ok");
+    assert_eq!(outcome(&admin, "a.one", &get).await, "quota_exceeded");
+    let scan = Op::Scan { range: KeyRange::all(), limit: Default::default(), cursor: None };
+    assert_eq!(outcome(&admin, "a.one", &scan).await, "ok");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_delete_does_not_take_other_reads_past_the_quota() {
     let mut node = Node::new();
     node.catalog.terms.quota.requests = Some(0);
@@ -183,9 +198,17 @@ async fn an_answer_counts_for_its_namespace_until_it_is_dropped() {
     };
     let unread = Vec::from_iter((0..10).map_while(|_| read("a.one", 1 << 20)));
     assert_eq!(unread.len(), 4);
+    assert!(node.gate.answer_shortage().unwrap().starts_with("clients have not read 4"));
     assert!(read("a.one", 100).is_some());
     assert!(read("b.one", 1 << 20).is_some());
 
-    drop(unread);
-    assert_eq!(node.gate.answer_bytes().load(std::sync::atomic::Ordering::Relaxed), 0);
+    // Smaller values are served for longer, but they add up, too.
+    let encode = |_| node.gate.hold_encoded(&"a.one".parse().unwrap(), vec![0; 4096].into());
+    let smaller = Vec::from_iter((0..1000).map_while(|_| read("a.one", 4096)).map(encode));
+    assert_eq!(smaller.len(), 256);
+    assert!(read("b.one", 4096).is_some());
+    assert_eq!(node.gate.answer_counts().refused(), 2);
+
+    drop((unread, smaller));
+    assert_eq!(node.gate.answer_counts().bytes(), 0);
 }
