@@ -52,6 +52,7 @@ mod range_stream;
 mod selection;
 mod server;
 mod service;
+mod shared_requests;
 mod snapshot;
 mod stream_budget;
 mod txn;

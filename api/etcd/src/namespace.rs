@@ -14,7 +14,7 @@ use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Action, ActionResult, Admin, Answer, Attributes, BatchResult, Consistency, DataRequest, Entry, Epoch, Error,
     KeyRange, LeaseId, LocalTerm, Meta, Mode, NamespaceId, NamespaceName, NodeId, Op, Outcome, Query, Request,
-    Response, Revisions, Stamp, TraceParent, WatchCursor, WatchPosition, revision,
+    Response, Revisions, Stamp, TraceParent, Watch, WatchCursor, WatchPage, WatchPosition, revision,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -24,6 +24,7 @@ use crate::{
     eventual::{self, Eventual, LeaseNumbers},
     header::{MemberIdentity, number},
     kv::Counts,
+    shared_requests::{Part, SharedRequests},
     wire::{etcdserverpb::ResponseHeader, mvccpb::KeyValue},
 };
 
@@ -70,6 +71,7 @@ struct State {
     eventual: Eventual,
     leases: Arc<LeaseNumbers>,
     term: Term,
+    watches: SharedRequests<Result<WatchPage, Error>>,
 }
 
 /// The time that requests wait for the history. It begins a moment after a switch to strong, when the namespace has a leader.
@@ -164,6 +166,7 @@ impl EtcdNamespace {
             eventual,
             leases,
             term: Term::default(),
+            watches: SharedRequests::new(),
             host,
         };
         EtcdNamespace { state: Arc::new(state), call: None }
@@ -319,6 +322,29 @@ impl EtcdNamespace {
     /// Runs an operation, for callers that must know the error.
     pub(crate) async fn ask(&self, consistency: Consistency, op: Op) -> Result<Answer, Error> {
         self.ask_member(None, consistency, op).await
+    }
+
+    /// Waits for the next changes of a watch. Equal watches of the same user share their request.
+    pub(crate) async fn changes(&self, watch: Watch) -> Result<WatchPage, Error> {
+        let who = self.call.as_ref().map(|call| &call.context.requester().who);
+        // A request that does not wait asks for the present position. An earlier request may have read an older one.
+        let Some(key) = postcard::to_allocvec(&(who, &watch)).ok().filter(|_| watch.hold_ms > 0) else {
+            return Box::pin(self.clone().ask_for_changes(watch)).await;
+        };
+        match self.state.watches.join(key, || Box::pin(self.clone().ask_for_changes(watch))) {
+            Part::Begun(request) => request.await,
+            Part::Joined(request) => {
+                let _counted = self.state.host.count_watch();
+                request.await
+            }
+        }
+    }
+
+    async fn ask_for_changes(self, watch: Watch) -> Result<WatchPage, Error> {
+        match self.ask(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
+            Outcome::Watched(page) => Ok(*page),
+            other => Err(unexpected_answer(&other)),
+        }
     }
 
     /// Runs an operation on any member, or `only` on one. All operations on data pass here, because clients compare the

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_gate::Permit;
 use duet_proto::{
-    Class, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, Op, Outcome, Watch, WatchCursor, WatchEvent,
-    WatchPage, WatchPosition, WatchStart, limits,
+    Class, Consistency, Epoch, Error, KeyChange, KeyRange, Mode, Watch, WatchCursor, WatchEvent, WatchPage,
+    WatchPosition, WatchStart, limits,
 };
 use futures::{Stream, StreamExt, future::join_all};
 use tokio::{
@@ -21,7 +21,7 @@ use crate::{
     TIMEOUT, error,
     eventual::is_time,
     header::number,
-    namespace::{EtcdNamespace, ReadPoint, key_range, unexpected_answer},
+    namespace::{EtcdNamespace, ReadPoint, key_range},
     service::Api,
     stream_budget::{Gone, Outbox, Share},
     wire::{
@@ -490,10 +490,7 @@ impl Follower {
             bytes: limits::SCAN_BYTES,
             hold_ms,
         };
-        match self.namespace.ask(Consistency::Local, Op::Watch(Box::new(watch))).await?.outcome {
-            Outcome::Watched(page) => Ok(*page),
-            other => Err(unexpected_answer(&other)),
-        }
+        self.namespace.changes(watch).await
     }
 
     async fn send(&self, response: WatchResponse) -> Result<(), Gone> {

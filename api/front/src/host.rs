@@ -47,6 +47,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
         true
     }
 
+    /// Counts a watch that waits for the call of another one, until the result is dropped.
+    fn count_watch(&self) -> Box<dyn Send> {
+        Box::new(())
+    }
+
     /// Returns the reason if the node is sick, so that clients should use another one.
     fn sickness(&self) -> Option<String> {
         None

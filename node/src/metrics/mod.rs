@@ -167,7 +167,21 @@ impl Drop for CountedRequest<'_> {
     }
 }
 
+/// A watch without a request of its own. It counts until it is dropped.
+pub(crate) struct CountedWatch(Gauge);
+
+impl Drop for CountedWatch {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
 impl Metrics {
+    pub(crate) fn count_watch(&self) -> CountedWatch {
+        self.watches.inc();
+        CountedWatch(self.watches.clone())
+    }
+
     /// Begins to count a request. It is also counted for its namespace if that `exists`.
     pub(crate) fn count_request(
         &self,

@@ -44,6 +44,10 @@ impl Host for NodeHost {
         self.node.hears(other)
     }
 
+    fn count_watch(&self) -> Box<dyn Send> {
+        Box::new(self.node.upgrade().ok().map(|node| node.counters().count_watch()))
+    }
+
     fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }

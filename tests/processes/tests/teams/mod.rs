@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod certificates;
+mod equal_watches;
 mod memory;
 mod quotas;
 mod resources;
