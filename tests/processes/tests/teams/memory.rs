@@ -77,9 +77,14 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
         None => println!("there is no control group, so only the size of the process is checked"),
     }
     site.all("ops", &["ns set-history team-a.shop 10m", "ns create team-b.shop"])?;
-    let fill = "--workload get --clients 1 --keys 10 --value-size 1000000 --duration 1ms --warm-up 0s";
+    let runtime = Runtime::new()?;
+    let writer = runtime.block_on(site.client("app-a"))?;
     for name in NAMESPACES {
-        site.succeed("ops", &format!("bench {name} -y {fill}"))?;
+        let namespace = writer.namespace(name)?;
+        for number in 0..10 {
+            runtime.block_on(namespace.put(format!("large/{number}"), "v".repeat(1_000_000)))?;
+        }
+        runtime.block_on(namespace.put("medium", "v".repeat(15_000)))?;
     }
 
     // Each client asks for more than its sockets hold.
@@ -108,8 +113,21 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
     }
     others_are_served_beside(&mut site, clients).context("etcd's API")?;
 
+    // Smaller answers add up, here to 300 MB.
+    let get = RangeRequest { key: "medium".into(), ..RangeRequest::default() }.encode_to_vec();
+    let mut clients = Vec::new();
+    for _ in 0..20 {
+        let mut client = Frames::connect(&format!("127.0.0.1:{}", site.ports[0][0].number()))?;
+        for _ in 0..1000 {
+            let call = client.begin("/etcdserverpb.KV/Range", &[]);
+            client.message(call, &get);
+        }
+        client.send()?;
+        clients.push(client);
+    }
+    others_are_served_beside(&mut site, clients).context("smaller answers")?;
+
     // Duet's own protocol brings all requests at once.
-    let runtime = Runtime::new()?;
     for consistency in [Consistency::Linearizable, Consistency::Local] {
         let mut client = runtime.block_on(site.cluster.direct(1))?;
         let scan = Op::Scan { range: KeyRange::all(), limit: ScanLimit::default(), cursor: None };
