@@ -3,7 +3,7 @@
 //! Cubic takes each lost packet for a full queue. A long link that loses 1 % by chance therefore carries about a dozen
 //! packets in each round trip, whatever its bandwidth. A full queue has other signs, too: a deep one prolongs the round
 //! trip, and a shallow one loses many packets. Without either sign, the window stays. TCP Veno (Fu and Liew, 2003) tells
-//! losses apart in a similar way. `specs/performance.md` compares this with plain Cubic and with BBR.
+//! losses apart in a similar way. `specs/wire-protocol.md` compares this with plain Cubic and with BBR.
 
 use std::{
     any::Any,
