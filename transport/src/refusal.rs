@@ -83,7 +83,7 @@ refusals! {
     UnknownAuthority = 257, "unknown_authority", "the certificate was issued by another authority";
     /// The certificate is no longer, or not yet, valid.
     Expired = 258, "expired", "the certificate has expired or is not valid yet; check its validity and the clock";
-    /// Any other failure of the TLS or QUIC handshake.
+    /// Any other failure of the TLS handshake.
     Handshake = 259, "handshake", "the TLS handshake failed; check the certificates on both sides";
     /// One side has left during the handshake or the greeting.
     Interrupted = 260, "interrupted", "the connection ended during the handshake; the other side may be stopping or busy";
@@ -117,9 +117,9 @@ impl Refusal {
             // unknown_ca, or decrypt_error: an authority of the same name, but with another key.
             0x130 | 0x133 => Refusal::UnknownAuthority,
             0x12d => Refusal::Expired,
-            // NO_ERROR, CONNECTION_REFUSED and APPLICATION_ERROR: the other side has left, or is stopping.
-            0x0 | 0x2 | 0xc => Refusal::Interrupted,
-            _ => Refusal::Handshake,
+            0x100..=0x1ff => Refusal::Handshake,
+            // The errors of QUIC itself say nothing about certificates. The other side has left, is stopping, or was paused.
+            _ => Refusal::Interrupted,
         })
     }
 }
@@ -139,6 +139,7 @@ mod tests {
         };
         assert_eq!(closed(quinn::TransportErrorCode::APPLICATION_ERROR), Some(Refusal::Interrupted));
         assert_eq!(closed(quinn::TransportErrorCode::CONNECTION_REFUSED), Some(Refusal::Interrupted));
+        assert_eq!(closed(quinn::TransportErrorCode::INVALID_TOKEN), Some(Refusal::Interrupted));
         assert_eq!(closed(quinn::TransportErrorCode::crypto(42)), Some(Refusal::Handshake));
     }
 }
