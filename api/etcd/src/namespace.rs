@@ -331,11 +331,17 @@ impl EtcdNamespace {
         let Some(key) = postcard::to_allocvec(&(who, &watch)).ok().filter(|_| watch.hold_ms > 0) else {
             return Box::pin(self.clone().ask_for_changes(watch)).await;
         };
-        match self.state.watches.join(key, || Box::pin(self.clone().ask_for_changes(watch))) {
+        match self.state.watches.join(key, || Box::pin(self.clone().ask_for_changes(watch.clone()))) {
             Part::Begun(request) => request.await,
             Part::Joined(request) => {
-                let _counted = self.state.host.count_watch();
-                request.await
+                let counted = self.state.host.count_watch();
+                let answer = request.await;
+                drop(counted);
+                if matches!(answer, Err(Error::Denied(_))) {
+                    // The audit must name the address of each client that is denied.
+                    return Box::pin(self.clone().ask_for_changes(watch)).await;
+                }
+                answer
             }
         }
     }

@@ -1,7 +1,7 @@
 //! One request for all watches that ask for the same changes.
 //!
 //! The processes of a service often watch the same keys. After an event, their watches stand at the same position. A request for
-//! each would take most of the time until the last one has the next event.
+//! each would take a third of the time until the last one has the next event.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -17,14 +17,16 @@ use tokio::{sync::Notify, time::sleep};
 /// The size of unread answers from which calls for keys wait.
 const MOST_BYTES: usize = 32 << 20;
 /// An answer is overdue after one or two such periods.
-const PERIOD: Duration = Duration::from_secs(30);
+const PERIOD: Duration = Duration::from_secs(60);
+/// A connection with fewer overdue bytes is not the cause of a shortage.
+const LITTLE_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Unread {
     /// The size of the parts that delay calls.
     bytes: AtomicUsize,
     has_room: Notify,
-    /// The number of parts from two periods, and the index of the present one.
+    /// The size of the parts from two periods, and the index of the present one.
     parts: [AtomicUsize; 2],
     period: AtomicUsize,
 }
@@ -35,7 +37,7 @@ impl Unread {
         let bytes = if delays_calls { data.len() } else { 0 };
         let period = self.period.load(SeqCst);
         self.bytes.fetch_add(bytes, SeqCst);
-        self.parts[period].fetch_add(1, SeqCst);
+        self.parts[period].fetch_add(data.len(), SeqCst);
         Bytes::from_owner(Part { data, bytes, period, unread: self.clone() })
     }
 
@@ -50,13 +52,13 @@ impl Unread {
         }
     }
 
-    /// Returns when a part has stayed for a whole period in which the node's count of `refused` answers has risen.
+    /// Returns when large answers have stayed for a whole period in which the node's count of `refused` answers has risen.
     pub(crate) async fn hinders_others(&self, refused: impl Fn() -> usize) {
         loop {
             let refused_before = refused();
             sleep(PERIOD).await;
             let earlier = 1 - self.period.load(SeqCst);
-            if self.parts[earlier].load(SeqCst) == 0 {
+            if self.parts[earlier].load(SeqCst) < LITTLE_BYTES {
                 self.period.store(earlier, SeqCst);
             } else if refused() > refused_before {
                 return;
@@ -80,7 +82,7 @@ impl AsRef<[u8]> for Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        self.unread.parts[self.period].fetch_sub(1, SeqCst);
+        self.unread.parts[self.period].fetch_sub(self.data.len(), SeqCst);
         if self.unread.bytes.fetch_sub(self.bytes, SeqCst) >= MOST_BYTES {
             self.unread.has_room.notify_waiters();
         }
@@ -101,15 +103,18 @@ mod tests {
         let refused = Cell::new(0);
         let mut ended = pin!(unread.hinders_others(|| refused.get()));
 
+        let answer = Bytes::from(vec![0; LITTLE_BYTES]);
+        let _never_read = unread.hold("a small event".into(), false);
+
         // During a shortage, the client always has an answer to read, and reads it in time.
         for _ in 0..20 {
-            let _part = unread.hold("answer".into(), true);
+            let _part = unread.hold(answer.clone(), true);
             refused.update(|count| count + 1);
             assert!(timeout(PERIOD / 2, &mut ended).await.is_err());
         }
 
         // It stops reading after the shortage.
-        let _part = unread.hold("event".into(), false);
+        let _part = unread.hold(answer, false);
         assert!(timeout(PERIOD * 10, &mut ended).await.is_err());
 
         refused.update(|count| count + 1);
