@@ -31,8 +31,8 @@ const GUEST_FACTOR: u32 = 4;
 pub struct Permit {
     /// `None` for a request of a node.
     access: Option<Arc<NamespaceAccess>>,
-    /// The cost that the request adds to its namespace's requests in flight.
-    cost: u32,
+    /// The weight that the request adds to its namespace's requests in flight.
+    weight: u32,
     write: Option<InFlight>,
     seat: Option<Seat>,
     is_delivered: bool,
@@ -87,10 +87,11 @@ impl Permit {
             });
         }
         let factor = if matches!(access.client.requester.who, Who::Guest(_)) { GUEST_FACTOR } else { 1 };
-        self.cost = factor * weight(op);
+        self.weight = weight(op);
         gate.config.activity.note(tenant.id);
-        if tenant.in_flight.fetch_add(self.cost.into(), Relaxed) >= FREE && gate.config.fair {
-            self.seat = match gate.fair_queue.take(tenant.id, self.cost) {
+        let in_flight = tenant.in_flight.fetch_add(self.weight.into(), Relaxed);
+        if u64::from(factor) * in_flight >= FREE && gate.config.fair {
+            self.seat = match gate.fair_queue.take(tenant.id, factor * self.weight) {
                 Ok(seat) => Some(seat),
                 Err(turn) => {
                     Box::pin(timeout((deadline - Instant::now()) / 2, turn)).await.map_err(|_| no_turn(access))?.ok()
@@ -127,7 +128,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.record("outcome_unknown");
         let Some(tenant) = self.access.as_ref().and_then(|access| access.tenant.as_ref()) else { return };
-        tenant.in_flight.fetch_sub(self.cost.into(), Relaxed);
+        tenant.in_flight.fetch_sub(self.weight.into(), Relaxed);
         if let Some(write) = self.write.take() {
             tenant.writes.end(write, self.is_delivered);
         }
@@ -194,11 +195,7 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
     let quota = access.terms.quota;
     let watch = op.watch();
     let continues = watch.is_some_and(|watch| matches!(watch.start, WatchStart::After(_)));
-    // A team that is at its quota must not keep the cluster's administrator from a backup.
-    let is_exempt = access.client.requester.rules_cluster()
-        && matches!(op, Op::Batch { .. } | Op::Scan { .. } | Op::Past { .. } | Op::Items(_) | Op::List(_))
-        && !op.is_write()
-        && action(op) != "get";
+    let is_exempt = access.client.requester.rules_cluster() && serves_backups(op);
     if let Some(limit) = quota.requests.filter(|_| charge == Charge::Request && !continues && !is_exempt)
         && !tenant.requests.lock().take(Pace::per_second(limit), Instant::now())
         && !always_works(op)
@@ -213,6 +210,12 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
         counted.map_err(|_| QuotaLimit::Watches(limit))?;
     }
     Ok(())
+}
+
+/// Returns whether backups need an operation: the pages of a list, or the empty batch that asks for the revision. A team that is
+/// at its quota must not keep the cluster's administrator from these.
+fn serves_backups(op: &Op) -> bool {
+    !op.is_write() && (reads_many(op) || matches!(op, Op::Batch { actions } if actions.is_empty()))
 }
 
 /// Returns whether an operation passes a range of keys.

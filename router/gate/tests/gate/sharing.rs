@@ -47,6 +47,8 @@ async fn only_the_scans_of_an_administrator_are_free() {
     let get = Op::Batch { actions: vec![Action::get("k".into())] };
     assert_eq!(outcome(&admin, "a.one", &get).await, "ok");
     assert_eq!(outcome(&admin, "a.one", &get).await, "quota_exceeded");
+    let gets = Op::Batch { actions: vec![Action::get("k".into()), Action::get("l".into())] };
+    assert_eq!(outcome(&admin, "a.one", &gets).await, "quota_exceeded");
     let scan = Op::Scan { range: KeyRange::all(), limit: Default::default(), cursor: None };
     assert_eq!(outcome(&admin, "a.one", &scan).await, "ok");
 }
