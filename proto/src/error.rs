@@ -372,6 +372,16 @@ pub enum Error {
         /// The number in the action.
         reason: u32,
     },
+    /// The session may have seen writes that were given up with their member. Nothing was done. The client removes these writes
+    /// from the session, so the next request runs. From protocol version 5 on.
+    #[error(
+        "the session may have seen writes that were given up with their replica; it continues without them, so discard \
+         the values that it has read, and send the request again"
+    )]
+    SessionRewound {
+        /// For the origins of these writes, the time up to which the namespace has kept their writes.
+        kept: Box<crate::Token>,
+    },
 }
 
 fn state_of(found: Option<Stamp>) -> String {
@@ -401,6 +411,7 @@ impl Error {
     #[must_use]
     pub fn for_version(self, version: u32) -> Error {
         match self {
+            Error::SessionRewound { .. } if version < 5 => Error::TokenNotCovered { why: self.to_string() },
             Error::Aborted { .. } if version < 4 => Error::InvalidRequest { why: self.to_string() },
             Error::QuotaExceeded { namespace, quota: QuotaLimit::Disk(limit) } if version < 4 => {
                 Error::QuotaExceeded { namespace, quota: QuotaLimit::Bytes(limit) }.for_version(version)
@@ -451,6 +462,7 @@ impl Error {
             | E::QuotaExceeded { .. }
             | E::Rights(_)
             | E::Aborted { .. }
+            | E::SessionRewound { .. }
             | E::Malformed { .. } => Class::Caller,
             E::DiskFull { .. } | E::Corrupt { .. } | E::Internal { .. } | E::NeedsUpgrade { .. } => Class::Fatal,
             E::OutcomeUnknown { .. } | E::NotEnoughCopies { .. } => Class::Unknown,
@@ -498,6 +510,7 @@ impl Error {
             E::QuotaExceeded { .. } => "quota_exceeded",
             E::Rights(fault) => fault.code(),
             E::Aborted { .. } => "aborted",
+            E::SessionRewound { .. } => "session_rewound",
         }
     }
 }

@@ -53,6 +53,8 @@ tagged! {
         optional 11 => complete_before: crate::Hlc,
         /// The caller's trace, for the log of slow requests.
         optional 12 => traceparent: Option<Box<crate::TraceParent>>,
+        /// Whether the client continues its session after [`Error::SessionRewound`]. Other clients would get that error for ever.
+        optional 13 => can_rewind: bool,
     }
 }
 

@@ -143,6 +143,8 @@ tagged! {
         optional 8 => is_list_full: bool,
         /// The stages of a slow request, for the node that has forwarded it.
         optional 9 => stages: Option<Box<crate::StageTimes>>,
+        /// Whether the session must keep its tokens of earlier epochs, because they name writes that were given up.
+        optional 10 => keeps_tokens: bool,
     }
 }
 

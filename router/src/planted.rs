@@ -44,6 +44,8 @@ pub enum Planted {
     OnePageOfMissed,
     /// Lets an eventual watch wait for writes that were given up with their member.
     AwaitsLostWrites,
+    /// Serves a session that has seen such writes as if nothing had happened.
+    SilentRewind,
     /// Admits a node whose disk lacks a registered start, until that node has read the catalog itself.
     SupersededStartsSpeak,
     /// Lets an administrator's change reach whichever namespace has the name by now.

@@ -92,6 +92,7 @@ impl<E: Into<ClientError>> From<E> for Problem {
                 Some(
                     Error::NamespaceExists { .. }
                     | Error::WrongType { .. }
+                    | Error::SessionRewound { .. }
                     | Error::Unsupported { .. }
                     | Error::Rights(_),
                 ),

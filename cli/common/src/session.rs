@@ -22,6 +22,8 @@ pub struct Session {
     path: PathBuf,
     /// The namespace of the command.
     namespace: NamespaceName,
+    /// The session that the file had at the start. The client may have removed lost writes from it, which must not return.
+    resumed: Option<SavedSession>,
 }
 
 /// The contents of the file.
@@ -32,7 +34,7 @@ struct Document {
     namespaces: BTreeMap<NamespaceName, SavedSession>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct SavedSession {
     /// A namespace that is deleted and created again gets another id.
     id: NamespaceId,
@@ -47,8 +49,11 @@ impl Session {
     /// # Errors
     /// If the file cannot be used or is not a session file.
     pub fn resume(path: &Path, namespace: NamespaceName, client: &Client) -> Result<Session, Failure> {
-        let session = Session { path: path.to_owned(), namespace };
-        session.join(&session.open()?, client)?;
+        let mut session = Session { path: path.to_owned(), namespace, resumed: None };
+        let mut document = session.join(&session.open()?, client)?;
+        if let Some((_, id)) = place(client, &session.namespace) {
+            session.resumed = document.namespaces.remove(&session.namespace).filter(|saved| Some(saved.id) == id);
+        }
         Ok(session)
     }
 
@@ -99,6 +104,7 @@ impl Session {
         }
         // The answering node may not know the id of a new namespace yet.
         if let Some(kept) = document.namespaces.get(&self.namespace).filter(|kept| id.is_none_or(|id| kept.id == id))
+            && self.resumed.as_ref() != Some(kept)
         {
             let namespace = client.namespace(self.namespace.as_str())?;
             namespace.resume(&kept.tokens);

@@ -113,7 +113,7 @@ pub(crate) async fn run(
                 Box::pin(restart_at_new_position(cluster, &mut run, floor, round)).await;
                 round += 1;
             }
-            result => break run.or_fallback(result)?,
+            result => break run.or_fallback(result).inspect_err(|error| learn_of_loss(namespace, error))?,
         }
     };
 
@@ -198,7 +198,7 @@ pub(crate) async fn run_numbered(
         Box::pin(learn_position(cluster, &run, floor)).await;
     }
 
-    let answered = result?;
+    let answered = result.inspect_err(|error| learn_of_loss(namespace, error))?;
     let Response::Data(mut answer) = answered.response else { return Err(answered.unexpected()) };
     learn(namespace, &run, answered.from.node, &mut answer, &[]);
     Ok(answer)
@@ -326,6 +326,13 @@ fn learn(
             state.unsettled.overwritten(key, stamp.hlc);
         }
     });
+}
+
+/// Lets the session continue without writes that were given up. Its caller must get this error.
+fn learn_of_loss(namespace: &NamespaceHandle, error: &ClientError) {
+    if let Some(Error::SessionRewound { kept }) = error.cluster() {
+        namespace.state.with(|state| state.seen.rewind(kept));
+    }
 }
 
 fn is_plain_read(request: &DataRequest) -> bool {

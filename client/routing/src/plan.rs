@@ -71,6 +71,7 @@ impl<'a> RequestPlan<'a> {
             if self.in_session {
                 request.tokens = state.seen.show();
                 request.options.session_uses_types = state.seen.uses_types();
+                request.options.can_rewind = !request.tokens.is_empty();
             }
             numbered.filter(|_| state.mode == Some(Mode::Strong)).map(|session| state.number_write(session))
         });

@@ -291,6 +291,7 @@ mod tests {
             Error::LeaseNotFound { lease: LeaseId(1) },
             Error::LeaseExists { lease: LeaseId(1) },
             Error::Compacted { why: why(), first: None },
+            Error::SessionRewound { kept: Box::default() },
         ]
     }
 

@@ -74,13 +74,23 @@ impl SeenTokens {
     /// Learns from the answer to a request that showed `shown`. A strong answer has no token, but it covers the tokens
     /// that were shown, too.
     pub(crate) fn answered(&mut self, shown: &[Token], meta: &Meta) {
-        for shown in shown.iter().filter(|shown| shown.epoch < meta.epoch) {
+        for shown in shown.iter().filter(|shown| shown.epoch < meta.epoch && !meta.keeps_tokens) {
             if self.0.get(&shown.epoch).is_some_and(|held| shown.covers(&held.token)) {
                 self.0.remove(&shown.epoch);
             }
         }
         if let Some(token) = &meta.token {
             self.join(token).uses_types |= meta.used_types;
+        }
+    }
+
+    /// Forgets the writes of the origins in `kept` after their times there.
+    pub(crate) fn rewind(&mut self, kept: &Token) {
+        let Some(seen) = self.0.get_mut(&kept.epoch) else { return };
+        for (origin, time) in &mut seen.token.seen {
+            if let Some((_, end)) = kept.seen.iter().find(|(node, _)| node == origin) {
+                *time = (*time).min(*end);
+            }
         }
     }
 

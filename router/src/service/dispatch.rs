@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     RouterState, conflicts,
     epoch_check::{EpochCheck, check_epoch},
-    freshness, held_locks, monitor, past, read_quorum,
+    freshness, held_locks, lost_writes, monitor, past, read_quorum,
     reconcile::has_current_replica,
     reservations, sessions, storage, throttling, watch,
 };
@@ -40,16 +40,21 @@ pub(super) async fn run(router: &RouterState, request: &DataRequest, deadline: I
     if throttling::may_apply(router, &request.op) {
         Box::pin(throttling::wait(router, request, deadline)).await?;
     }
-    match attempt(router, request, deadline).await {
-        Err(Error::Changing { .. }) => {}
-        answer => return answer,
-    }
-    let begun = Instant::now();
-    // This is rare and contains another attempt. The box keeps the future of all other requests
-    // small.
-    let answer = Box::pin(hold(router, request, deadline)).await;
-    if request.op.is_write() {
-        router.metrics.count(|metrics| metrics.waited(begun.elapsed()));
+    let mut answer = 'answer: {
+        match attempt(router, request, deadline).await {
+            Err(Error::Changing { .. }) => {}
+            answer => break 'answer answer,
+        }
+        let begun = Instant::now();
+        // This is rare and contains another attempt. The box keeps the future of all other requests small.
+        let answer = Box::pin(hold(router, request, deadline)).await;
+        if request.op.is_write() {
+            router.metrics.count(|metrics| metrics.waited(begun.elapsed()));
+        }
+        answer
+    };
+    if let Ok(answer) = &mut answer {
+        lost_writes::mark(router, request, &mut answer.meta);
     }
     answer
 }
@@ -112,6 +117,9 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         EpochCheck::Serve(token) => token,
         EpochCheck::Ran(answer) => return *answer,
     };
+    if let Some(departed) = lost_writes::check(router, &record, request)? {
+        Box::pin(lost_writes::await_last_writes(router, &record, request, departed, deadline)).await?;
+    }
 
     // The router answers these itself. The boxes keep the future of other requests small.
     if let Some(watch) = request.op.watch() {

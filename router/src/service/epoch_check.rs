@@ -141,7 +141,7 @@ fn current_token(record: &NamespaceRecord, tokens: &[Token]) -> Result<Option<To
     }
     let mut current = tokens.iter().find(|token| token.epoch >= record.epoch).cloned();
     if let Some(token) = current.as_mut().filter(|token| token.epoch == record.epoch) {
-        // A session must not wait for writes that were given up.
+        // A session must not wait for writes that were given up. `lost_writes` tells it of them.
         token.seen.retain(|(node, _)| !record.has_departed(*node));
     }
     Ok(current)

@@ -53,6 +53,7 @@ mod held_locks;
 mod identity;
 mod local_catalog;
 mod local_view;
+mod lost_writes;
 mod metrics;
 mod monitor;
 mod outbox;

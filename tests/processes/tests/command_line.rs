@@ -105,6 +105,34 @@ fn an_import_does_not_wait_for_more_of_a_pipe() -> Result<()> {
 }
 
 #[test]
+fn a_saved_session_is_told_once_of_a_write_that_was_given_up() -> Result<()> {
+    let mut shell = Shell::start(3)?;
+    let file = shell.cluster.path("session").display().to_string();
+    let succeed = |shell: &Shell, command: &str| {
+        let words = ["--timeout", "30s", "--session", &file].into_iter().chain(command.split(' '));
+        let output = shell.run(&Vec::from_iter(words))?;
+        ensure!(output.status.success(), "{command}: {output:?}");
+        Ok(output.stdout)
+    };
+    succeed(&shell, "ns create carts --mode eventual --members 1,2")?;
+    succeed(&shell, "put carts k old --copies 2")?;
+
+    // Only node 1 gets the next write, and is given up.
+    shell.cluster.kill(2)?;
+    succeed(&shell, "put carts k new")?;
+    shell.cluster.kill(1)?;
+    shell.cluster.revive(2)?;
+    succeed(&shell, "ns replicas carts 2")?;
+    succeed(&shell, "ns forget carts 1 --yes")?;
+
+    let told = shell.run(&["--timeout", "30s", "--session", &file, "-o", "json", "get", "carts", "k"])?;
+    let said = String::from_utf8_lossy(&told.stdout);
+    ensure!(told.status.code() == Some(1) && said.contains("session_rewound"), "{told:?}");
+    ensure!(succeed(&shell, "get carts k")? == b"old\n");
+    Ok(())
+}
+
+#[test]
 fn a_session_outlives_its_command() -> Result<()> {
     let mut shell = Shell::start(3)?;
     let created =

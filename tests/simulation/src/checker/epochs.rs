@@ -180,6 +180,11 @@ impl Chronicle {
         self.journal.overtaken(value, later)
     }
 
+    /// Notes that a session was told of the loss of the writes after `kept`.
+    pub fn rewound(&mut self, session: u32, kept: &Token) {
+        self.journal.rewound(session, kept);
+    }
+
     /// Notes a record that was found on a disk.
     ///
     /// # Errors

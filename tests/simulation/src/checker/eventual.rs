@@ -85,6 +85,8 @@ pub struct Journal {
     /// Deletes with an unknown outcome: the key and the time of the request.
     open: Vec<(Key, i64)>,
     events: Vec<Event>,
+    /// The sessions that were told of lost writes, by the number of events until then.
+    rewinds: BTreeMap<usize, Vec<(u32, Token)>>,
     /// Values whose write ended without an answer before their client wrote the key again, with the
     /// version of that later write.
     overtaken: BTreeMap<Value, Stamp>,
@@ -183,6 +185,11 @@ impl Journal {
         self.version(value).map_or(Ok(()), |stamp| self.stays_below(value, stamp))
     }
 
+    /// Notes that a session was told of the loss of the writes after `kept`. It must still see all others.
+    pub fn rewound(&mut self, session: u32, kept: &Token) {
+        self.rewinds.entry(self.events.len()).or_default().push((session, kept.clone()));
+    }
+
     fn stays_below(&self, value: Value, stamp: Stamp) -> Result<(), String> {
         match self.overtaken.get(&value) {
             Some(later) if stamp > *later => {
@@ -254,7 +261,14 @@ impl Journal {
     /// The first read that shows less.
     pub fn sessions_hold(&self) -> Result<(), String> {
         let mut seen: BTreeMap<(u32, Key), Stamp> = BTreeMap::new();
-        for event in &self.events {
+        for (at, event) in self.events.iter().enumerate() {
+            for (rewound, kept) in self.rewinds.get(&at).into_iter().flatten() {
+                let is_lost = |stamp: &Stamp| {
+                    stamp.epoch == kept.epoch
+                        && kept.seen.iter().any(|(node, end)| *node == stamp.node && *end < stamp.hlc)
+                };
+                seen.retain(|(session, _), stamp| session != rewound || !is_lost(stamp));
+            }
             let Some(session) = event.session else { continue };
             match event.act {
                 Act::Write { key, stamp: Some(stamp), .. } => {

@@ -54,6 +54,23 @@ fn a_session_does_not_go_back() {
 }
 
 #[test]
+fn a_rewound_session_may_miss_only_the_lost_writes() {
+    let read_after_loss = |session, key| {
+        let mut story = Story::default();
+        story.write(1, 1, Some(10), Some(at(5, 3)));
+        story.write(1, 2, Some(20), Some(at(6, 3)));
+        story.write(1, 3, Some(30), Some(at(7, 1)));
+        story.read(2, token(&[]), 2, Some((at(6, 3), 20))).unwrap();
+        story.0.rewound(1, &token(&[(3, 5)]));
+        story.read(session, token(&[]), key, None)
+    };
+    read_after_loss(1, 2).unwrap();
+    assert!(read_after_loss(1, 1).is_err(), "this write was kept");
+    assert!(read_after_loss(1, 3).is_err(), "this write has another origin");
+    assert!(read_after_loss(2, 2).is_err(), "this session was not told");
+}
+
+#[test]
 fn a_token_is_a_promise_about_every_key() {
     let mut story = Story::default();
     story.write(1, 1, Some(10), Some(at(5, 1)));

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use duet_client::{ClientError, Event, KeyRange, NewNamespace};
-use duet_proto::{Error, NodeId, Phase};
+use duet_client::{ClientError, Event, KeyRange, Namespace, NewNamespace};
+use duet_proto::{Error, Mode, NodeId, Op, Phase};
+use duet_routing::Routed;
 use tokio::time::timeout;
 
 use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until};
 
-/// Cuts a member of an eventual namespace off, watches a write there, and gives the member up.
+/// Cuts a member of an eventual namespace off, watches and reads a write there, and gives the member up.
 ///
 /// # Errors
-/// If the watch continues as if nothing had happened, or if it or its session waits for the write.
+/// If the watch or a session continues as if nothing had happened, or waits for the write.
 pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan::scripted(seed);
@@ -20,7 +21,8 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let (admin, lost) = (client.admin(), NodeId(1 + (seed % 3) as u32));
         let there = carts.on(lost);
         let mut changes = until(async || there.watch(KeyRange::all()).start().await.map_err(text)).await?;
-        until(async || there.put("kept", "1").await.map_err(text)).await?;
+        until(async || there.session(true).put("kept", "1").await.map_err(text)).await?;
+        let before_the_cut = carts.session_token();
         world.cut(&[lost.0], false, true);
         // Nobody confirms a second copy.
         drop(there.clone().timeout(Duration::from_millis(200)).put("lost", "1").await);
@@ -32,6 +34,8 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             }
         }
         let cursor = changes.cursor().ok_or("the watch has no position")?;
+        there.session(true).get("lost").await.map_err(text)?;
+        let with_lost_write = carts.session_token();
         world.remove(lost.0);
         let others = Vec::from_iter((1..=plan.nodes).map(NodeId).filter(|node| *node != lost));
         until(async || admin.set_members("carts", others.clone()).await.map_err(text)).await?;
@@ -58,7 +62,35 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             Some(Ok(Event::Present(entry))) if entry.key == "kept" => {}
             other => return Err(format!("a watcher that begins again gets {other:?}")),
         }
+
+        let resumed = |token| {
+            let session = carts.new_session();
+            session.resume_session(token);
+            session
+        };
+        is_told_once(&carts).await?;
+        resumed(&before_the_cut).get("kept").await.map_err(text)?;
+
+        // Other sessions return only after a switch.
+        until(async || admin.switch_mode("carts", Mode::Strong, Vec::new()).await.map_err(text)).await?;
+        until(async || carts.txn().put("strong", "1").commit().await.map_err(text)).await?;
+        is_told_once(&resumed(&with_lost_write)).await?;
+        resumed(&before_the_cut).get("kept").await.map_err(text)?;
         world.stop();
         Ok(())
     })
+}
+
+/// Checks that a session can write, that its next read tells it of the loss, and that it continues with its other writes.
+async fn is_told_once(session: &Namespace) -> Result<(), String> {
+    let written = until(async || session.put("later", "1").await.map_err(text)).await?;
+    session.routing().run(Op::Batch { actions: Vec::new() }).await.map_err(text)?;
+    match session.get("lost").await {
+        Err(ClientError::Cluster(Error::SessionRewound { .. })) => {}
+        other => return Err(format!("a session that has read a lost write gets {other:?}")),
+    }
+    match (session.get("lost").await, session.get("later").await) {
+        (Ok(None), Ok(Some(held))) if held.stamp == written => Ok(()),
+        other => Err(format!("a rewound session gets {other:?}")),
+    }
 }

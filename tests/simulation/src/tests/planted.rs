@@ -69,6 +69,7 @@ planted! {
     a_revision_of_a_deleted_namespace: reused_name, Router::RevisionsAgain, ["missed changes"];
     an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
     a_watch_that_waits_for_a_lost_write: lost_write, Router::AwaitsLostWrites, ["knows a lost write"];
+    a_session_that_is_not_told_of_a_lost_write: lost_write, Router::SilentRewind, ["has read a lost write"];
     a_gap_between_two_pages: watches, Router::GapAfterSnapshot, ["a watcher of"];
     a_change_without_an_entry: teams, Router::ChangesWithoutEntry, ["entries for"];
     space_that_is_not_reserved: teams, Router::SpaceNotReserved, ["with a quota of"];

@@ -44,6 +44,7 @@ impl Witness {
             "contest" => duet_processes::contest(&namespace, rest.to_owned().into()).await?,
             "lead" => self.move_leader(name, rest.parse().unwrap()).await?,
             "replicas" => self.move_replicas(name, rest.split(' ').map(|node| node.parse().unwrap())).await?,
+            "give_up" => self.give_up(name, NodeId(rest.parse().unwrap())).await?,
             "write_other_keys" => self.write_other_keys(),
             "delete_namespace" => {
                 self.writers.shutdown().await;
@@ -93,6 +94,16 @@ impl Witness {
             info = admin.namespace(name).await?;
         }
         Ok(())
+    }
+
+    /// Removes a replica, without the writes that only it has.
+    async fn give_up(&self, name: &str, lost: NodeId) -> Result<(), ClientError> {
+        let admin = self.client.admin();
+        let others = NODES.into_iter().filter(|node| *node != lost.0);
+        if admin.set_members(name, Vec::from_iter(others.clone().map(NodeId))).await?.phase != Phase::Stable {
+            admin.forget(name, lost).await?;
+        }
+        self.move_replicas(name, others).await
     }
 
     /// Keeps writing through each node until the scenario ends. These writes fail while their node is down.

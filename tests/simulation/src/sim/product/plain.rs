@@ -481,7 +481,13 @@ impl Worker {
             Some(Error::DiskFull { .. }) => self.disks_fill,
             _ => false,
         };
-        if error.class() != Class::Retry && !unsupported && !is_full {
+        if let Some(Error::SessionRewound { kept }) = error.cluster() {
+            let leavers = self.space.leavers.lock();
+            if !kept.seen.iter().all(|(origin, _)| leavers.contains(&duet_proto::origin::node(*origin))) {
+                return Err(format!("a session was rewound to {kept:?}, but only {leavers:?} may have left"));
+            }
+            self.space.chronicle().rewound(self.number, kept);
+        } else if error.class() != Class::Retry && !unsupported && !is_full {
             return Err(format!("a request ended with {error:?}"));
         }
         let refused = self.space.chronicle().refused(&step, called);

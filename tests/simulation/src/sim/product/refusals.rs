@@ -12,6 +12,7 @@ pub(super) struct Refusals {
     /// Whether a fault or an operator can delay a request.
     is_disturbed: bool,
     may_be_eventual: bool,
+    members_leave: bool,
     has_quota: bool,
     disks_fill: bool,
     disks_fail: bool,
@@ -23,6 +24,7 @@ impl Refusals {
         Refusals {
             is_disturbed: !plan.is_calm() || plan.has(Feature::Switches) || plan.moves_members(),
             may_be_eventual: !plan.stays(space, Mode::Strong),
+            members_leave: plan.moves_members(),
             has_quota: plan.has(Feature::Quotas) && space == 0,
             disks_fill: faults.clone().any(|fault| matches!(fault, Fault::FullDisk { .. })),
             disks_fail: faults.any(|fault| matches!(fault, Fault::FailingDisk { .. })),
@@ -38,6 +40,7 @@ impl Refusals {
         let Err(error) = answer else { return Ok(answer.ok()) };
         let has_reason = match error.cluster() {
             Some(Error::Unsupported { mode: Mode::Eventual, .. }) => self.may_be_eventual,
+            Some(Error::SessionRewound { .. }) => self.may_be_eventual && self.members_leave,
             Some(Error::QuotaExceeded { .. }) => self.has_quota,
             Some(Error::DiskFull { .. }) => self.disks_fill || self.disks_fail,
             Some(Error::Internal { .. }) => self.disks_fail,
