@@ -109,6 +109,7 @@ impl UserClients {
             local: Some((self.host.id(), connection)),
             zone: self.zone.clone(),
             seed: self.seed.as_ref().map(|seed| seed.fetch_add(1, Relaxed)),
+            sheds_reads: true,
             ..ClusterConfig::default()
         };
         Some(Arc::new(Cluster::new(config).ok()?).into())

@@ -71,6 +71,8 @@ pub struct ClusterConfig {
     pub options: Options,
     /// The node in this process.
     pub local: Option<(NodeId, Arc<dyn LocalNode>)>,
+    /// Whether a read ends soon if it is refused as `Overloaded`, because the caller can ask elsewhere.
+    pub sheds_reads: bool,
 }
 
 impl Default for ClusterConfig {
@@ -84,6 +86,7 @@ impl Default for ClusterConfig {
             zone: None,
             options: Options::default(),
             local: None,
+            sheds_reads: false,
         }
     }
 }
@@ -99,6 +102,7 @@ pub struct Cluster {
     /// spread over the members and each one stays with its own.
     pub(crate) rotation: usize,
     pub(crate) zone: Option<OwnZone>,
+    pub(crate) sheds_reads: bool,
     pub(crate) session: SessionId,
     /// One permit for each request in flight.
     pub(crate) permits: Semaphore,
@@ -118,7 +122,7 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::Configuration`].
     pub fn new(config: ClusterConfig) -> Result<Cluster, ClientError> {
-        let ClusterConfig { endpoints, tls, network, transport, seed, options, local, zone } = config;
+        let ClusterConfig { endpoints, tls, network, transport, seed, options, local, zone, sheds_reads } = config;
         options.check()?;
         let wrong = |why: &str| ClientError::Configuration { why: why.into() };
         if endpoints.is_empty() && local.is_none() {
@@ -140,6 +144,7 @@ impl Cluster {
         let session = SessionId(u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()));
         Ok(Cluster {
             zone: zone.map(OwnZone::new),
+            sheds_reads,
             local: local.as_ref().map(|(_, node)| node.clone()),
             pool: Arc::new(Pool::new(connector, &endpoints, local)),
             session,

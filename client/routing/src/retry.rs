@@ -102,6 +102,8 @@ pub(crate) struct RetryContext {
     pub(crate) continues_scan: bool,
     /// Whether the request waits for the end of a change of its namespace.
     pub(crate) waits_for_change: bool,
+    /// Whether the request waits for the end of an overload.
+    pub(crate) waits_for_room: bool,
 }
 
 /// The reaction to an error.
@@ -168,6 +170,7 @@ pub(crate) fn decide(error: &Error, context: RetryContext) -> ErrorAction {
         // The caller must learn of its quota. But a scan of many pages would never end.
         (Error::QuotaExceeded { .. }, _) if context.continues_scan => ErrorAction::Pause,
         (Error::QuotaExceeded { .. }, _) => ErrorAction::Fail,
+        (Error::Overloaded { .. }, _) if !context.waits_for_room && !context.continues_scan => ErrorAction::Fail,
         (Error::OutcomeUnknown { .. }, _) if context.safe && context.untried_members => ErrorAction::AskAnother,
         // The write may name an epoch that all members have forgotten. The next write must not name it again.
         (Error::OutcomeUnknown { .. }, _) if context.safe => ErrorAction::LearnTopology,
@@ -250,6 +253,7 @@ mod tests {
         not_found: 1,
         continues_scan: false,
         waits_for_change: true,
+        waits_for_room: true,
     };
 
     fn name() -> NamespaceName {
@@ -321,6 +325,14 @@ mod tests {
         let large = Error::TooLarge { what: Resource::Value, size: 2, limit: 1 };
         assert_eq!(decide(&large, CLEAN), ErrorAction::AskAnother);
         assert_eq!(decide(&large, RetryContext { untried_members: false, ..CLEAN }), ErrorAction::Fail);
+    }
+
+    #[test]
+    fn a_read_is_shed_unless_it_continues_a_scan() {
+        let overloaded = Error::Overloaded { why: "why".into() };
+        let shed = RetryContext { waits_for_room: false, ..CLEAN };
+        assert_eq!(decide(&overloaded, shed), ErrorAction::Fail);
+        assert_eq!(decide(&overloaded, RetryContext { continues_scan: true, ..shed }), ErrorAction::AskAnother);
     }
 
     #[test]

@@ -48,6 +48,8 @@ use crate::{
 const MAX_COPIES: usize = 4;
 /// Redirects that are followed without a pause.
 const MAX_FAST_REDIRECTS: u32 = 8;
+/// These rounds take about 100 ms, in which clients read the answers of a short burst.
+const ROUNDS_BEFORE_SHEDDING: u32 = 4;
 /// The longest time for which a live member holds a request: without a quorum, it answers by then.
 /// Until this time has passed, the run asks no suspect member. A write that is sent into a dead
 /// connection has an uncertain outcome.
@@ -942,6 +944,7 @@ impl<'a> RequestRun<'a> {
             not_found: self.not_found,
             continues_scan: self.continues_scan(),
             waits_for_change: self.policy.waits_for_change,
+            waits_for_room: !self.cluster.sheds_reads || self.policy.write || self.round < ROUNDS_BEFORE_SHEDDING,
         }
     }
 

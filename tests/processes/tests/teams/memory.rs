@@ -97,6 +97,7 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
         };
         let mut clients = (0..200).map(connect).collect::<Result<Vec<_>>>()?;
         clients[0].read_exact(&mut [0])?;
+        clients.extend(ask_until_refused(&api)?);
         others_are_served_beside(&mut site, clients).context(path)?;
     }
 
@@ -141,6 +142,22 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
     let peak = memory(&mut site, "VmHWM:")? - memory(&mut site, "RssFile:")?;
     ensure!(peak < BUDGET, "the node has used {} MiB", peak >> 20);
     Ok(())
+}
+
+/// Adds clients that read nothing, until one is refused. That must not take its whole timeout.
+fn ask_until_refused(api: &str) -> Result<Vec<TcpStream>> {
+    let request = "GET /v1/ns/team-a.shop/keys?timeout=60s HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let mut clients = Vec::new();
+    let mut status = [0; 12];
+    while &status != b"HTTP/1.1 503" {
+        ensure!(clients.len() < 200, "the last answer is {}", status.escape_ascii());
+        let mut client = TcpStream::connect(api)?;
+        client.set_read_timeout(Some(Duration::from_secs(30)))?;
+        client.write_all(request.repeat(6).as_bytes())?;
+        client.read_exact(&mut status).context("the node holds a read for which it has no room")?;
+        clients.push(client);
+    }
+    Ok(clients)
 }
 
 /// Waits until some clients of the first team fill its part of the budget. Ends them after the other team was served.
