@@ -85,7 +85,8 @@ impl Connection {
     /// Returns when the client has left an answer unread for long, while the node lacks the memory for other answers.
     pub(crate) async fn hinders_others(&self) {
         let State { api, caller, unread, .. } = &*self.0;
-        unread.hinders_others(|| api.gate().answer_counts().refused()).await;
+        let gate = api.gate();
+        unread.hinders_others(|| gate.answer_counts().refused(), || caller.has_crowded_namespace(gate)).await;
         tracing::warn!(address = %caller.address, "closed the connection of an etcd client that does not read its answers");
     }
 

@@ -18,7 +18,7 @@ use tokio::{sync::Notify, time::sleep};
 const MOST_BYTES: usize = 32 << 20;
 /// An answer is overdue after one or two such periods.
 const PERIOD: Duration = Duration::from_secs(60);
-/// A connection with fewer overdue bytes is not the cause of a shortage.
+/// A connection with fewer overdue bytes cannot cause a shortage alone.
 const LITTLE_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
@@ -53,12 +53,14 @@ impl Unread {
     }
 
     /// Returns when large answers have stayed for a whole period in which the node's count of `refused` answers has risen.
-    pub(crate) async fn hinders_others(&self, refused: impl Fn() -> usize) {
+    /// In a namespace that `is_crowded` with answers, small ones count too: many connections may each hold a little.
+    pub(crate) async fn hinders_others(&self, refused: impl Fn() -> usize, is_crowded: impl Fn() -> bool) {
         loop {
             let refused_before = refused();
             sleep(PERIOD).await;
             let earlier = 1 - self.period.load(SeqCst);
-            if self.parts[earlier].load(SeqCst) < LITTLE_BYTES {
+            let overdue = self.parts[earlier].load(SeqCst);
+            if overdue == 0 || (overdue < LITTLE_BYTES && !is_crowded()) {
                 self.period.store(earlier, SeqCst);
             } else if refused() > refused_before {
                 return;
@@ -101,7 +103,7 @@ mod tests {
     async fn only_an_overdue_answer_during_a_shortage_ends_the_connection() {
         let unread = Arc::new(Unread::default());
         let refused = Cell::new(0);
-        let mut ended = pin!(unread.hinders_others(|| refused.get()));
+        let mut ended = pin!(unread.hinders_others(|| refused.get(), || false));
 
         let answer = Bytes::from(vec![0; LITTLE_BYTES]);
         let _never_read = unread.hold("a small event".into(), false);
@@ -119,5 +121,16 @@ mod tests {
 
         refused.update(|count| count + 1);
         assert!(timeout(PERIOD * 2, &mut ended).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn in_a_crowded_namespace_a_small_overdue_answer_ends_the_connection() {
+        let unread = Arc::new(Unread::default());
+        let refused = Cell::new(0);
+        let mut ended = pin!(unread.hinders_others(|| refused.replace(refused.get() + 1), || true));
+        assert!(timeout(PERIOD * 10, &mut ended).await.is_err());
+
+        let _part = unread.hold("a small event".into(), false);
+        assert!(timeout(PERIOD * 3, &mut ended).await.is_ok());
     }
 }

@@ -96,6 +96,14 @@ impl Caller {
         }
     }
 
+    /// Returns whether the unread answers in a namespace of this connection can be a cause of a shortage.
+    #[must_use]
+    pub fn has_crowded_namespace(&self, gate: &Gate) -> bool {
+        let contexts = self.contexts.lock().clone();
+        let is_crowded = |who: &Who| matches!(who, Who::Guest(guest) if gate.holds_many_answers(&guest.namespace));
+        contexts.iter().any(|context| is_crowded(&context.requester().who))
+    }
+
     fn remembered_context(&self, gate: &Arc<Gate>, guest: Guest) -> Arc<ClientContext> {
         let who = Who::Guest(guest);
         let mut contexts = self.contexts.lock();

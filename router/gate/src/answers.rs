@@ -59,6 +59,11 @@ impl HeldAnswers {
         Arc::new(HeldAnswers { bytes: AtomicUsize::new(0), of_node })
     }
 
+    /// Returns whether the namespace holds enough to be a cause of a shortage.
+    pub(crate) fn are_many(&self) -> bool {
+        self.bytes.load(Relaxed) >= LITTLE_BYTES
+    }
+
     /// Refuses another answer of some size if the budget has no room for it.
     pub(crate) fn check_room(&self, name: &NamespaceName, bytes: usize, memory: &dyn Memory) -> Result<(), Error> {
         let held = self.bytes.load(Relaxed);

@@ -284,6 +284,12 @@ impl Gate {
         &self.answer_counts
     }
 
+    /// Returns whether the unread answers of a namespace can be a cause of a shortage.
+    #[must_use]
+    pub fn holds_many_answers(&self, name: &NamespaceName) -> bool {
+        self.tenants.lock().get(name).is_some_and(|tenant| tenant.answers.are_many())
+    }
+
     /// Returns the number of open watches of a namespace.
     #[must_use]
     pub fn watches(&self, name: &NamespaceName) -> u64 {
