@@ -169,7 +169,8 @@ impl NewWatch {
     /// Begins the watch. It returns every change that is made after this call.
     ///
     /// # Errors
-    /// [`ClientError`]; `Compacted` if the cluster no longer has the changes after the cursor.
+    /// [`ClientError`]; `Compacted` if the cluster no longer has the changes after the cursor. With the present entries, it is a
+    /// read of its session, and can get `SessionRewound`.
     pub async fn start(self) -> Result<Changes, ClientError> {
         let NewWatch { namespace, watch, types, restarts, progress } = self;
         let answer = fetch(&namespace, request(watch.clone(), types)).await;

@@ -10,10 +10,14 @@
 use std::time::Duration;
 
 use duet_engine_eventual::Frontier;
-use duet_proto::{Consistency, DataRequest, EpochId, Error, Meta, Mode, Op, Token, planted_bug};
+use duet_proto::{Consistency, DataRequest, EpochId, Error, Meta, Mode, Op, Token, WatchStart, planted_bug};
 use tokio::time::Instant;
 
-use super::{RouterState, dispatch::await_seen, sessions};
+use super::{
+    RouterState,
+    dispatch::{await_seen, changing},
+    sessions,
+};
 use crate::catalog::NamespaceRecord;
 
 /// Another member may have received the last writes of a former member, and needs a moment to pass them on.
@@ -37,7 +41,8 @@ pub(super) fn check(
     let current = request.tokens.last().filter(|token| token.epoch == record.epoch && record.mode == Mode::Eventual);
     let seen = current.iter().flat_map(|token| &token.seen).filter(|(origin, _)| record.has_departed(*origin));
     let departed = Token { epoch: record.epoch, seen: seen.copied().collect() };
-    let is_lacking = !departed.seen.is_empty() && kept_part(&departed, &local_frontier(router, record)).is_some();
+    let is_lacking = !departed.seen.is_empty()
+        && local_frontier(router, record).is_none_or(|frontier| kept_part(&departed, &frontier).is_some());
     Ok(is_lacking.then_some(departed))
 }
 
@@ -52,10 +57,12 @@ pub(super) async fn await_last_writes(
     let now = Instant::now();
     let until = now + LAST_WRITES_WAIT.min((deadline - now) / 2);
     match await_seen(router, record, &request.namespace, Some(departed.clone()), Consistency::Local, until).await {
-        Err(Error::TokenNotCovered { .. }) => match kept_part(&departed, &local_frontier(router, record)) {
-            Some(kept) => Err(Error::SessionRewound { kept: kept.into() }),
-            None => Ok(()),
-        },
+        Err(Error::TokenNotCovered { .. }) => {
+            // A switch or a move may have ended the replica during the wait.
+            let frontier = local_frontier(router, record)
+                .ok_or_else(|| changing(&request.namespace, "this node has ended its replica"))?;
+            kept_part(&departed, &frontier).map_or(Ok(()), |kept| Err(Error::SessionRewound { kept: kept.into() }))
+        }
         other => other,
     }
 }
@@ -70,10 +77,12 @@ pub(super) fn mark(router: &RouterState, request: &DataRequest, meta: &mut Meta)
     }
 }
 
-/// Returns whether the caller learns of stored values. Watches run in the background, and restart by a rule of their own.
+/// Returns whether the caller learns of stored values.
 fn shows_data(request: &DataRequest) -> bool {
     match &request.op {
-        Op::Watch(_) | Op::WatchAll(_) | Op::Leases { .. } => false,
+        // Only the first request of a watch may not be held. Later ones run in the background, and restart by a rule of their own.
+        Op::Watch(watch) | Op::WatchAll(watch) => watch.start == WatchStart::Snapshot && watch.hold_ms == 0,
+        Op::Leases { .. } => false,
         // The packages send this to join their tokens, and could not continue after the error.
         Op::Batch { actions } if actions.is_empty() => false,
         op => !op.is_write() || op.is_conditional() || sessions::reads_beside_writes(request),
@@ -94,6 +103,6 @@ fn kept_part(token: &Token, frontier: &Frontier) -> Option<Token> {
     (!seen.is_empty()).then_some(Token { epoch: token.epoch, seen })
 }
 
-fn local_frontier(router: &RouterState, record: &NamespaceRecord) -> Frontier {
-    router.eventual.frontier(EpochId { namespace: record.id, epoch: record.epoch }).unwrap_or_default()
+fn local_frontier(router: &RouterState, record: &NamespaceRecord) -> Option<Frontier> {
+    router.eventual.frontier(EpochId { namespace: record.id, epoch: record.epoch })
 }

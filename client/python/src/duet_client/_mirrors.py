@@ -153,7 +153,6 @@ class MirrorBase(Mapping[Data, Entry]):
         is_complete = False
         for event in group.events:
             if event.kind == "restarted":
-                self._cursor = None
                 self._reread = {}
                 changes.clear()
                 is_complete = False

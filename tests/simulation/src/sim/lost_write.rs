@@ -48,7 +48,7 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         .await?;
 
         let continued = async {
-            match carts.watch(KeyRange::all()).after(cursor).start().await {
+            match carts.watch(KeyRange::all()).after(cursor.clone()).start().await {
                 Ok(mut changes) => changes.next().await.transpose(),
                 Err(error) => Err(error),
             }
@@ -57,9 +57,9 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             Ok(Err(ClientError::Cluster(Error::Compacted { .. }))) => {}
             other => return Err(format!("a watcher that knows a lost write gets {other:?}")),
         }
-        let again = async || carts.watch(KeyRange::all()).with_present().start().await.map_err(text);
-        match until(again).await?.next().await {
-            Some(Ok(Event::Present(entry))) if entry.key == "kept" => {}
+        let mut restarted = carts.watch(KeyRange::all()).after(cursor).restarting().start().await.map_err(text)?;
+        match (restarted.next().await, restarted.next().await) {
+            (Some(Ok(Event::Restarted)), Some(Ok(Event::Present(entry)))) if entry.key == "kept" => {}
             other => return Err(format!("a watcher that begins again gets {other:?}")),
         }
 
@@ -69,12 +69,14 @@ pub fn run_lost_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             session
         };
         is_told_once(&carts).await?;
+        is_told_by_new_watch(&resumed(&with_lost_write)).await?;
         resumed(&before_the_cut).get("kept").await.map_err(text)?;
 
         // Other sessions return only after a switch.
         until(async || admin.switch_mode("carts", Mode::Strong, Vec::new()).await.map_err(text)).await?;
         until(async || carts.txn().put("strong", "1").commit().await.map_err(text)).await?;
         is_told_once(&resumed(&with_lost_write)).await?;
+        is_told_by_new_watch(&resumed(&with_lost_write)).await?;
         resumed(&before_the_cut).get("kept").await.map_err(text)?;
         world.stop();
         Ok(())
@@ -92,5 +94,14 @@ async fn is_told_once(session: &Namespace) -> Result<(), String> {
     match (session.get("lost").await, session.get("later").await) {
         (Ok(None), Ok(Some(held))) if held.stamp == written => Ok(()),
         other => Err(format!("a rewound session gets {other:?}")),
+    }
+}
+
+/// Checks that a watch shows the present entries only after it has told its session of the loss.
+async fn is_told_by_new_watch(session: &Namespace) -> Result<(), String> {
+    let watch = session.watch(KeyRange::all()).with_present();
+    match (watch.clone().start().await, watch.start().await) {
+        (Err(ClientError::Cluster(Error::SessionRewound { .. })), Ok(_)) => Ok(()),
+        other => Err(format!("the watches of a session that has read a lost write begin with {other:?}")),
     }
 }
