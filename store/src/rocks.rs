@@ -13,6 +13,7 @@ mod cold;
 mod ingest;
 mod log_ends;
 mod reclaim;
+mod table_format;
 mod tuning;
 mod watermark;
 
@@ -36,8 +37,8 @@ use bytes::Bytes;
 use duet_proto::NamespaceId;
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBIterator,
-    DBRecoveryMode, ErrorKind, IteratorMode, LiveFile, Options, ReadOptions, WriteBatch, WriteOptions, properties,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBIterator, DBRecoveryMode, ErrorKind,
+    IteratorMode, LiveFile, Options, ReadOptions, WriteBatch, WriteOptions, properties,
 };
 use self_cell::self_cell;
 
@@ -640,19 +641,8 @@ fn database_options(limits: &RocksOptions) -> Options {
 
 fn family_options(family: Family, cache: &Cache, limits: &RocksOptions) -> Options {
     use DBCompressionType::{Lz4, None as Uncompressed};
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    table.set_format_version(5);
-    // Filters help for point reads of keys that may not exist. The other families are read by key
-    // ranges.
-    if matches!(family, Family::Data | Family::RaftState) {
-        table.set_bloom_filter(10.0, false);
-        table.set_optimize_filters_for_memory(true);
-    }
     let mut options = Options::default();
-    options.set_block_based_table_factory(&table);
+    options.set_block_based_table_factory(&table_format::options(family, cache));
     options.set_level_compaction_dynamic_level_bytes(true);
     // If this many memtables wait for a flush, writes stop, and with them the engines. The number
     // leaves the rate limiter enough time to adapt.
