@@ -198,8 +198,8 @@ async fn fill_and_delete(mebibytes: u32, mode: NewNamespace, value: usize) -> Re
             lowest = lowest.min(disk.free()?);
         }
         // The node reclaims it as soon as it needs it.
+        let deadline = Instant::now() + PATIENCE;
         for number in 0..written / 4 {
-            let deadline = Instant::now() + PATIENCE;
             let mut bytes = vec![0; value];
             noise.fill_bytes(&mut bytes);
             while let Err(error) = namespace.put(format!("again/{number}"), bytes.clone()).await {
