@@ -157,7 +157,8 @@ test-all: test all-deps test-programs $(RELEASED_BUILD)/debug/duet ## also runs 
 # Simulations do not depend on real time. They run in the time that the other tests leave idle.
 long-simulations:
 	DUET_EVENTUAL_SEEDS=200 nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model -- --include-ignored
-	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation --test models --no-fail-fast -- --include-ignored --skip simulations::product::
+	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test models -- --ignored
+	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation -- --include-ignored --skip simulations::product::
 
 # This test takes a third of their time, so it must not begin last.
 long-product:

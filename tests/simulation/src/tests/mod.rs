@@ -12,7 +12,11 @@ mod planted;
 mod selection;
 mod simulations;
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use parking_lot::Mutex;
 
@@ -22,7 +26,9 @@ use crate::sim::{Bug, Feature, Finding};
 const RUNS_FOR_PAIRS: u64 = 50;
 
 /// The runs without a planted bug that have passed, by simulation and seed. Several tests need the same ones.
-static PASSED: Mutex<BTreeMap<(&str, u64), Progress>> = Mutex::new(BTreeMap::new());
+static PASSED: Mutex<BTreeMap<(&str, u64), SharedRun>> = Mutex::new(BTreeMap::new());
+
+type SharedRun = Arc<OnceLock<Progress>>;
 
 /// One kind of run. A seed and a planted bug decide all of it.
 struct Simulation {
@@ -63,13 +69,12 @@ impl Simulation {
     fn passes(&self, seeds: impl IntoIterator<Item = u64>) -> Progress {
         let mut total = Progress::default();
         for seed in seeds {
-            let known = PASSED.lock().get(&(self.name, seed)).cloned();
+            let shared = PASSED.lock().entry((self.name, seed)).or_default().clone();
             let run =
                 || self.check(seed, None).unwrap_or_else(|violation| panic!("without a planted bug: {violation}"));
-            let progress = known.unwrap_or_else(run);
+            let progress = shared.get_or_init(run);
             println!("seed {seed}: {progress}");
-            total.add(&progress);
-            PASSED.lock().insert((self.name, seed), progress);
+            total.add(progress);
         }
         println!("{}: {total}{}", self.name, total.meetings());
         total
