@@ -38,6 +38,8 @@ pub enum Planted {
     ProposalsOutrunTheStore,
     /// Does not tell the leader that a follower's store is behind.
     BacklogsUnreported,
+    /// Takes the renewal of a lease on a follower whose appends wait for its store.
+    RenewalsWaitForTheStore,
 }
 
 impl Config {

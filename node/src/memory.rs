@@ -48,7 +48,8 @@ impl Budget {
         (self.bytes / 8).min(512 << 20)
     }
 
-    /// Returns the part for each of these: the changes for watchers, the ends of the Raft logs, waiting appends, and the queue of an engine.
+    /// Returns the part for each of these:
+    /// the changes for watchers, the ends of the Raft logs, waiting appends, and the queue of an engine.
     pub(crate) fn queue(&self) -> usize {
         (self.bytes / 32).min(64 << 20)
     }

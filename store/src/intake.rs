@@ -35,6 +35,16 @@ impl<T> Intake<T> {
         rate.is_none() && self.is_empty()
     }
 
+    /// Returns whether a new message would be due at once.
+    #[must_use]
+    pub fn would_pass(&self, now: Instant) -> bool {
+        self.is_empty() && !self.is_busy(now)
+    }
+
+    fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until > now + BURST
+    }
+
     /// Returns whether no message waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -55,7 +65,7 @@ impl<T> Intake<T> {
 
     /// Returns the oldest message and its size, if it is due.
     pub fn release(&mut self, rate: Option<u64>, now: Instant) -> Option<(T, usize)> {
-        if rate.is_some() && self.busy_until > now + BURST {
+        if rate.is_some() && self.is_busy(now) {
             return None;
         }
         let (message, bytes) = self.waiting.pop_front()?;

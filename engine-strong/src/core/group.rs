@@ -9,6 +9,7 @@
 mod applying;
 mod copying;
 mod leading;
+mod pacing;
 mod receiving;
 mod recovering;
 mod snapshots;
@@ -26,7 +27,7 @@ use raft::{
     RawNode, StateRole,
     eraftpb::{ConfState, EntryType, Message, MessageType},
 };
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
     applier::Applier,
@@ -78,6 +79,8 @@ pub(crate) struct StepContext<'a> {
     pub(crate) store: &'a Arc<dyn Store>,
     pub(crate) peers: &'a Peers,
     pub(crate) requests: &'a RequestIds,
+    /// The free bytes for the waiting appends of all groups.
+    pub(crate) intake_room: &'a Arc<Semaphore>,
     pub(crate) now: Instant,
     /// The ticket of the write of this step.
     pub(crate) ticket: u64,
@@ -117,10 +120,7 @@ pub(crate) struct Group {
     pub(super) download: Option<Download>,
     /// The copies that other members receive.
     pub(super) copies: GroupCopies,
-    /// The appends that wait for the store, and their senders.
-    intake: Intake<(NodeId, Message)>,
-    /// This group's part of the memory for them. Further appends are dropped, and Raft sends them again.
-    pub(super) intake_room: usize,
+    intake: Intake<receiving::WaitingAppend>,
     /// When a client last wrote through this member.
     pub(super) last_client_write: Option<Instant>,
     writes: Writes,
@@ -193,7 +193,6 @@ impl Group {
             download: None,
             copies: GroupCopies::default(),
             intake: Intake::new(now),
-            intake_room: 0,
             last_client_write: None,
             writes: Writes::default(),
             reads: Reads::default(),

@@ -16,7 +16,7 @@ use duet_store::{Batch, DiskFull, Store, StoreError, stages::Reply};
 use parking_lot::Mutex;
 use raft::eraftpb::ConfState;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Semaphore, mpsc, oneshot},
     time::Instant,
 };
 
@@ -76,6 +76,7 @@ pub(crate) struct Host {
     sends: Sends,
     subscribers: BTreeMap<NamespaceId, Vec<mpsc::Sender<()>>>,
     notices: CommitNotices,
+    intake_room: Arc<Semaphore>,
 
     // The output of the current step.
     out: Outbox,
@@ -107,6 +108,7 @@ impl Host {
         now: Instant,
     ) -> Host {
         let requests = RequestIds::new(config.node, config.boot);
+        let intake_bytes = (config.tails_bytes / share.drivers).min(Semaphore::MAX_PERMITS);
         let mut host = Host {
             peers: Peers::new(config.node, share.driver, share.neighbours.clone()),
             config,
@@ -121,6 +123,7 @@ impl Host {
             sends: Sends::default(),
             subscribers: BTreeMap::new(),
             notices: CommitNotices::default(),
+            intake_room: Arc::new(Semaphore::new(intake_bytes)),
             out: Outbox::default(),
             bulk: Vec::new(),
             jobs: Vec::new(),
@@ -209,6 +212,7 @@ impl Host {
             store: &self.store,
             peers: &self.peers,
             requests: &self.requests,
+            intake_room: &self.intake_room,
             now,
             ticket: self.tickets + 1,
             batch: &mut self.batch,
@@ -358,16 +362,14 @@ impl Host {
 
     /// Keeps the log for followers that are behind, and slows down the writers of those that cannot keep up. `spare` is the
     /// free space of the disk beyond its reserve.
-    pub(crate) fn pace_copies(&mut self, spare: u64, now: Instant) {
+    pub(crate) fn pace(&mut self, spare: u64, now: Instant) {
         let is_behind = self.store.write_rate().is_some();
         let ids =
             self.ticking_if(|group| !group.is_idle() && (is_behind || group.is_leader() || !group.copies.is_empty()));
-        let intake_room = self.config.tails_bytes / self.share.drivers / ids.len().max(1);
         for id in ids {
             let sends = self.sends.states(id);
             self.with(id, now, |group, cx| {
-                group.intake_room = intake_room;
-                group.pace_copies(&sends, spare, cx);
+                group.pace(&sends, spare, cx);
                 Ok(())
             });
         }
@@ -558,6 +560,10 @@ impl Host {
                 }
                 group.wake(cx, true);
                 group.last_client_write = Some(now);
+                if let Some(refusal) = group.lease_refusal(&op, cx) {
+                    reply.send(Err(refusal));
+                    return Ok(());
+                }
                 if group.lacks_lease(&op, cx)? {
                     // No lease has this id. Its renewal fails, but before that, the leases of the earlier
                     // epoch become known.

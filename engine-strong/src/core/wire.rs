@@ -7,8 +7,19 @@
 //! | --- | --- |
 //! | 8 | namespace |
 //! | 4 | epoch |
-//! | 1 | kind: 1 a message of raft-rs (protobuf); 2 fall asleep; 3 wake up; 4 replicated on every member; 5 the node's disk is full; 6 a limit for writes; 7 the state of a copy; 8 the follower's store is behind |
+//! | 1 | kind |
 //! | 4 | length of the rest |
+//!
+//! | kind | meaning |
+//! | --- | --- |
+//! | 1 | a message of raft-rs (protobuf) |
+//! | 2 | fall asleep |
+//! | 3 | wake up |
+//! | 4 | replicated on every member |
+//! | 5 | the node's disk is full |
+//! | 6 | a limit for writes |
+//! | 7 | the state of a copy |
+//! | 8 | the follower's store is behind |
 //!
 //! Each message of the lane `bulk` is a version byte and a [`Bulk`] in postcard.
 

@@ -212,7 +212,7 @@ impl Driver {
                     break;
                 }
                 self.host.tick(self.disk.check().err(), self.clock.passed_ms(), now);
-                self.host.pace_copies(self.disk.spare(), now);
+                self.host.pace(self.disk.spare(), now);
                 // After a pause of the process, do not repeat the missed ticks. No peer could be
                 // heard in that time.
                 self.next_tick = (self.next_tick + self.config.tick).max(now);

@@ -1,8 +1,8 @@
-//! The care for followers that receive a copy: the log that the members keep, and the limit for writers.
+//! The care for followers that receive a copy: the log that the members keep, and the rate of writes that they allow.
 
 use std::collections::BTreeMap;
 
-use duet_proto::{Level, NamespaceId, NodeId, planted_bug};
+use duet_proto::{Level, NodeId, planted_bug};
 use duet_store::Remaining;
 use raft::{ProgressState, SnapshotStatus};
 
@@ -62,41 +62,33 @@ impl Group {
         }
     }
 
-    /// The leader limits the writes of each member.
-    pub(crate) fn throttled(&self, from: NodeId, term: u64, rate: u64, cx: &StepContext<'_>) {
-        if self.raw.raft.term == term && self.leader() == Some(from) {
-            cx.config.throttle.limit(self.id.namespace, rate, cx.now);
-        }
-    }
-
-    /// Sets the limits for the log and for the writers, and reports the progress. `sends` has the snapshots from this node.
-    pub(crate) fn pace_copies(&mut self, sends: &BTreeMap<NodeId, SendState>, spare: u64, cx: &mut StepContext<'_>) {
+    /// Sets the size of the log that stays for copies.
+    pub(super) fn limit_log(&mut self, spare: u64, cx: &StepContext<'_>) -> LogSize {
         let data_bytes = self.feed.amount().bytes.unwrap_or(0);
         let log = self.raw.mut_store();
         let limit = log_limit(log.bytes(), spare, data_bytes).max(cx.config.keep_bytes);
         log.keep_for_pursuit(limit);
-        let log = LogSize { appended: log.appended_bytes(), kept: log.bytes(), limit };
+        LogSize { appended: log.appended_bytes(), kept: log.bytes(), limit }
+    }
 
-        let has_copies = !sends.is_empty() || !self.copies.is_empty();
-        let for_stores = self.rate_for_stores(cx);
-        let has_news = has_copies || for_stores.is_some();
-        if self.id.namespace == NamespaceId::SYSTEM || !has_news || !self.copies.are_notices_due(cx.now) {
-            return;
-        }
+    /// Reports the progress of the copies. On a leader, returns the rate of writes that they allow.
+    pub(super) fn update_copies(
+        &mut self,
+        sends: &BTreeMap<NodeId, SendState>,
+        log: LogSize,
+        cx: &mut StepContext<'_>,
+    ) -> Option<u64> {
         let notified = self.copies.notified.replace(cx.now);
         for (to, send) in sends.iter().filter(|(_, send)| Some(send.heard) >= notified) {
             self.announce_copy(*to, CopyNotice::Snapshot { index: send.index, sent: send.sent }, cx);
         }
         self.copies.forget_abandoned(cx.now, |node| self.raw.raft.prs().get(node.0.into()).is_some());
-        if self.is_leader() {
-            let followers = self.follow_copies(sends, cx);
-            self.report_copies(&followers, cx);
-            if let Some(rate) = self.rate_for_copies(log, followers, cx).into_iter().chain(for_stores).min() {
-                self.limit_writers(rate, cx);
-            }
-        } else {
-            self.report_backlog(cx);
+        if !self.is_leader() {
+            return None;
         }
+        let followers = self.follow_copies(sends, cx);
+        self.report_copies(&followers, cx);
+        self.rate_for_copies(log, followers, cx)
     }
 
     fn announce_copy(&mut self, to: NodeId, notice: CopyNotice, cx: &mut StepContext<'_>) {
@@ -148,23 +140,6 @@ impl Group {
             let remaining = Remaining { is_catching_up: follower.has_snapshot, left: follower.left, total };
             cx.config.copies.note(self.id.namespace, *node, remaining, cx.now);
         }
-    }
-
-    fn limit_writers(&self, rate: u64, cx: &mut StepContext<'_>) {
-        cx.config.throttle.limit(self.id.namespace, rate, cx.now);
-        planted_bug!(cx.config, ProposalsOutrunTheStore, return);
-        if cx.config.level() >= Level::TAGGED {
-            notify_members(self.id, &self.raw, &Item::Throttle { term: self.raw.raft.term, rate }, cx);
-        }
-    }
-
-    /// Returns the lowest rate of the stores that must not fall behind: this one, and on a leader those of the needed followers.
-    fn rate_for_stores(&mut self, cx: &StepContext<'_>) -> Option<u64> {
-        let conf = &self.raw.store().conf;
-        let is_silent = |node| node != self.node && cx.peers.is_silent(node);
-        let of_followers =
-            self.leadership.as_mut().and_then(|leadership| leadership.backlogs.rate(conf, is_silent, cx.now));
-        of_followers.into_iter().chain(cx.store.write_rate()).min()
     }
 
     fn rate_for_copies(

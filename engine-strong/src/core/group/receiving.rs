@@ -1,19 +1,22 @@
 //! The way of a peer's message to Raft. While the store is behind, appends wait in the [intake](duet_store::intake).
 
-use std::time::Duration;
-
-use duet_proto::{Level, NodeId, planted_bug};
+use duet_proto::{Error, Level, NodeId, Op, planted_bug};
 use duet_store::prefetch_soon;
 use raft::eraftpb::{Entry, Message, MessageType};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Fault, Group, StepContext};
 use crate::{
-    core::{backlogs::Backlog, message_check::check, probes, wire::Item},
+    core::{message_check::check, probes, wire::Item},
     machine::Command,
 };
 
-/// A member expects further writes for this time after one, such as the next renewal of a lease.
-const WRITERS_STAY: Duration = Duration::from_secs(60);
+pub(super) struct WaitingAppend {
+    from: NodeId,
+    message: Message,
+    /// Its part of [`StepContext::intake_room`]. An append that is due at once needs none.
+    _room: Option<OwnedSemaphorePermit>,
+}
 
 impl Group {
     /// Takes an item of a peer's frame.
@@ -36,21 +39,31 @@ impl Group {
 
     fn hold_or_deliver(&mut self, from: NodeId, message: Message, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         planted_bug!(cx.config, AppendsOutrunTheStore, return self.deliver(from, message, cx));
-        if message.msg_type() != MessageType::MsgAppend || self.intake.is_clear(cx.store.write_rate()) {
+        if message.msg_type() != MessageType::MsgAppend || self.intake.is_clear(self.intake_rate(cx)) {
             return self.deliver(from, message, cx);
         }
-        if self.intake.bytes() <= self.intake_room {
-            let bytes = prost::Message::encoded_len(&message);
-            self.intake.hold((from, message), bytes);
+        let bytes = prost::Message::encoded_len(&message);
+        let room = cx.intake_room.clone().try_acquire_many_owned(bytes as u32).ok();
+        // Raft sends a dropped append again.
+        if room.is_some() || self.intake.would_pass(cx.now) {
+            self.intake.hold(WaitingAppend { from, message, _room: room }, bytes);
         }
         self.deliver_due(cx)
+    }
+
+    /// Sends a request for a lease to another member while appends wait here. Its answer would wait behind them.
+    pub(crate) fn lease_refusal(&self, op: &Op, cx: &StepContext<'_>) -> Option<Error> {
+        planted_bug!(cx.config, RenewalsWaitForTheStore, return None);
+        let would_wait = matches!(op, Op::Lease { .. }) && !self.intake.is_empty() && !self.is_leader();
+        let why = || format!("its disk is behind with the writes of {}", self.name);
+        would_wait.then(|| Error::Unavailable { node: self.node, why: why() })
     }
 
     /// Gives Raft the waiting appends that the store can take now.
     pub(super) fn deliver_due(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         let rate = self.intake_rate(cx);
-        while let Some(((from, append), _)) = self.intake.release(rate, cx.now) {
-            self.deliver(from, append, cx)?;
+        while let Some((append, _)) = self.intake.release(rate, cx.now) {
+            self.deliver(append.from, append.message, cx)?;
         }
         Ok(())
     }
@@ -59,21 +72,14 @@ impl Group {
     fn intake_rate(&self, cx: &StepContext<'_>) -> Option<u64> {
         let rate = cx.store.write_rate()?;
         let is_learner = self.conf().learners.contains(&self.node.0.into());
+        if !is_learner && cx.config.level() < Level::TAGGED {
+            // The leader cannot learn of the backlog, so it would not limit the writers.
+            return None;
+        }
         let limit = cx.config.throttle.limit_of(self.id.namespace, cx.now);
         let limit = limit.filter(|limit| limit / 2 <= rate && !is_learner).unwrap_or(0);
         // Each member has that limit for its own clients. One more share is for catching up.
         Some(rate.max(limit.saturating_mul(self.conf().voters.len() as u64 + 1)))
-    }
-
-    /// Tells the leader if this follower's store is behind.
-    pub(super) fn report_backlog(&self, cx: &mut StepContext<'_>) {
-        planted_bug!(cx.config, BacklogsUnreported, return);
-        if let Some((leader, rate)) = self.leader().zip(cx.store.write_rate())
-            && cx.config.level() >= Level::TAGGED
-        {
-            let has_writers = self.last_client_write.is_some_and(|written| cx.now < written + WRITERS_STAY);
-            cx.out.push(leader, self.id, &Item::Backlog(Backlog { rate, has_writers }));
-        }
     }
 
     /// Gives a peer's message to Raft.

@@ -43,7 +43,7 @@ impl Script {
     }
 
     /// Repeats until node 3 has all entries of node 1. Returns the bytes that were sent to it.
-    fn catch_up(&mut self, turns: usize) -> usize {
+    pub(super) fn catch_up(&mut self, turns: usize) -> usize {
         let mut sent = 0;
         for _ in 0..turns {
             self.turn();
@@ -66,7 +66,11 @@ impl Script {
 }
 
 pub(super) fn led_by_one() -> Script {
-    let mut script = Script::new();
+    led_by_one_with(|_| ())
+}
+
+pub(super) fn led_by_one_with(configure: fn(&mut Config)) -> Script {
+    let mut script = Script { configure, ..Script::new() };
     for id in 1..=3 {
         script.create(id, &[1, 2, 3]);
     }

@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{Config, GroupSpec, Sorter, handle::Command, log::Row};
 
+mod backlogs;
 mod behind;
 mod copies;
 mod members;
@@ -163,7 +164,7 @@ impl Script {
         self.now += TICK;
         for node in self.nodes.values_mut() {
             node.host.tick(None, None, self.now);
-            node.host.pace_copies(u64::MAX, self.now);
+            node.host.pace(u64::MAX, self.now);
             node.host.announce(self.now);
         }
     }

@@ -3,16 +3,16 @@
 use std::{convert::Infallible, time::Duration};
 
 use duet_client::{Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId};
+use duet_proto::{LeaseId, Mode, NodeId};
 use duet_store::Store;
 use futures::{FutureExt, future::try_join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    Bug, Finding,
-    placement::{Run, check, switch},
+    Bug, Finding, RECOVERY,
+    placement::{Run, check, check_mode},
     simulate, text, until,
-    ways::{Call, Route, Way, Ways},
+    ways::{Call, Reply, Route, Way, Ways},
 };
 
 /// The bytes per second that the slow store asks for.
@@ -79,7 +79,7 @@ pub fn run_backlog(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let holder = if role == Slow::FollowerWithWriter { slow } else { fast };
         let keys = tokio::select! {
             biased;
-            Err(violation) = renew_lease(&ways, holder), if !is_eventual => return Err(violation),
+            Err(violation) = keep_lease(&ways, holder), if !is_eventual => return Err(violation),
             keys = sleep_until(began).then(|()| write_keys(&writer, "during")) => keys?,
         };
 
@@ -90,7 +90,13 @@ pub fn run_backlog(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let is_unhindered = keys >= usual * 3 / 4;
         let is_needed = !matches!(role, Slow::EventualReplica | Slow::Follower);
         check(is_needed || is_unhindered, &format!("one slow replica has allowed only {keys} of {usual} writes"))?;
-        for namespace in [&quiet].into_iter().chain(is_eventual.then_some(&busy)) {
+        if role == Slow::Follower {
+            // A holder moves to the follower, which is far behind by now.
+            let lease = grant(&ways, fast).await?;
+            renew(&ways, slow, lease).await?;
+        }
+        let serves_busy = matches!(role, Slow::EventualReplica | Slow::FollowerWithWriter);
+        for namespace in [&quiet].into_iter().chain(serves_busy.then_some(&busy)) {
             let put = namespace.on(NodeId(slow)).timeout(Duration::from_millis(500)).put("small", "v").await;
             put.map_err(|error| format!("a small write on the slow node: {error}"))?;
         }
@@ -99,7 +105,9 @@ pub fn run_backlog(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             run.world.boot(third).await?;
         }
         // The switch begins while messages wait for the store.
-        switch(&run.client, "busy").await?;
+        let other_mode = if is_eventual { Mode::Strong } else { Mode::Eventual };
+        run.admin.timeout(RECOVERY).switch_mode("busy", other_mode, Vec::new()).await.map_err(text)?;
+        until(async || check_mode(&run.client, "busy", other_mode).await).await?;
         for key in 0..keys {
             let entry =
                 until(async || busy.on(NodeId(slow)).get(format!("during/{key}")).await.map_err(text)).await?;
@@ -124,13 +132,23 @@ async fn write_keys(namespace: &Namespace, folder: &str) -> Result<usize, String
 }
 
 /// Renews a lease through one machine, until a renewal fails or is late.
-async fn renew_lease(ways: &Ways, machine: u32) -> Result<Infallible, String> {
-    let route = Route::new(Way::Etcd, machine);
-    let send = async |call| ways.send(&route, call).await.map_err(|failure| failure.text);
-    let lease = send(Call::Grant(Duration::from_secs(5))).await?.lease;
+async fn keep_lease(ways: &Ways, machine: u32) -> Result<Infallible, String> {
+    let lease = grant(ways, machine).await?;
     loop {
         sleep(Duration::from_millis(200)).await;
-        let renewal = timeout(LONGEST_RENEWAL, send(Call::Renew(lease))).await;
-        renewal.map_err(|_| "a renewal waits behind other writes")??;
+        renew(ways, machine, lease).await?;
     }
+}
+
+async fn grant(ways: &Ways, machine: u32) -> Result<LeaseId, String> {
+    Ok(send(ways, machine, Call::Grant(Duration::from_secs(5))).await?.lease)
+}
+
+async fn renew(ways: &Ways, machine: u32, lease: LeaseId) -> Result<Reply, String> {
+    let renewal = timeout(LONGEST_RENEWAL, send(ways, machine, Call::Renew(lease))).await;
+    renewal.map_err(|_| "a renewal waits behind other writes")?
+}
+
+async fn send(ways: &Ways, machine: u32, call: Call) -> Result<Reply, String> {
+    ways.send(&Route::new(Way::Etcd, machine), call).await.map_err(|failure| failure.text)
 }

@@ -22,8 +22,7 @@ async fn start(
     let plan =
         Plan { duplicate_permille: 0, reorder_permille: 0, sync: Duration::from_millis(1), ..Plan::scripted(seed) };
     let mut world = World::start(&plan, planted).await?;
-    // Without jitter, the clients' packets stay in order.
-    world.net.set_default(Link { delay: Link::CALM.delay.start..Link::CALM.delay.start, ..Link::CALM });
+    world.net.set_default(World::ORDERED_LINK);
     world.set_links(&link);
     let (client, namespace) = world.create("first", new).await?;
     super::newest_level(&client).await?;

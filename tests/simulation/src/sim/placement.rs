@@ -300,10 +300,15 @@ pub(super) async fn switch(client: &Client, name: &str) -> Result<(), String> {
     let mode = if is_strong { Mode::Eventual } else { Mode::Strong };
     until(async || {
         drop(admin.switch_mode(name, mode, Vec::new()).await);
-        let info = admin.namespace(name).await.map_err(text)?;
-        check(info.mode == mode && info.phase == Phase::Stable, "a switch does not end")
+        check_mode(client, name, mode).await
     })
     .await
+}
+
+/// Checks that the switch to a mode has ended.
+pub(super) async fn check_mode(client: &Client, name: &str, mode: Mode) -> Result<(), String> {
+    let info = client.admin().namespace(name).await.map_err(text)?;
+    check(info.mode == mode && info.phase == Phase::Stable, "a switch does not end")
 }
 
 pub(super) fn share(balance: &Balance, node: u32) -> NodeShare {

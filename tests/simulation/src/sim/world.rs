@@ -136,6 +136,10 @@ pub(super) enum Undo {
 }
 
 impl World {
+    /// Without jitter, packets stay in order.
+    pub(super) const ORDERED_LINK: Link =
+        Link { delay: Link::CALM.delay.start..Link::CALM.delay.start, ..Link::CALM };
+
     /// Starts all nodes of a plan.
     ///
     /// # Errors
@@ -381,7 +385,7 @@ impl World {
 
     /// Removes the jitter between the nodes. Packets that overtake each other count as lost.
     pub(super) fn keep_packets_in_order(&self) {
-        self.set_links(&Link { delay: Link::CALM.delay.start..Link::CALM.delay.start, ..Link::CALM });
+        self.set_links(&World::ORDERED_LINK);
     }
 
     /// Sets the links from all other nodes to one. `None` makes them as fast as the others.

@@ -1,0 +1,62 @@
+//! A follower whose store is behind with its compaction.
+
+use duet_proto::Level;
+
+use super::{
+    behind::{led_by_one, led_by_one_with},
+    *,
+};
+
+const VALUE_BYTES: usize = 100 << 10;
+
+impl Script {
+    /// Writes ten values in ten appends, while the store of node 3 takes one value in a second.
+    fn outrun_store(&mut self) {
+        self.nodes[&3].store.set_write_rate(Some(VALUE_BYTES as u64));
+        for _ in 0..10 {
+            self.fill(1, VALUE_BYTES);
+            self.run_all(&mut String::new());
+        }
+    }
+
+    /// Returns the number of entries that the log of node 3 lacks.
+    fn missing_entries(&self) -> u64 {
+        let last = |id| {
+            let Slot::Running(group) = &self.nodes[&id].host.groups[&ID] else { panic!("the replica has failed") };
+            group.raw.raft.raft_log.last_index()
+        };
+        last(1) - last(3)
+    }
+}
+
+#[test]
+fn appends_beyond_the_bound_are_dropped_and_sent_again() {
+    let mut script = led_by_one_with(|config| {
+        config.level = Arc::new(Level::NEWEST.0.into());
+        config.tails_bytes = VALUE_BYTES * 5 / 2;
+    });
+    script.outrun_store();
+    assert_eq!(script.missing_entries(), 9);
+
+    script.nodes[&3].store.set_write_rate(None);
+    script.tick();
+    assert_eq!(script.missing_entries(), 7, "two appends have waited");
+    script.catch_up(100);
+}
+
+#[test]
+fn a_follower_without_room_for_appends_still_catches_up() {
+    let mut script = led_by_one_with(|config| {
+        config.level = Arc::new(Level::NEWEST.0.into());
+        config.tails_bytes = 0;
+    });
+    script.outrun_store();
+    script.catch_up(1000);
+}
+
+#[test]
+fn a_voter_that_cannot_report_its_backlog_takes_all_appends() {
+    let mut script = led_by_one();
+    script.outrun_store();
+    assert_eq!(script.missing_entries(), 0);
+}
