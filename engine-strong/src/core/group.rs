@@ -121,6 +121,8 @@ pub(crate) struct Group {
     /// The copies that other members receive.
     pub(super) copies: GroupCopies,
     intake: Intake<receiving::WaitingAppend>,
+    /// When an append last found no room to wait.
+    last_dropped_append: Option<Instant>,
     /// When a client last wrote through this member.
     pub(super) last_client_write: Option<Instant>,
     writes: Writes,
@@ -193,6 +195,7 @@ impl Group {
             download: None,
             copies: GroupCopies::default(),
             intake: Intake::new(now),
+            last_dropped_append: None,
             last_client_write: None,
             writes: Writes::default(),
             reads: Reads::default(),

@@ -1,5 +1,7 @@
 //! The way of a peer's message to Raft. While the store is behind, appends wait in the [intake](duet_store::intake).
 
+use std::time::Duration;
+
 use duet_proto::{Error, Level, NodeId, Op, planted_bug};
 use duet_store::prefetch_soon;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -10,6 +12,9 @@ use crate::{
     core::{message_check::check, probes, wire::Item},
     machine::Command,
 };
+
+/// Raft sends a dropped append again within this time.
+const RESENT_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct WaitingAppend {
     from: NodeId,
@@ -44,17 +49,22 @@ impl Group {
         }
         let bytes = prost::Message::encoded_len(&message);
         let room = cx.intake_room.clone().try_acquire_many_owned(bytes as u32).ok();
-        // Raft sends a dropped append again.
         if room.is_some() || self.intake.would_pass(cx.now) {
             self.intake.hold(WaitingAppend { from, message, _room: room }, bytes);
+        } else {
+            self.last_dropped_append = Some(cx.now);
         }
         self.deliver_due(cx)
     }
 
-    /// Sends a request for a lease to another member while appends wait here. Its answer would wait behind them.
+    /// Refuses a request for a lease whose answer would wait behind other appends. Its client then asks another member.
     pub(crate) fn lease_refusal(&self, op: &Op, cx: &StepContext<'_>) -> Option<Error> {
         planted_bug!(cx.config, RenewalsWaitForTheStore, return None);
-        let would_wait = matches!(op, Op::Lease { .. }) && !self.intake.is_empty() && !self.is_leader();
+        if !matches!(op, Op::Lease { .. }) || self.is_leader() {
+            return None;
+        }
+        let lacks_appends = self.last_dropped_append.is_some_and(|dropped| cx.now < dropped + RESENT_WITHIN);
+        let would_wait = lacks_appends || !self.intake.is_empty();
         let why = || format!("its disk is behind with the writes of {}", self.name);
         would_wait.then(|| Error::Unavailable { node: self.node, why: why() })
     }

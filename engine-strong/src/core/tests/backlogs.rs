@@ -1,6 +1,6 @@
 //! A follower whose store is behind with its compaction.
 
-use duet_proto::Level;
+use duet_proto::{LeaseChange, LeaseId, Level};
 
 use super::{
     behind::{led_by_one, led_by_one_with},
@@ -45,12 +45,17 @@ fn appends_beyond_the_bound_are_dropped_and_sent_again() {
 }
 
 #[test]
-fn a_follower_without_room_for_appends_still_catches_up() {
+fn a_follower_without_room_for_appends_refuses_renewals_and_catches_up() {
     let mut script = led_by_one_with(|config| {
         config.level = Arc::new(Level::NEWEST.0.into());
         config.tails_bytes = 0;
     });
     script.outrun_store();
+    script.waiting.clear();
+    script.call("renew", 3, Op::Lease { id: LeaseId::default(), change: LeaseChange::Renew });
+    let mut answer = String::new();
+    script.answers(&mut answer);
+    assert!(answer.contains("its disk is behind with the writes of n"), "{answer}");
     script.catch_up(1000);
 }
 
