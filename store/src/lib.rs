@@ -25,7 +25,7 @@
 //! keeps the disk from filling up ([`DiskGuard`]). [`layout`] has the format of all keys.
 //!
 //! The crate does not know log entries or sessions. Its only tasks are the committer and
-//! the reads that load rows into memory in advance ([`prefetch()`]). It also has the changes of each
+//! the reads that load rows into memory in advance ([`prefetch()`], [`read_ahead`]). It also has the changes of each
 //! namespace in memory ([`Feed`]), which both engines publish. Only `rocks.rs` and the files
 //! in `rocks/` use RocksDB. Without the feature `rocks`, they are not compiled.
 //!
@@ -78,7 +78,7 @@ pub use identity::{
 pub use latencies::DiskLatencies;
 pub use page::scan_page;
 pub use pause::{Pause, pausable};
-pub use prefetch::{prefetch, prefetch_soon};
+pub use prefetch::{prefetch, prefetch_soon, read_ahead};
 pub use records::{Found, Overlay, Records, plain_records, records, records_reverse};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View};
 pub use table::{ReadError, SideCache, Table, exact_size, live_size, put_size, read_record, recount, stored_size};

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use duet_proto::{NamespaceId, Stage};
 use tokio::{
-    task::JoinSet,
+    task::{JoinSet, spawn_blocking},
     time::{Instant, timeout_at},
 };
 
-use crate::{Family, Store, layout, stages};
+use crate::{Family, RowRange, Store, layout, stages};
 
 /// The most threads for one call. A replica that catches up asks for thousands of rows at once.
 const THREADS: usize = 16;
@@ -39,6 +39,24 @@ pub fn prefetch_soon(store: &Arc<dyn Store>, namespace: NamespaceId, keys: impl 
     if store.is_cold() {
         begin(store, namespace, keys).detach_all();
     }
+}
+
+/// Starts loading the first `bytes` of a range, without waiting for them.
+pub fn read_ahead(store: &Arc<dyn Store>, (family, from, to): RowRange, bytes: usize) {
+    if !store.is_cold() {
+        return;
+    }
+    let store = store.clone();
+    spawn_blocking(move || {
+        let Ok(rows) = store.scan(family, &from, Some(&to)) else { return };
+        let mut loaded = 0;
+        for (key, value) in rows.map_while(Result::ok) {
+            loaded += key.len() + value.len();
+            if loaded >= bytes {
+                break;
+            }
+        }
+    });
 }
 
 fn begin(store: &Arc<dyn Store>, namespace: NamespaceId, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> JoinSet<()> {

@@ -899,7 +899,7 @@ impl Host {
         }
         // These groups continue in the next step, so that the others need not wait for them.
         self.dirty.extend(more);
-        let (chunks, broken) = self.sends.chunks(room);
+        let (chunks, broken) = self.sends.chunks(&self.store, room);
         for ended in broken {
             self.snapshot_ended(ended, now);
         }

@@ -4,13 +4,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duet_proto::{EpochId, MemberProgress, NodeId};
-use duet_store::{Snapshot, Store};
+use duet_store::{Snapshot, Store, read_ahead};
 use tokio::time::Instant;
 
 use super::wire::Bulk;
 use crate::{
     log::{Row, stored_conf},
-    snapshot::{Capture, Part, Point, Sent, SnapshotError, SnapshotId},
+    snapshot::{CHUNK_BYTES, Capture, Part, Point, Sent, SnapshotError, SnapshotId},
 };
 
 /// Snapshots that are sent at the same time. Each one keeps a store snapshot open.
@@ -29,7 +29,9 @@ struct Sending {
     capture: Capture,
     /// When the snapshot was offered, until the receiver has answered.
     offered: Option<Instant>,
-    /// Chunks that the receiver has requested.
+    /// The number of chunks in the receiver's last request.
+    requested: u32,
+    /// Those of them that are not sent yet.
     due: u32,
     heard: Instant,
 }
@@ -106,7 +108,8 @@ impl Sends {
             Ok(mut capture) => {
                 capture.expect_history(&**store);
                 let id = capture.header().id;
-                self.active.insert((group, to), Sending { capture, offered: Some(now), due: 0, heard: now });
+                let sending = Sending { capture, offered: Some(now), requested: 0, due: 0, heard: now };
+                self.active.insert((group, to), sending);
                 Ok(Bulk::Offer { id })
             }
             Err(error) => {
@@ -154,7 +157,8 @@ impl Sends {
                     }
                 }
                 let _ = sending.capture.seek(id, point);
-                sending.due = chunks.min(64);
+                sending.requested = chunks.min(64);
+                sending.due = sending.requested;
                 sending.heard = now;
                 sending.offered = None;
                 None
@@ -236,7 +240,7 @@ impl Sends {
 
     /// Returns one chunk for each receiver that waits, at most `room`, and the transfers that have
     /// failed.
-    pub(crate) fn chunks(&mut self, mut room: usize) -> (Vec<(NodeId, Bulk)>, Vec<Ended>) {
+    pub(crate) fn chunks(&mut self, store: &Arc<dyn Store>, mut room: usize) -> (Vec<(NodeId, Bulk)>, Vec<Ended>) {
         let mut chunks = Vec::new();
         let mut broken = Vec::new();
         for ((group, to), sending) in self.active.iter_mut().filter(|(_, s)| s.due > 0) {
@@ -249,6 +253,12 @@ impl Sends {
                 Ok(Some((_, chunk))) => {
                     sending.due -= 1;
                     chunks.push((*to, Bulk::Chunk { id, chunk }));
+                    if sending.due == 0
+                        && let Some(rows) = sending.capture.upcoming_rows()
+                    {
+                        // The chunks of the next request load while the receiver stores these.
+                        read_ahead(store, rows, sending.requested as usize * CHUNK_BYTES.get());
+                    }
                 }
                 Ok(None) => sending.due = 0,
                 Err(error) => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{Epoch, NamespaceId, Record, next_key};
-use duet_store::{Snapshot, Store, stored_size};
+use duet_store::{RowRange, Snapshot, Store, stored_size};
 
 use super::{Body, CHUNK_BYTES, Chunk, Header, Part, Point, Section, SnapshotError, SnapshotId};
 use crate::machine::{State, get, state_key};
@@ -116,6 +116,16 @@ impl Capture {
         Ok(Some((number, chunk)))
     }
 
+    /// Returns the rows that the next chunks will have, up to the end of their section.
+    pub(crate) fn upcoming_rows(&self) -> Option<RowRange> {
+        let Part::Rows { section, after } = &self.next.part else { return None };
+        Some(self.rows_after(*section, after.as_deref()))
+    }
+
+    fn rows_after(&self, section: Section, last: Option<&[u8]>) -> RowRange {
+        section.range(self.header.id.namespace, &last.map(next_key).unwrap_or_default())
+    }
+
     fn has_extra(&self) -> Result<bool, SnapshotError> {
         let (family, from, to) = Section::Extra.range(self.header.id.namespace, &[]);
         Ok(self.snapshot.scan(family, &from, Some(&to))?.next().transpose()?.is_some())
@@ -123,8 +133,7 @@ impl Capture {
 
     /// Returns as many rows as fit into a chunk, and the part after them.
     fn rows(&self, section: Section, last: Option<Bytes>) -> Result<(Body, Part), SnapshotError> {
-        let first = last.as_deref().map(next_key).unwrap_or_default();
-        let (family, from, to) = section.range(self.header.id.namespace, &first);
+        let (family, from, to) = self.rows_after(section, last.as_deref());
         let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
         let mut size = 0;
         for row in self.snapshot.scan(family, &from, Some(&to))? {

@@ -362,3 +362,23 @@ fn another_groups_snapshot_is_refused() {
     let missing = Capture::new(store.snapshot(), group().namespace, Epoch(2), Bytes::new());
     assert!(matches!(missing, Err(SnapshotError::Nothing)));
 }
+
+#[test]
+fn the_upcoming_rows_are_those_of_the_next_chunks() {
+    let store = holding(&[]);
+    add_history(&store, 5);
+    let mut sender = capture(&store);
+    let mut checked = 0;
+    loop {
+        let upcoming = sender.upcoming_rows();
+        let Some((_, chunk)) = sender.next_chunk().unwrap() else { break };
+        if let Some((family, from, to)) = upcoming
+            && let Body::Rows { section, rows, .. } = Chunk::decode(&chunk).unwrap().body
+        {
+            let first = store.scan(family, &from, Some(&to)).unwrap().next().transpose().unwrap();
+            assert_eq!(first.map(|(row, value)| section.split(&row, value).unwrap()).as_ref(), rows.first());
+            checked += 1;
+        }
+    }
+    assert!(checked > 5);
+}

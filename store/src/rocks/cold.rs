@@ -10,7 +10,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use rocksdb::{DBPinnableSlice, ErrorKind, ReadOptions, ReadTier};
 
 use super::failure;
-use crate::StoreError;
+use crate::{StoreError, blocking_wait::blocking_wait};
 
 /// The number of further rows for which it is worthwhile to check, before the read, whether they
 /// are in memory. It may be slightly wrong if several threads change it at once, which is harmless
@@ -37,21 +37,28 @@ impl Cold {
         self.0.store(looks.min(Self::MAX_LOOKS), Ordering::Relaxed);
     }
 
-    /// Reads a row from memory, or else from the disk, and notes a miss if it has waited.
+    /// Runs a read, and notes a miss if it has waited.
+    fn observe<T>(&self, read: impl FnOnce() -> T) -> T {
+        let before = sleeps();
+        let found = read();
+        if before.is_some() && sleeps() == before {
+            self.found();
+        } else {
+            self.missed();
+        }
+        found
+    }
+
+    /// Reads a row from memory, or else from the disk. If the read will probably wait, the thread's other tasks move to
+    /// another thread. Otherwise a step with hundreds of such reads would hold up the heartbeats of all namespaces.
     pub(super) fn read<'a>(
         &self,
         read: impl Fn(ReadOptions) -> Result<Option<DBPinnableSlice<'a>>, rocksdb::Error>,
     ) -> Result<Option<Bytes>, StoreError> {
         let found = match read(in_memory()) {
             Err(error) if error.kind() == ErrorKind::Incomplete => {
-                let before = sleeps();
-                let found = read(ReadOptions::default());
-                if before.is_some() && sleeps() == before {
-                    self.found()
-                } else {
-                    self.missed()
-                }
-                found
+                let read = || self.observe(|| read(ReadOptions::default()));
+                if self.is_cold() { blocking_wait(read) } else { read() }
             }
             found => found,
         };
@@ -74,45 +81,101 @@ pub(super) fn in_memory() -> ReadOptions {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, thread, time::Duration};
+    use std::{
+        path::Path,
+        sync::{Arc, mpsc},
+        thread,
+        time::Duration,
+    };
 
+    use bytes::Bytes;
     use duet_proto::NamespaceId;
-    use tokio::time::Instant;
+    use tokio::{runtime::Builder, time::Instant};
 
     use super::super::{RocksOptions, RocksStore, handle};
-    use crate::{Batch, Family, Store, layout, prefetch};
+    use crate::{Batch, Family, Store, layout, prefetch, read_ahead};
 
-    #[tokio::test]
-    async fn rows_are_loaded_in_advance_only_after_a_read_has_waited() {
-        const NAMESPACE: NamespaceId = NamespaceId(7);
-        let key = |number: u32| layout::data_key(NAMESPACE, &number.to_be_bytes());
-        let folder = tempfile::tempdir().unwrap();
-        let open = || Arc::new(RocksStore::open(folder.path(), &RocksOptions::default()).unwrap());
+    const NAMESPACE: NamespaceId = NamespaceId(7);
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn key(number: u32) -> Bytes {
+        layout::data_key(NAMESPACE, &number.to_be_bytes())
+    }
+
+    /// Returns a store whose 500 rows of 1,000 bytes are only in a table.
+    fn filled(folder: &Path) -> Arc<RocksStore> {
+        let open = || RocksStore::open(folder, &RocksOptions::default()).unwrap();
         let mut batch = Batch::new();
         (0..500).for_each(|number| batch.put(Family::Data, key(number), vec![7; 1000]));
         let store = open();
         store.write(batch).unwrap();
         store.sync().unwrap();
         drop(store);
+        Arc::new(open())
+    }
 
-        // The rows are only in a table.
-        let rocks = open();
+    /// Reads a row. `disk` stands for the wait for the disk.
+    fn read_slowly(rocks: &RocksStore, number: u32, disk: impl Fn()) {
+        let read = |options| {
+            let found = rocks.db.get_pinned_cf_opt(handle(&rocks.db, Family::Data).unwrap(), key(number), &options);
+            found.inspect(|_| disk())
+        };
+        rocks.cold.read(read).unwrap().unwrap();
+    }
+
+    fn make_cold(rocks: &RocksStore) {
+        read_slowly(rocks, 400, || thread::sleep(Duration::from_millis(20)));
+        assert!(rocks.is_cold());
+    }
+
+    #[tokio::test]
+    async fn rows_are_loaded_in_advance_only_after_a_read_has_waited() {
+        let folder = tempfile::tempdir().unwrap();
+        let rocks = filled(folder.path());
         let store: Arc<dyn Store> = rocks.clone();
-        let load =
-            || prefetch(&store, NAMESPACE, (0..500).map(u32::to_be_bytes), Instant::now() + Duration::from_secs(60));
+        let load = || prefetch(&store, NAMESPACE, (0..500).map(u32::to_be_bytes), Instant::now() + PATIENCE);
         load().await;
         assert!(!store.holds(&key(7)) && !store.is_cold());
 
-        // One read waits.
-        let slow_read = |options| {
-            thread::sleep(Duration::from_millis(20));
-            rocks.db.get_pinned_cf_opt(handle(&rocks.db, Family::Data).unwrap(), key(400), &options)
-        };
-        rocks.cold.read(slow_read).unwrap().unwrap();
-        assert!(store.is_cold());
-
+        make_cold(&rocks);
         load().await;
         assert!((0..3).all(|_| (0..500).all(|number| store.holds(&key(number)))));
         assert!(!store.is_cold());
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_range_is_read_ahead() {
+        let folder = tempfile::tempdir().unwrap();
+        let rocks = filled(folder.path());
+        let store: Arc<dyn Store> = rocks.clone();
+        let load = || {
+            // The only thread takes its work in order, so the empty function ends last.
+            let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+            runtime.block_on(async {
+                read_ahead(&store, (Family::Data, key(100), key(500)), 50_000);
+                tokio::task::spawn_blocking(|| ()).await.unwrap();
+            });
+        };
+        load();
+        assert!(!store.holds(&key(100)));
+
+        make_cold(&rocks);
+        load();
+        assert_eq!([90, 100, 145, 170].map(|number| store.holds(&key(number))), [false, true, true, false]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_a_read_waits_for_the_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let rocks = filled(folder.path());
+        make_cold(&rocks);
+
+        // The disk answers only after another task has run.
+        let reader = tokio::spawn(async move {
+            let (other_task, has_run) = mpsc::channel();
+            tokio::spawn(async move { other_task.send(()) });
+            read_slowly(&rocks, 7, || has_run.recv_timeout(PATIENCE).expect("the read holds the only thread"));
+        });
+        reader.await.unwrap();
     }
 }
