@@ -241,8 +241,8 @@ pub struct Differs {
 pub enum Refusal {
     /// The sender does not have the session, or has it no longer.
     Unknown,
-    /// The sender is still receiving its first copy, or is moving to another version of the
-    /// members.
+    /// The sender is still receiving its first copy, is moving to another version of the
+    /// members, or leaves a copy to a more current member.
     Behind,
     /// The sender has forgotten tombstones that the requesting replica has not seen. That replica
     /// would keep deleted keys.

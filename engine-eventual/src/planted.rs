@@ -18,6 +18,8 @@ pub enum Planted {
     CopyEndsBehind,
     /// Raises the target of a copy beyond the parts that arrived during a session (rule 3).
     RefreshIgnoresParts,
+    /// Sends a first copy although the sender is far behind another member (rule 3).
+    CopyFromLaggard,
     /// Ignores that a new member asks the writers to slow down.
     WritersOutrunCopies,
     /// Takes all records of peers at once while the store is behind.

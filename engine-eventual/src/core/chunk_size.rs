@@ -13,6 +13,8 @@ const MAX_FACTOR: usize = 8;
 const MAX_RECORDS: usize = 2048;
 /// After so many quick requests, a chunk grows by the configured size.
 const QUICK_REQUESTS: usize = 4;
+/// The requests of a first copy may take so many times as long, because its receiver waits longer for an answer.
+const COPY_PATIENCE: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkSize {
@@ -35,8 +37,9 @@ impl ChunkSize {
     /// Notes a request of a peer, and returns the size of its chunk.
     pub(super) fn next(step: &mut Step<'_>, peer: NodeId) -> ChunkSize {
         let config = &step.state.config;
-        let requests = &mut step.state.peers.entry(peer).or_default().chunk_requests;
-        let factor = requests.note(step.cx.now_ms, config.stall_ms);
+        let receiver = step.state.peers.entry(peer).or_default();
+        let patience = if receiver.is_copying(config, step.cx.now_ms) { COPY_PATIENCE } else { 1 };
+        let factor = receiver.chunk_requests.note(step.cx.now_ms, patience * config.stall_ms);
         ChunkSize { least: config.chunk_bytes_for(peer), most: factor * config.chunk_bytes }
     }
 

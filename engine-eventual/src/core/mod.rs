@@ -25,6 +25,7 @@ mod clock;
 mod compare;
 mod converge;
 mod copies;
+mod copy_sender;
 mod departed;
 mod expire;
 mod fence;
@@ -60,7 +61,7 @@ use duet_proto::{
     Answer, Conflict, Epoch, Error, EventualCounters, Hlc, NamespaceId, NodeId, Op, RequestOptions, Stamp, Summary,
     Token,
 };
-use duet_store::{Batch, End, Snapshot, StoreError, Table, Update, View, conflicts};
+use duet_store::{Batch, End, RowRange, Snapshot, StoreError, Table, Update, View, conflicts};
 pub use fence::{Base, Order, Refused};
 pub use late::LateWrites;
 pub(crate) use read::Reader;
@@ -130,6 +131,8 @@ pub struct Cx<'a> {
     pub snapshot: &'a dyn Fn() -> Arc<dyn Snapshot>,
     /// Names the keys that a later step will read. This is only a hint, so the function may ignore them.
     pub prefetch: &'a dyn Fn(&mut dyn Iterator<Item = Bytes>),
+    /// Names a range of which a later step will read so many bytes. This is only a hint, too.
+    pub read_ahead: &'a dyn Fn(RowRange, usize),
     /// The clock for stamps.
     pub clock: &'a dyn Clock,
     /// A time in milliseconds that never decreases. Timeouts are measured with it.

@@ -5,7 +5,7 @@ use duet_store::StoreError;
 
 use super::{Step, chunk_size::ChunkRequests};
 use crate::{
-    Frontier,
+    Config, Frontier,
     message::{Message, Report},
     rows::Meta,
 };
@@ -29,6 +29,8 @@ pub(super) struct Peer {
     /// timeout.
     pub(super) slow: u32,
     pub(super) chunk_requests: ChunkRequests,
+    /// When this replica last sent the peer to another member for its first copy.
+    pub(super) declined_copy_ms: Option<u64>,
     /// The time of its last message.
     pub(super) heard_ms: u64,
     /// The time of its latest report.
@@ -41,10 +43,15 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    /// Returns the peer's latest report, unless a reachable peer that differs would have sent a newer one.
+    pub(super) fn recent_report(&self, config: &Config, now_ms: u64) -> Option<&Report> {
+        self.report.as_ref().filter(|_| now_ms <= self.reported_ms + 2 * config.apart_report_ms)
+    }
+
     /// Returns whether the peer has lately reported records but no frontier, as during its first copy.
-    pub(super) fn is_copying(&self, since_ms: u64) -> bool {
-        let is_unfinished = |report: &Report| !report.clean && report.frontier == Frontier::default();
-        self.reported_ms >= since_ms && self.report.as_ref().is_some_and(is_unfinished)
+    pub(super) fn is_copying(&self, config: &Config, now_ms: u64) -> bool {
+        self.recent_report(config, now_ms)
+            .is_some_and(|report| !report.clean && report.frontier == Frontier::default())
     }
 
     /// Notes a durable frontier. It only rises within a version of the members. Frontiers of older

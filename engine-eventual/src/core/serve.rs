@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{Digest, Epoch, EpochId, Hlc, NamespaceId, NodeId, Record, Summary, next_key};
-use duet_store::{Family, ReadError, Snapshot, StoreError, View, layout, read_record};
+use duet_store::{Family, ReadError, RowRange, Snapshot, StoreError, View, layout, read_record};
 
-use super::{Step, chunk_size::ChunkSize, pull::patience_ms};
+use super::{Step, chunk_size::ChunkSize, copy_sender, pull::patience_ms};
 use crate::{
     Frontier, Members, marker,
     message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal},
@@ -222,14 +222,8 @@ impl Walks {
     }
 }
 
-/// Returns the records after one key and up to another, or `None` if one of them is damaged.
-fn read_range(
-    step: &mut Step<'_>,
-    after: Option<&Bytes>,
-    to: Option<&Bytes>,
-    most: ChunkSize,
-) -> Result<Option<Part>, StoreError> {
-    let namespace = step.state.namespace;
+/// Returns the range of the records after one key and up to another.
+fn rows_between(namespace: NamespaceId, after: Option<&Bytes>, to: Option<&Bytes>) -> RowRange {
     let from = match after {
         Some(after) => next_key(&layout::data_key(namespace, after)),
         None => layout::data_key(namespace, &[]),
@@ -238,9 +232,20 @@ fn read_range(
         Some(to) => next_key(&layout::data_key(namespace, to)),
         None => layout::after_prefix(&layout::namespace_prefix(namespace)),
     };
+    (Family::Data, from, end)
+}
+
+/// Returns the records after one key and up to another, or `None` if one of them is damaged.
+fn read_range(
+    step: &mut Step<'_>,
+    after: Option<&Bytes>,
+    to: Option<&Bytes>,
+    most: ChunkSize,
+) -> Result<Option<Part>, StoreError> {
+    let (family, from, end) = rows_between(step.state.namespace, after, to);
     let mut items = Vec::new();
     let mut size = 0;
-    for row in step.cx.view.scan(Family::Data, &from, Some(&end))? {
+    for row in step.cx.view.scan(family, &from, Some(&end))? {
         if most.is_reached(size, items.len()) {
             return Ok(Some((items, false)));
         }
@@ -267,7 +272,7 @@ pub(super) fn serve_copy(
     target: Option<Frontier>,
     after: Option<Bytes>,
 ) -> Result<(), StoreError> {
-    if step.state.synced.copy_state != CopyState::Whole {
+    if step.state.synced.copy_state != CopyState::Whole || copy_sender::declines(step, from, target.as_ref()) {
         step.send([from], Message::Refused { nonce, why: Refusal::Behind });
         return Ok(());
     }
@@ -277,6 +282,11 @@ pub(super) fn serve_copy(
     let size = ChunkSize::next(step, from);
     let message = match read_range(step, after.as_ref(), None, size)? {
         Some((items, last)) => {
+            if let Some((key, _)) = items.last().filter(|_| !last) {
+                // The next part loads while the receiver merges this one.
+                let bytes = items.iter().map(|(key, record)| key.len() + record.body.size() + 32).sum();
+                (step.cx.read_ahead)(rows_between(step.state.namespace, Some(key), None), bytes);
+            }
             let floor = step.state.synced.floor.clone();
             let begin = step.state.synced.begin;
             Message::Copied(Copied { nonce, frontier: mine, floor, target, begin, after, items, last })

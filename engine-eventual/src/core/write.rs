@@ -16,6 +16,7 @@ use super::{
     heal::{Heal, lost},
     late::{self, LateWrites},
     leases::{self, Leased},
+    peers::Peer,
     prolong,
     slowdown::Slowdown,
     typed::Clearing,
@@ -87,8 +88,8 @@ impl OwnWrites {
         let mut to = step.others();
         if self.pushed > Hlc::ZERO {
             // Such a peer lacks the earlier pushes, so it would drop this one.
-            let lately_ms = step.cx.now_ms.saturating_sub(2 * step.state.config.apart_report_ms);
-            to.retain(|node| !step.state.peers.get(node).is_some_and(|peer| peer.is_copying(lately_ms)));
+            let is_copying = |peer: &Peer| peer.is_copying(&step.state.config, step.cx.now_ms);
+            to.retain(|node| !step.state.peers.get(node).is_some_and(is_copying));
         }
         let ack = step.state.meta.members.copies > 1 || self.waiting.asks_for_copies();
         let mut previous = std::mem::replace(&mut self.pushed, latest.hlc);

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use duet_proto::{
     Answer, DataRequest, Error, Flow, FlowMeter, NodeId, Stage, StageTimes, Stamp, planted_bug, readable,
 };
-use duet_store::{Batch, Feed, Prepared, Snapshot, Store, StoreError, intake::Intake, prefetch_soon, stages};
+use duet_store::{
+    Batch, Feed, Prepared, Snapshot, Store, StoreError, intake::Intake, prefetch_soon, read_ahead, stages,
+};
 use tokio::time::Instant;
 
 use super::lag::Lag;
@@ -287,10 +289,12 @@ impl Running {
         let snapshot = || context.store.snapshot();
         let namespace = self.window.id().namespace;
         let prefetch = |keys: &mut dyn Iterator<Item = Bytes>| prefetch_soon(context.store, namespace, keys);
+        let read_ahead = |range, bytes| read_ahead(context.store, range, bytes);
         let cx = Cx {
             view: &**context.store,
             snapshot: &snapshot,
             prefetch: &prefetch,
+            read_ahead: &read_ahead,
             clock: context.clock,
             now_ms: context.now_ms(),
         };

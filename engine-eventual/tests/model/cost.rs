@@ -1,9 +1,13 @@
 //! The cost of anti-entropy in bytes, depending on the number of differing records.
 
 use duet_engine_eventual::Config;
-use duet_proto::Mutation;
+use duet_proto::{Mutation, next_key};
+use duet_store::{Family, layout};
 
-use crate::{number, world::World};
+use crate::{
+    number,
+    world::{NAMESPACE, World},
+};
 
 const VALUE: usize = 256;
 
@@ -74,4 +78,21 @@ fn the_sender_of_a_session_prefetches_all_chunks_after_the_first() {
     world.link(1, 2, true);
     world.until_equal(1, 2);
     assert_eq!(Vec::from_iter(world.prefetched.take()), keys[4..]);
+}
+
+#[test]
+fn the_sender_of_a_copy_reads_the_next_part_ahead() {
+    let mut world = World::scripted(2, 1, defaults);
+    world.unchecked = true;
+    // Four values fill a part.
+    for n in 0..6 {
+        world.write(1, Mutation::put(format!("key-{n}"), vec![0; 64 << 10]));
+    }
+    world.until_equal(1, 2);
+
+    world.join(3);
+    world.until(|world| world.replica(3).status().whole);
+    let ((family, from, _), bytes) = world.read_ahead.take().expect("nothing was read ahead");
+    assert_eq!((family, from), (Family::Data, next_key(&layout::data_key(NAMESPACE, b"key-3"))));
+    assert_eq!(bytes >> 16, 4);
 }

@@ -20,7 +20,7 @@ fn begin_copy(configure: fn(&mut Config)) -> World {
     let mut world = World::scripted(2, 1, configure);
     (0..KEYS).for_each(|number| world.write(1, put(number)));
     world.until_equal(1, 2);
-    world.join_third();
+    world.join(3);
     world
 }
 
@@ -78,6 +78,11 @@ fn a_copy_with_all_keys_reports_the_rest_of_its_session() {
     assert!(gains > 10, "the session shows no progress: {rests:?}");
 }
 
+/// Keeps a copy long, although its parts grow.
+fn small_chunks(config: &mut Config) {
+    config.chunk_bytes = 40;
+}
+
 /// Only node 1 has some writes. While a session brings them, node 2 sends parts that lack them.
 fn parts_of_an_outdated_sender(configure: fn(&mut Config)) -> Result<(), String> {
     let mut world = begin_copy(configure);
@@ -91,6 +96,7 @@ fn parts_of_an_outdated_sender(configure: fn(&mut Config)) -> Result<(), String>
     (0..KEYS).for_each(|number| world.write(1, put(number)));
     listen_to(&mut world, 1, 300)?;
     let copied = world.replica(3).status().summary.keys;
+    assert!(copied + 6 < KEYS as u64, "the copy has ended too early");
     while world.replica(3).status().summary.keys < copied + 6 {
         listen_to(&mut world, 2, 1)?;
     }
@@ -100,13 +106,16 @@ fn parts_of_an_outdated_sender(configure: fn(&mut Config)) -> Result<(), String>
 
 #[test]
 fn the_target_stays_within_the_parts_of_all_senders() {
-    assert_eq!(parts_of_an_outdated_sender(plain), Ok(()));
+    assert_eq!(parts_of_an_outdated_sender(small_chunks), Ok(()));
 }
 
 #[cfg(debug_assertions)]
 #[test]
 fn finds_a_target_beyond_the_parts_of_its_copy() {
-    let plant = |config: &mut Config| config.planted = Some(duet_engine_eventual::Planted::RefreshIgnoresParts);
+    let plant = |config: &mut Config| {
+        small_chunks(config);
+        config.planted = Some(duet_engine_eventual::Planted::RefreshIgnoresParts);
+    };
     assert!(parts_of_an_outdated_sender(plant).unwrap_err().contains("claims"));
 }
 
@@ -154,4 +163,74 @@ fn a_late_write_reaches_a_copy_whose_marker_is_damaged() {
     world.damage(NodeId(3), &layout::data_key(NAMESPACE, &marker));
     world.until(|world| world.replica(3).status().whole);
     assert!(stored(&world, 3) == stored(&world, 1), "the new member claims records that it lacks");
+}
+
+fn write_keys(world: &mut World, node: u32, prefix: char, count: usize) {
+    for number in 0..count {
+        world.write(node, Mutation::put(format!("{prefix}{number:03}"), format!("{number:50}")));
+    }
+}
+
+/// Returns three members whose copy takes longer than the catching up in [`leave_node_1_behind`].
+fn three_equal_members(configure: fn(&mut Config)) -> World {
+    let mut world = World::scripted(3, 1, configure);
+    world.unchecked = true;
+    write_keys(&mut world, 1, 'k', 800);
+    world.until_equal(1, 2);
+    world.until_equal(1, 3);
+    world
+}
+
+/// Lets node 1 miss many writes. It needs some seconds to catch up.
+fn leave_node_1_behind(world: &mut World) {
+    (2..=3).for_each(|other| world.link(1, other, false));
+    write_keys(world, 2, 'z', 400);
+    world.until_equal(2, 3);
+
+    (2..=3).for_each(|other| world.link(1, other, true));
+    world.until(|world| world.holds(1, "z100").is_some());
+}
+
+/// Returns the senders of a copy that begins while node 1 is behind. Node 4 asks that node first.
+fn senders_beside_a_laggard(configure: fn(&mut Config)) -> Vec<NodeId> {
+    let mut world = three_equal_members(configure);
+    leave_node_1_behind(&mut world);
+    world.join(4);
+    world.until_equal(2, 4);
+    world.part_senders
+}
+
+#[test]
+fn a_copy_comes_from_a_current_member() {
+    assert!(!senders_beside_a_laggard(plain).contains(&NodeId(1)));
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn finds_a_copy_from_a_member_that_is_behind() {
+    let plant = |config: &mut Config| config.planted = Some(duet_engine_eventual::Planted::CopyFromLaggard);
+    assert!(senders_beside_a_laggard(plant).contains(&NodeId(1)));
+}
+
+#[test]
+fn a_sender_that_falls_behind_hands_its_copy_over() {
+    let mut world = three_equal_members(plain);
+    world.join(4);
+    world.until(|world| !world.part_senders.is_empty());
+    leave_node_1_behind(&mut world);
+    world.until_equal(2, 4);
+
+    world.part_senders.dedup();
+    assert_eq!(world.part_senders, [1, 2].map(NodeId));
+}
+
+#[test]
+fn a_member_that_is_behind_sends_the_copy_if_no_other_one_can() {
+    let mut world = three_equal_members(plain);
+    leave_node_1_behind(&mut world);
+    world.join(4);
+    (2..=3).for_each(|other| world.link(4, other, false));
+
+    world.until(|world| world.replica(4).status().summary.keys > 10);
+    assert!(world.holds(1, "z399").is_none(), "the copy has waited for its sender to catch up");
 }

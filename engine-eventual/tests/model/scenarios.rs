@@ -437,7 +437,7 @@ fn damage_found_during_a_copy_is_reported() {
     (1..=2).for_each(|id| world.add(NodeId(id), Start::Founder, world.members.clone()));
     let place = layout::data_key(NAMESPACE, &[b'k', 0]);
     world.damage(NodeId(1), &place);
-    world.join_third();
+    world.join(3);
     [1, 3].into_iter().for_each(|id| world.link(id, 2, false));
     world.rounds(200);
     let counters = world.replica(1).status().counters;
@@ -474,7 +474,7 @@ fn a_copy_continues_with_another_sender() {
     let mut world = World::scripted(2, 1, plain);
     (0..30).for_each(|n| world.write(1, put(&format!("k{n:02}"), &"x".repeat(50))));
     world.until_equal(1, 2);
-    world.join_third();
+    world.join(3);
     world.link(2, 3, false);
     while world.holds(3, "k10").is_none() {
         world.rounds(1);
@@ -502,7 +502,7 @@ fn a_copy_continues_with_a_sender_that_lacks_some_writes() {
     world.link(1, 2, false);
     world.write(1, put("k00", "known to one member"));
     world.rounds(10);
-    world.join_third();
+    world.join(3);
     world.link(2, 3, false);
     while world.holds(3, "k10").is_none() {
         world.rounds(1);
@@ -525,7 +525,7 @@ fn a_copy_continues_after_a_crash() {
     let mut world = World::scripted(2, 1, plain);
     (0..30).for_each(|n| world.write(1, put(&format!("k{n:02}"), &"x".repeat(50))));
     world.rounds(60);
-    world.join_third();
+    world.join(3);
     while world.holds(3, "k20").is_none() {
         world.rounds(1);
     }

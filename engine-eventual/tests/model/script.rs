@@ -25,11 +25,12 @@ impl World {
         world
     }
 
-    /// Adds node 3 to two founders. Its first copy begins.
-    pub(crate) fn join_third(&mut self) {
-        self.members = Members { version: 2, nodes: [1, 2, 3].map(NodeId).into(), copies: 1, ..Members::default() };
-        self.add(NodeId(3), Start::Joining, self.members.clone());
-        (1..=2).for_each(|id| self.give(id, Input::Members(self.members.clone())));
+    /// Adds a node to the founders, which have all lower ids. Its first copy begins.
+    pub(crate) fn join(&mut self, new: u32) {
+        self.members =
+            Members { version: 2, nodes: (1..=new).map(NodeId).collect(), copies: 1, ..Members::default() };
+        self.add(NodeId(new), Start::Joining, self.members.clone());
+        (1..new).for_each(|id| self.give(id, Input::Members(self.members.clone())));
     }
 
     /// Runs a number of rounds.

@@ -8,10 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::{
-    Base, Change, Clock, Config, Cx, Effects, Envelope, Input, Members, Persisting, Replica, Start,
+    Base, Change, Clock, Config, Cx, Effects, Envelope, Input, Members, Message, Persisting, Replica, Start,
 };
 use duet_proto::{Answer, Body, Boot, Epoch, Error, Hlc, NamespaceId, NodeId, Record, Stamp, row};
-use duet_store::{Batch, Edit, Family, SharedTime, Snapshot, Standing, Store, layout, memory::MemoryStore};
+use duet_store::{Batch, Edit, Family, RowRange, SharedTime, Snapshot, Standing, Store, layout, memory::MemoryStore};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -169,8 +169,12 @@ pub(crate) struct World {
     pub(crate) longest: usize,
     /// The number of ranges removed from indexes.
     pub(crate) ranges: usize,
+    /// The sender of each part of a first copy.
+    pub(crate) part_senders: Vec<NodeId>,
     /// The keys that any replica has named for a later read.
     pub(crate) prefetched: RefCell<BTreeSet<Bytes>>,
+    /// The range that a replica has last named for a later read, and the bytes of it.
+    pub(crate) read_ahead: RefCell<Option<(RowRange, usize)>>,
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
     /// When the nodes have last compared their clocks.
     compared: u64,
@@ -198,6 +202,7 @@ impl World {
             plan,
             now: 0,
             prefetched: RefCell::default(),
+            read_ahead: RefCell::default(),
             nodes: BTreeMap::new(),
             writes: BTreeMap::new(),
             members: members.clone(),
@@ -212,6 +217,7 @@ impl World {
             bytes: 0,
             longest: 0,
             ranges: 0,
+            part_senders: Vec::new(),
             cut: BTreeSet::new(),
             compared: 0,
             sessions: (0..3).map(|_| Session::default()).collect(),
@@ -399,8 +405,15 @@ impl World {
         inputs.push(Input::Tick);
         let snapshot = || node.store.snapshot();
         let prefetch = |keys: &mut dyn Iterator<Item = Bytes>| self.prefetched.borrow_mut().extend(keys);
-        let cx =
-            Cx { view: &*node.store, snapshot: &snapshot, prefetch: &prefetch, clock: &node.clock, now_ms: self.now };
+        let read_ahead = |range, bytes| *self.read_ahead.borrow_mut() = Some((range, bytes));
+        let cx = Cx {
+            view: &*node.store,
+            snapshot: &snapshot,
+            prefetch: &prefetch,
+            read_ahead: &read_ahead,
+            clock: &node.clock,
+            now_ms: self.now,
+        };
         let unpersisted = replica.step(inputs, &cx).map_err(|e| format!("node {id}: {e}"))?;
         let early = unpersisted.early_effects(&node.config);
         let (batch, persisting) = unpersisted.take_batch();
@@ -455,6 +468,9 @@ impl World {
 
     fn carry_out(&mut self, id: NodeId, effects: Effects) -> Result<(), Violation> {
         for (to, envelope) in effects.messages {
+            if matches!(envelope.message, Message::Copied(_)) {
+                self.part_senders.push(id);
+            }
             let bytes = envelope.encode();
             to.into_iter().for_each(|to| self.transmit(id, to, &bytes));
         }
