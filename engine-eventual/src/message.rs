@@ -90,7 +90,10 @@ pub enum Message {
     /// The sender's records in such a range, if they differ.
     Differs(Differs),
     /// The first copy of the sender cannot keep up with the writers. From feature level 5.
-    SlowDown,
+    SlowDown {
+        /// How often the rate of the writers should be halved.
+        halvings: u8,
+    },
 }
 
 impl Message {
@@ -113,7 +116,7 @@ impl Message {
             | M::Copy { .. }
             | M::Refused { .. }
             | M::Compare(_)
-            | M::SlowDown => Some(Flow::Control),
+            | M::SlowDown { .. } => Some(Flow::Control),
         }
     }
 

@@ -22,6 +22,8 @@ pub enum Planted {
     CopyFromLaggard,
     /// Ignores that a new member asks the writers to slow down.
     WritersOutrunCopies,
+    /// Leaves the writers half of their rate, even if a new member cannot follow that.
+    WritersHalvedOnce,
     /// Takes all records of peers at once while the store is behind.
     PeersOutrunTheStore,
     /// Merges records again that the frontier already covers (rule 5).

@@ -25,6 +25,7 @@ mod clock;
 mod compare;
 mod converge;
 mod copies;
+mod copy_pace;
 mod copy_sender;
 mod departed;
 mod expire;

@@ -7,15 +7,13 @@ use bytes::Bytes;
 use duet_proto::{Level, NodeId, planted_bug};
 use duet_store::{Remaining, StoreError};
 
-use super::{Step, pull::Pull};
+use super::{Step, copy_pace::CopyPace, pull::Pull};
 use crate::{
     Frontier, Members, marker,
     message::{Chunk, Message, Nonce},
     rows::CopyState,
 };
 
-/// A session that takes so many stall limits shows that the writers are too fast.
-const TOO_LONG: u64 = 4;
 /// No limit helps a copy that has not moved for so many stall limits.
 const STUCK: u64 = 10;
 /// A copy may end without the writes that were made within so many stall limits.
@@ -37,8 +35,9 @@ pub(super) struct Refresh {
     /// Whether the copy has all keys, and waits for a session.
     is_awaited: bool,
     setbacks: u32,
-    /// When the writers were last asked to slow down. `None` while the sessions keep up.
-    slowed_ms: Option<u64>,
+    pace: CopyPace,
+    /// The writers are not asked to slow down again before this time.
+    asks_at_ms: u64,
 }
 
 #[derive(Debug)]
@@ -157,9 +156,7 @@ impl Refresh {
         let took_ms = step.cx.now_ms - pull.began_ms;
         let has_gained = self.took_ms.replace(took_ms).is_none_or(|before_ms| took_ms < before_ms - before_ms / 8);
         self.setbacks += u32::from(self.is_awaited && !has_gained);
-        if took_ms < step.state.config.stall_ms_for(pull.from) {
-            self.slowed_ms = None;
-        }
+        self.pace.note_end(step.cx.now_ms, took_ms, step.state.config.stall_ms_for(pull.from));
     }
 
     /// Repeats a request or gives the session up, and asks the writers to slow down if necessary.
@@ -175,16 +172,17 @@ impl Refresh {
         }
 
         let config = &step.state.config;
-        let is_due = match (self.slowed_ms, &self.session) {
-            (Some(at_ms), _) => now_ms >= at_ms + config.stall_ms / 2,
-            (None, Some(Session { pull, .. })) => {
-                self.is_awaited || now_ms >= pull.began_ms + TOO_LONG * config.stall_ms_for(pull.from)
-            }
-            (None, None) => false,
-        };
-        if is_due && now_ms < self.moved_ms + STUCK * config.stall_ms && step.level() >= Level::TAGGED {
-            self.slowed_ms = Some(now_ms);
-            step.send(step.others(), Message::SlowDown);
+        if now_ms >= self.moved_ms + STUCK * config.stall_ms || step.level() < Level::TAGGED {
+            return;
+        }
+        if let Some(Session { pull, .. }) = &self.session {
+            self.pace.note_running(now_ms, now_ms - pull.began_ms, config.stall_ms_for(pull.from), self.is_awaited);
+        }
+        let mut halvings = self.pace.halvings();
+        planted_bug!(config, WritersHalvedOnce, halvings = halvings.min(1));
+        if halvings > 0 && now_ms >= self.asks_at_ms {
+            self.asks_at_ms = now_ms + config.stall_ms / 2;
+            step.send(step.others(), Message::SlowDown { halvings });
         }
     }
 

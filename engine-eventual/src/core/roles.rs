@@ -150,9 +150,9 @@ impl Roles {
             Message::Copy { nonce, target, after } => serve_copy(step, from, nonce, target, after)?,
             Message::Copied(copied) => self.sessions.copied(step, from, copied)?,
             Message::Refused { nonce, why } => self.sessions.refused(step, from, nonce, why),
-            Message::SlowDown => {
+            Message::SlowDown { halvings } => {
                 planted_bug!(step.state.config, WritersOutrunCopies, return Ok(()));
-                step.effects.write_limit = self.writes.slowdown.request(step.cx.now_ms);
+                step.effects.write_limit = self.writes.slowdown.request(step.cx.now_ms, halvings);
             }
             Message::Fetch { keys } => serve_fetch(step, from, &keys)?,
             Message::Fetched { frontier, items } => self.heal.fetched(step, &frontier, items)?,

@@ -1,6 +1,8 @@
-//! The limit for a member's writes while a new member cannot keep up with them: half of their rate before.
+//! The limit for a member's writes while a new member cannot keep up with them: half of their rate before, or down to an eighth.
 
 use duet_store::throttle::LIMIT_LASTS;
+
+use super::copy_pace::MAX_HALVINGS;
 
 /// The rate is measured for this time before a limit begins, in milliseconds.
 const MEASURE_MS: u64 = 2000;
@@ -13,7 +15,8 @@ pub(super) struct Slowdown {
     bytes: u64,
     since_ms: u64,
     ends_ms: u64,
-    limit: Option<u64>,
+    /// The bytes per second before the limit began.
+    free_rate: Option<u64>,
 }
 
 impl Slowdown {
@@ -22,16 +25,16 @@ impl Slowdown {
     }
 
     /// Notes the request of a new member. Returns the limit in bytes per second, if there is one yet.
-    pub(super) fn request(&mut self, now_ms: u64) -> Option<u64> {
+    pub(super) fn request(&mut self, now_ms: u64, halvings: u8) -> Option<u64> {
         let has_ended = now_ms >= std::mem::replace(&mut self.ends_ms, now_ms + LIMIT_LASTS.as_millis() as u64);
         let measured_ms = now_ms - self.since_ms;
-        if has_ended || self.limit.is_none() && measured_ms >= MEASURE_MS {
-            let half = (!has_ended).then(|| self.bytes * 1000 / measured_ms / 2);
-            self.limit = half.filter(|half| *half >= LEAST_RATE);
+        if has_ended || self.free_rate.is_none() && measured_ms >= MEASURE_MS {
+            let rate = (!has_ended).then(|| self.bytes * 1000 / measured_ms);
+            self.free_rate = rate.filter(|rate| rate / 2 >= LEAST_RATE);
             self.bytes = 0;
             self.since_ms = now_ms;
         }
-        self.limit
+        self.free_rate.map(|rate| LEAST_RATE.max(rate >> halvings.min(MAX_HALVINGS)))
     }
 }
 
@@ -44,10 +47,24 @@ mod tests {
         let mut slowdown = Slowdown::default();
         let mut limit_at = |(second, kilobytes): (u64, usize)| {
             slowdown.count(kilobytes * 1000);
-            slowdown.request(second * 1000).map(|rate| rate / 1000)
+            slowdown.request(second * 1000, 1).map(|rate| rate / 1000)
         };
         assert_eq!([(1, 9000), (2, 800), (3, 800)].map(&mut limit_at), [None, None, Some(400)]);
         assert_eq!([(4, 400), (5, 400), (6, 400)].map(&mut limit_at), [Some(400); 3], "it is halved only once");
         assert_eq!([(9, 400), (10, 50), (11, 50)].map(&mut limit_at), [None; 3]);
+    }
+
+    #[test]
+    fn further_halvings_stop_at_an_eighth_and_at_the_least_rate() {
+        let limits = |rate: usize| {
+            let mut slowdown = Slowdown::default();
+            for second in 1..=2 {
+                slowdown.request(second * 1000, 1);
+                slowdown.count(rate);
+            }
+            [2, 3, u8::MAX, 1].map(|halvings| slowdown.request(3000, halvings).unwrap())
+        };
+        assert_eq!(limits(800_000), [200_000, 100_000, 100_000, 400_000]);
+        assert_eq!(limits(100_000), [LEAST_RATE, LEAST_RATE, LEAST_RATE, 50_000]);
     }
 }

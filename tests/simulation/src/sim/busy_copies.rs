@@ -49,13 +49,31 @@ pub fn run_busy_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 /// # Errors
 /// If the move ends while the replica is far behind, or the writer loses more than half of its rate.
 pub fn run_busy_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    overwrite_during_copy(seed, planted, Overwrites { pace_ms: 28, least_share: 0.45 })
+}
+
+/// The same with a writer of which the link cannot even deliver half.
+///
+/// # Errors
+/// If the move ends while the replica is far behind, or the writer keeps less than an eighth of its rate.
+pub fn run_outrun_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    overwrite_during_copy(seed, planted, Overwrites { pace_ms: 10, least_share: 0.125 })
+}
+
+struct Overwrites {
+    /// The time between two puts that the writer intends.
+    pace_ms: u64,
+    /// The part of its rate that the writer must keep.
+    least_share: f64,
+}
+
+fn overwrite_during_copy(seed: u64, planted: Option<Bug>, writes: Overwrites) -> Result<(), Finding> {
     const VALUES: usize = 1500;
-    const PACE: Duration = Duration::from_millis(28);
     simulate(seed, async {
         let (run, namespace) = begin_copy(seed, Mode::Eventual, VALUES, planted).await?;
         let writer = namespace.on(NodeId(1 + seed as u32 % 2));
         let began = Instant::now();
-        let mut pace = tokio::time::interval(PACE);
+        let mut pace = tokio::time::interval(Duration::from_millis(writes.pace_ms));
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut written = 0;
         let lag_ms = loop {
@@ -71,8 +89,8 @@ pub fn run_busy_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         };
 
         check(lag_ms < 15_000, &format!("the new replica does not catch up: it lacks {lag_ms} ms"))?;
-        let share = (PACE * written as u32).div_duration_f64(began.elapsed());
-        check(share > 0.45, &format!("the writer has kept {share:.2} of its rate"))?;
+        let share = (pace.period() * written as u32).div_duration_f64(began.elapsed());
+        check(share > writes.least_share, &format!("the writer has kept {share:.2} of its rate"))?;
         has_moved(&run).await?;
         run.finish().await
     })

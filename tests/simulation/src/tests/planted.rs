@@ -90,6 +90,7 @@ planted! {
     a_recovery_that_keeps_its_revision: recovery, Router::RecoveriesKeepRevisions, ["timestamp fall"];
     lost_nodes_that_are_accepted: recovery, Router::LostNodesAccepted, ["is not refused"];
     writers_that_outrun_an_eventual_copy: busy_eventual_copy, Eventual::WritersOutrunCopies, ["does not catch up"];
+    writers_that_are_halved_only_once: outrun_eventual_copy, Eventual::WritersHalvedOnce, ["does not catch up"];
     pushes_that_outrun_a_store: backlog, Eventual::PeersOutrunTheStore, ["is flooded"];
     appends_that_outrun_a_store: backlog, Strong::AppendsOutrunTheStore, ["is flooded"];
     proposals_that_outrun_a_store: backlog, Strong::ProposalsOutrunTheStore, ["is flooded"];

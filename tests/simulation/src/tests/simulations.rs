@@ -120,6 +120,7 @@ simulations! {
     outdated_survivors, first 1, all 8: |seed, bug| sim::run_outdated_survivors(seed, bug).map(scripted), [];
     busy_copy, first 1, all 2: |seed, bug| sim::run_busy_copy(seed, bug).map(scripted), [];
     busy_eventual_copy, all 2: |seed, bug| sim::run_busy_eventual_copy(seed, bug).map(scripted), [];
+    outrun_eventual_copy, all 2: |seed, bug| sim::run_outrun_eventual_copy(seed, bug).map(scripted), [];
     copy_through_election, first 1, all 4: |seed, bug| sim::run_copy_through_election(seed, bug).map(scripted), [];
     broken_copy, first 1, all 4: |seed, bug| sim::run_broken_copy(seed, bug).map(scripted), [];
     slow_requests, first 1, all 2: |seed, bug| sim::run_slow_requests(seed, bug).map(scripted), [];
