@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use super::{
     continuity::revision,
     export::{Exported, export_file},
-    snapshot::{current_among, current_node, unexpected},
+    snapshot::{current_among, current_node, is_not_allowed, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
 
@@ -331,9 +331,7 @@ async fn setting<T: Default>(
         // A cluster of this level has no such setting.
         Err(error) if error.needs_upgrade() => Ok(T::default()),
         // Without a majority, or without the right to see the settings, the records matter more.
-        Err(error)
-            if args.local || matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) =>
-        {
+        Err(error) if args.local || is_not_allowed(&error) => {
             say(format!("{name}: the backup lacks the {what} ({error})"));
             Ok(T::default())
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
+    Admin, Error, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::past::nodes;
@@ -41,6 +41,11 @@ pub(crate) async fn current_among(client: &Client, nodes: &[NodeId]) -> Result<N
 
 async fn confirm(client: &Client, node: NodeId) -> Result<NodeId, ClientError> {
     client.admin().routing().run_repeatable(Some(node), Admin::ListNamespaces).await.map(|_| node)
+}
+
+/// Returns whether the cluster has refused this client, which says nothing about its majority.
+pub(crate) fn is_not_allowed(error: &ClientError) -> bool {
+    matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. }))
 }
 
 /// Returns one of several errors. The answer of a node says more than the silence of another one.
@@ -92,8 +97,10 @@ impl<'a> Sources<'a> {
                 self.current.insert(node);
                 vec![node]
             }
-            Err(_) => {
-                say("no node reaches a majority; looking for the newest catalog");
+            Err(error) => {
+                if !is_not_allowed(&error) {
+                    say("no node reaches a majority; looking for the newest catalog");
+                }
                 self.lacks_catalog = true;
                 self.client.topology().await?.nodes.iter().map(|node| node.id).collect()
             }

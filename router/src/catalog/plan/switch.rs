@@ -132,10 +132,12 @@ pub(super) fn request(view: &View, name: &NamespaceName, to: Mode, without: &[No
             return Ok(plan.replace(key(name), Some(entry), &record));
         }
         NamespaceState::Moving { .. } | NamespaceState::Filling { .. } | NamespaceState::Settling { .. } => {
-            let why = format!(
-                "its members are being changed; switch it when that is complete. If that waits for a former member \
-                 that is lost, run: duet ns forget {name} NODE"
-            );
+            let hint = if record.before().is_empty() {
+                "To see what it waits for, run: duet balance".to_owned()
+            } else {
+                format!("If that waits for a former member that is lost, run: duet ns forget {name} NODE")
+            };
+            let why = format!("its members are being changed; switch it when that is complete. {hint}");
             return Err(changing(name, &why));
         }
     };

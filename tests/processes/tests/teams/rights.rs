@@ -71,6 +71,9 @@ fn teams_use_their_own_namespaces_through_duets_protocol() -> Result<()> {
     ] {
         site.refuse("app-b", command, 1, "role admin")?;
     }
+    let folder = tempfile::tempdir()?;
+    let (_, text) = site.run("app-b", &format!("snapshot save {}", folder.path().join("all").display()))?;
+    ensure!(text.contains("role admin") && !text.contains("majority"), "{text}");
     for command in ["status", "ns list"] {
         ensure!(
             [names(&site, "app-a", command)?, names(&site, "app-b", command)?]

@@ -295,6 +295,15 @@ fn an_aborted_switch_is_remembered_with_its_times() {
 }
 
 #[test]
+fn a_move_without_former_members_does_not_advise_to_forget_one() {
+    let mut store = Store::founded();
+    store.admin(&create_eventual("e", &[1, 2], 1)).unwrap();
+    store.admin(&Admin::SetMembers { name: name("e").unwrap(), members: nodes(&[1, 2, 3]) }).unwrap();
+    let refusal = store.admin(&ask(Mode::Strong, &[])).unwrap_err().to_string();
+    assert!(refusal.contains("duet balance") && !refusal.contains("forget"), "{refusal}");
+}
+
+#[test]
 fn an_end_that_is_in_the_log_cannot_be_taken_back() {
     let mut world = World::new(1);
     world.settle();
