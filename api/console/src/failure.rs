@@ -1,7 +1,7 @@
 //! The errors of calls.
 
 use duet_client::ClientError;
-use duet_proto::{Class, Error};
+use duet_proto::Class;
 use hyper::StatusCode;
 
 /// An error, as the page gets it.
@@ -24,9 +24,9 @@ impl Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        let status = match (error.cluster(), error.class()) {
-            (Some(Error::Denied(_) | Error::Unauthorized { .. }), _) => StatusCode::FORBIDDEN,
-            (_, Class::Caller) => StatusCode::BAD_REQUEST,
+        let status = match error.class() {
+            _ if error.is_denied() => StatusCode::FORBIDDEN,
+            Class::Caller => StatusCode::BAD_REQUEST,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Failure::new(status, error.code(), error)

@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use super::{
     continuity::revision,
     export::{Exported, export_file},
-    snapshot::{current_among, current_node, is_not_allowed, unexpected},
+    snapshot::{current_among, current_node, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
 
@@ -331,7 +331,7 @@ async fn setting<T: Default>(
         // A cluster of this level has no such setting.
         Err(error) if error.needs_upgrade() => Ok(T::default()),
         // Without a majority, or without the right to see the settings, the records matter more.
-        Err(error) if args.local || is_not_allowed(&error) => {
+        Err(error) if args.local || error.is_denied() => {
             say(format!("{name}: the backup lacks the {what} ({error})"));
             Ok(T::default())
         }

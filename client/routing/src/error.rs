@@ -121,6 +121,12 @@ impl ClientError {
         matches!(self, ClientError::Cluster(Error::NeedsUpgrade { .. }))
     }
 
+    /// Returns whether this client lacks the right for the request.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(self, ClientError::Cluster(Error::Denied(_) | Error::Unauthorized { .. }))
+    }
+
     /// Returns the cluster's error, if this is one.
     #[must_use]
     pub fn cluster(&self) -> Option<&Error> {

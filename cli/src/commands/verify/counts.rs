@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_cli_common::{failure::Failure, output::count};
 use duet_client::Client;
-use duet_proto::{Amount, Error, NamespaceInfo, NodeId};
+use duet_proto::{Amount, NamespaceInfo, NodeId};
 use futures::future::join_all;
 
 /// The time for a member to read all its records.
@@ -35,7 +35,7 @@ pub(super) async fn compare(client: &Client, info: &NamespaceInfo, deep: bool) -
                 (format!("node {node} has stored"), stored),
             ]),
             // The comparison of the records reports a member that cannot be read.
-            Err(error) if !matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. })) => {}
+            Err(error) if !error.is_denied() => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Error, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
+    Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::past::nodes;
@@ -41,11 +41,6 @@ pub(crate) async fn current_among(client: &Client, nodes: &[NodeId]) -> Result<N
 
 async fn confirm(client: &Client, node: NodeId) -> Result<NodeId, ClientError> {
     client.admin().routing().run_repeatable(Some(node), Admin::ListNamespaces).await.map(|_| node)
-}
-
-/// Returns whether the cluster has refused this client, which says nothing about its majority.
-pub(crate) fn is_not_allowed(error: &ClientError) -> bool {
-    matches!(error.cluster(), Some(Error::Denied(_) | Error::Unauthorized { .. }))
 }
 
 /// Returns one of several errors. The answer of a node says more than the silence of another one.
@@ -98,7 +93,7 @@ impl<'a> Sources<'a> {
                 vec![node]
             }
             Err(error) => {
-                if !is_not_allowed(&error) {
+                if !error.is_denied() {
                     say("no node reaches a majority; looking for the newest catalog");
                 }
                 self.lacks_catalog = true;
