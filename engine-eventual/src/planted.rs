@@ -24,6 +24,10 @@ pub enum Planted {
     WritersOutrunCopies,
     /// Leaves the writers half of their rate, even if a new member cannot follow that.
     WritersHalvedOnce,
+    /// Leaves the writers their rate as long as the sessions beside a first copy are short.
+    WritersCrowdCopies,
+    /// Lets sessions take the whole link of a first copy that cannot follow the writers.
+    SessionsStarveCopy,
     /// Takes all records of peers at once while the store is behind.
     PeersOutrunTheStore,
     /// Merges records again that the frontier already covers (rule 5).

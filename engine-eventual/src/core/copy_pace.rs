@@ -1,7 +1,8 @@
 //! How often a new member asks for the rate of the writers to be halved.
 //!
 //! Each session beside its copy brings the writes that were made during the one before. While the writers are faster than the
-//! sessions, these grow without end, and leave the copy no time. All times count in stall limits.
+//! sessions, these grow without end, and leave the copy no time. Even short sessions take the link, the disk and the processors
+//! from the copy. All times count in stall limits.
 
 /// A session that takes this long shows that the writers are too fast.
 const TOO_LONG: u64 = 4;
@@ -13,20 +14,62 @@ const TIGHTENS_AFTER: u64 = 15;
 const LOOSENS_AFTER: u64 = 120;
 /// A member that cannot follow an eighth of the writes is too slow for the namespace.
 pub(super) const MAX_HALVINGS: u8 = 3;
+/// The bytes of sessions and parts are compared after this time.
+const COMPARES_AFTER: u64 = 5;
+/// The writers crowd a copy whose parts bring less than so many times the bytes of the sessions.
+const CROWDED_BELOW: usize = 3;
+/// The same while they are halved, which also speeds the parts up.
+const STAYS_CROWDED_BELOW: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct CopyPace {
     halvings: u8,
     /// Whether the present session is late, or the last complete one.
     is_late: bool,
-    /// When one of the other fields last changed.
+    /// When one of these two fields last changed.
     since_ms: u64,
+    is_crowded: bool,
+    /// Begins with the first part.
+    received: Option<Received>,
+}
+
+/// The bytes that have arrived since the last comparison.
+#[derive(Debug)]
+struct Received {
+    since_ms: u64,
+    in_parts: usize,
+    in_sessions: usize,
 }
 
 impl CopyPace {
     /// Returns 0 while the writers need no limit.
     pub(super) fn halvings(&self) -> u8 {
-        self.halvings
+        self.halvings.max(self.is_crowded.into())
+    }
+
+    /// Returns whether the sessions are late even at the lowest rate.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.halvings == MAX_HALVINGS && self.is_late
+    }
+
+    /// Notes the size of a session's chunk.
+    pub(super) fn note_chunk(&mut self, bytes: usize) {
+        if let Some(received) = &mut self.received {
+            received.in_sessions += bytes;
+        }
+    }
+
+    /// Notes the size of a part of the copy.
+    pub(super) fn note_part(&mut self, now_ms: u64, bytes: usize, stall_ms: u64) {
+        if let Some(received) = &mut self.received {
+            received.in_parts += bytes;
+            if now_ms < received.since_ms + COMPARES_AFTER * stall_ms {
+                return;
+            }
+            let factor = if self.is_crowded { STAYS_CROWDED_BELOW } else { CROWDED_BELOW };
+            self.is_crowded = received.in_parts < factor * received.in_sessions;
+        }
+        self.received = Some(Received { since_ms: now_ms, in_parts: 0, in_sessions: 0 });
     }
 
     /// Notes for how long a session has been running. A copy with all keys awaits it.
@@ -83,6 +126,21 @@ mod tests {
             pace.halvings()
         };
         sessions.iter().map(run).collect()
+    }
+
+    #[test]
+    fn writers_that_crowd_a_copy_are_halved_until_they_write_far_less() {
+        let mut pace = CopyPace::default();
+        pace.note_part(0, 1000, 1000);
+        let halvings_at = |(second, written): (u64, usize)| {
+            pace.note_chunk(written);
+            pace.note_part(second * 1000, 1000, 1000);
+            pace.halvings()
+        };
+        assert_eq!(
+            [(5, 300), (6, 900), (10, 0), (15, 100), (20, 50), (25, 100)].map(halvings_at),
+            [0, 0, 1, 1, 0, 0]
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! target. Without them, a large copy would end as far behind as it took.
 
 use bytes::Bytes;
-use duet_proto::{Level, NodeId, planted_bug};
+use duet_proto::{Level, NodeId, Record, planted_bug};
 use duet_store::{Remaining, StoreError};
 
 use super::{Step, copy_pace::CopyPace, pull::Pull};
@@ -65,6 +65,12 @@ impl Refresh {
         self.moved_ms
     }
 
+    /// Notes the records of a part, before they are merged.
+    pub(super) fn count_part(&mut self, step: &Step<'_>, from: NodeId, items: &[(Bytes, Record)]) {
+        planted_bug!(step.state.config, WritersCrowdCopies, return);
+        self.pace.note_part(step.cx.now_ms, size_of_items(items), step.state.config.stall_ms_for(from));
+    }
+
     /// Notes a merged part, which was read at `frontier`. Returns whether the copy ends with it.
     pub(super) fn note_part(&mut self, step: &mut Step<'_>, copy: &Pull, frontier: &Frontier, is_last: bool) -> bool {
         let CopyState::Joining { target: Some(target), after } = step.state.meta.copy_state.clone() else {
@@ -102,7 +108,7 @@ impl Refresh {
 
     fn note_current(&mut self, step: &Step<'_>, at_ms: u64) {
         self.current_ms = Some(at_ms);
-        self.paused_until_ms = at_ms + step.state.config.stall_ms;
+        self.paused_until_ms = self.paused_until_ms.max(at_ms + step.state.config.stall_ms);
     }
 
     /// Merges the copied keys of a chunk. Returns whether it was the last one of the session.
@@ -117,6 +123,7 @@ impl Refresh {
         if !pull.accepts(from, version, &chunk) {
             return Ok(false);
         }
+        self.pace.note_chunk(size_of_items(&chunk.items));
         let is_copied = |key: &Bytes| Some(key) <= through.as_ref();
         let mut is_merged = step.is_mergeable(&chunk.frontier, &chunk.items);
         for (key, record) in chunk.items {
@@ -157,6 +164,12 @@ impl Refresh {
         let has_gained = self.took_ms.replace(took_ms).is_none_or(|before_ms| took_ms < before_ms - before_ms / 8);
         self.setbacks += u32::from(self.is_awaited && !has_gained);
         self.pace.note_end(step.cx.now_ms, took_ms, step.state.config.stall_ms_for(pull.from));
+
+        planted_bug!(step.state.config, SessionsStarveCopy, return);
+        if self.pace.is_exhausted() && !has_gained {
+            // Parts yield to the chunks of a session. Without this pause, only two arrive for each session, however long it takes.
+            self.paused_until_ms = step.cx.now_ms + took_ms;
+        }
     }
 
     /// Repeats a request or gives the session up, and asks the writers to slow down if necessary.
@@ -172,7 +185,7 @@ impl Refresh {
         }
 
         let config = &step.state.config;
-        if now_ms >= self.moved_ms + STUCK * config.stall_ms || step.level() < Level::TAGGED {
+        if now_ms >= self.moved_ms + STUCK * config.stall_ms {
             return;
         }
         if let Some(Session { pull, .. }) = &self.session {
@@ -180,7 +193,7 @@ impl Refresh {
         }
         let mut halvings = self.pace.halvings();
         planted_bug!(config, WritersHalvedOnce, halvings = halvings.min(1));
-        if halvings > 0 && now_ms >= self.asks_at_ms {
+        if halvings > 0 && now_ms >= self.asks_at_ms && step.level() >= Level::TAGGED {
             self.asks_at_ms = now_ms + config.stall_ms / 2;
             step.send(step.others(), Message::SlowDown { halvings });
         }
@@ -202,4 +215,8 @@ impl Refresh {
         self.setbacks += u32::from(self.is_awaited);
         step.state.counters.interrupted += 1;
     }
+}
+
+fn size_of_items(items: &[(Bytes, Record)]) -> usize {
+    items.iter().map(|(key, record)| key.len() + record.body.size()).sum()
 }

@@ -356,6 +356,7 @@ impl Sessions {
             self.give_up(step, from);
             return Ok(());
         }
+        self.refresh.count_part(step, from, &copied.items);
         step.state.meta.floor.join(&copied.floor);
         step.state.meta.begin = step.state.meta.begin.max(copied.begin);
         let last_key = copied.items.last().map(|(key, _)| key.clone()).or(after);

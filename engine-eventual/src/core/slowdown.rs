@@ -14,7 +14,8 @@ pub(super) struct Slowdown {
     /// The size of the writes since `since_ms`.
     bytes: u64,
     since_ms: u64,
-    ends_ms: u64,
+    /// When the last request for each number of halvings ends.
+    ends_ms: [u64; MAX_HALVINGS as usize + 1],
     /// The bytes per second before the limit began.
     free_rate: Option<u64>,
 }
@@ -24,9 +25,10 @@ impl Slowdown {
         self.bytes += bytes as u64;
     }
 
-    /// Notes the request of a new member. Returns the limit in bytes per second, if there is one yet.
+    /// Notes the request of a new member. Returns the strictest requested limit in bytes per second, if there is one yet.
     pub(super) fn request(&mut self, now_ms: u64, halvings: u8) -> Option<u64> {
-        let has_ended = now_ms >= std::mem::replace(&mut self.ends_ms, now_ms + LIMIT_LASTS.as_millis() as u64);
+        let has_ended = self.strictest(now_ms).is_none();
+        self.ends_ms[usize::from(halvings.min(MAX_HALVINGS))] = now_ms + LIMIT_LASTS.as_millis() as u64;
         let measured_ms = now_ms - self.since_ms;
         if has_ended || self.free_rate.is_none() && measured_ms >= MEASURE_MS {
             let rate = (!has_ended).then(|| self.bytes * 1000 / measured_ms);
@@ -34,7 +36,12 @@ impl Slowdown {
             self.bytes = 0;
             self.since_ms = now_ms;
         }
-        self.free_rate.map(|rate| LEAST_RATE.max(rate >> halvings.min(MAX_HALVINGS)))
+        Some(LEAST_RATE.max(self.free_rate? >> self.strictest(now_ms)?))
+    }
+
+    /// Returns the most halvings of all requests that still last.
+    fn strictest(&self, now_ms: u64) -> Option<usize> {
+        self.ends_ms.iter().rposition(|ends_ms| now_ms < *ends_ms)
     }
 }
 
@@ -62,9 +69,19 @@ mod tests {
                 slowdown.request(second * 1000, 1);
                 slowdown.count(rate);
             }
-            [2, 3, u8::MAX, 1].map(|halvings| slowdown.request(3000, halvings).unwrap())
+            [1, 2, 3, u8::MAX].map(|halvings| slowdown.request(3000, halvings).unwrap())
         };
-        assert_eq!(limits(800_000), [200_000, 100_000, 100_000, 400_000]);
-        assert_eq!(limits(100_000), [LEAST_RATE, LEAST_RATE, LEAST_RATE, 50_000]);
+        assert_eq!(limits(800_000), [400_000, 200_000, 100_000, 100_000]);
+        assert_eq!(limits(100_000), [50_000, LEAST_RATE, LEAST_RATE, LEAST_RATE]);
+    }
+
+    #[test]
+    fn the_strictest_request_holds_while_it_lasts() {
+        let mut slowdown = Slowdown::default();
+        slowdown.request(1000, 1);
+        slowdown.count(1_600_000);
+        let limits =
+            [(2, 1), (3, 3), (4, 1), (5, 1)].map(|(second, halvings)| slowdown.request(second * 1000, halvings));
+        assert_eq!(limits, [None, Some(100_000), Some(100_000), Some(400_000)]);
     }
 }

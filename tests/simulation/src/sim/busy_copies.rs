@@ -5,8 +5,9 @@ use std::time::Duration;
 use duet_client::{Namespace, NewNamespace};
 use duet_proto::{CopyProgress, Mode, NodeId, Phase};
 use duet_report::collect::reports_of;
+use duet_store::throttle::LIMIT_LASTS;
 use duet_transport::sim::Link;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Interval, MissedTickBehavior, sleep};
 
 use super::{
     Bug, Finding, Plan,
@@ -18,6 +19,8 @@ const NAME: &str = "busy";
 /// The node of the new replica. Its link delivers 125 kB in a second.
 const NEW: u32 = 3;
 const VALUE_BYTES: usize = 4096;
+/// The number of keys that a [`Writer`] overwrites.
+const VALUES: usize = 1500;
 
 /// Writes faster than the link of a new strong replica delivers. The seed decides which member takes the writes.
 ///
@@ -26,9 +29,9 @@ const VALUE_BYTES: usize = 4096;
 pub fn run_busy_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let (run, namespace) = begin_copy(seed, Mode::Strong, 250, planted).await?;
-        let writer = namespace.on(NodeId(1 + seed as u32 % 2));
+        let writer = namespace.on(writer_node(seed));
         let mut pace = tokio::time::interval(Duration::from_millis(28));
-        pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let write = async {
             loop {
                 pace.tick().await;
@@ -60,6 +63,90 @@ pub fn run_outrun_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), F
     overwrite_during_copy(seed, planted, Overwrites { pace_ms: 10, least_share: 0.125 })
 }
 
+/// The same with a writer of which the link cannot even deliver an eighth.
+///
+/// # Errors
+/// If the sessions beside the copy leave it too little time, or the move does not end.
+pub fn run_flooded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let (run, namespace) = begin_copy(seed, Mode::Eventual, 2 * VALUES, planted).await?;
+        let mut writer = Writer::new(seed, &namespace, 2);
+        let has_all_keys = async |elapsed| {
+            check(elapsed < Duration::from_secs(330), "the copy gets too little of its link")?;
+            Ok(progress(&run).await.is_ok_and(|copy| copy.is_catching_up))
+        };
+        writer.write_until(has_all_keys).await?;
+        writer.write_until_moved(&run, Duration::from_secs(600)).await?;
+        run.world.set_links_to(NEW, None);
+        run.finish().await
+    })
+}
+
+/// Overwrites keys with two fifths of the rate of a wider link. The sessions beside the copy stay short.
+///
+/// # Errors
+/// If the writer does not keep about half of its rate during the move, and all of it afterwards.
+pub fn run_crowded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let (run, namespace) = begin_copy(seed, Mode::Eventual, 4 * VALUES, planted).await?;
+        run.world.set_links_to(NEW, Some(&Link::distant(Duration::from_millis(40), 0.0, 8)));
+        let mut writer = Writer::new(seed, &namespace, 10);
+        let during = writer.write_until_moved(&run, Duration::from_secs(100)).await?;
+        sleep(LIMIT_LASTS).await;
+        let after = writer.write_until(async |elapsed| Ok(elapsed >= Duration::from_secs(5))).await?;
+        let is_right = (0.45..0.75).contains(&during) && after > 0.9;
+        check(is_right, &format!("the writer has kept {during:.2} of its rate, and then {after:.2}"))?;
+        run.finish().await
+    })
+}
+
+fn writer_node(seed: u64) -> NodeId {
+    NodeId(1 + seed as u32 % 2)
+}
+
+/// Overwrites the keys in turn, at an intended pace.
+struct Writer {
+    namespace: Namespace,
+    pace: Interval,
+    written: usize,
+}
+
+impl Writer {
+    fn new(seed: u64, namespace: &Namespace, pace_ms: u64) -> Writer {
+        let mut pace = tokio::time::interval(Duration::from_millis(pace_ms));
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Writer { namespace: namespace.on(writer_node(seed)), pace, written: 0 }
+    }
+
+    /// Writes until a condition holds, which gets the elapsed time. Returns the part of its rate that the writer has kept.
+    async fn write_until(
+        &mut self,
+        mut ends: impl AsyncFnMut(Duration) -> Result<bool, String>,
+    ) -> Result<f64, String> {
+        let began = Instant::now();
+        let first = self.written;
+        loop {
+            for _ in 0..20 {
+                self.pace.tick().await;
+                self.written += 1;
+                let key = format!("key {}", self.written % VALUES);
+                self.namespace.put(key, vec![1; VALUE_BYTES]).await.map_err(text)?;
+            }
+            if ends(began.elapsed()).await? {
+                return Ok((self.pace.period() * (self.written - first) as u32).div_duration_f64(began.elapsed()));
+            }
+        }
+    }
+
+    async fn write_until_moved(&mut self, run: &Run, limit: Duration) -> Result<f64, String> {
+        self.write_until(async |elapsed| {
+            check(elapsed < limit, "the move does not end")?;
+            Ok(run.admin.namespace(NAME).await.map_err(text)?.phase == Phase::Stable)
+        })
+        .await
+    }
+}
+
 struct Overwrites {
     /// The time between two puts that the writer intends.
     pace_ms: u64,
@@ -68,28 +155,16 @@ struct Overwrites {
 }
 
 fn overwrite_during_copy(seed: u64, planted: Option<Bug>, writes: Overwrites) -> Result<(), Finding> {
-    const VALUES: usize = 1500;
     simulate(seed, async {
         let (run, namespace) = begin_copy(seed, Mode::Eventual, VALUES, planted).await?;
-        let writer = namespace.on(NodeId(1 + seed as u32 % 2));
-        let began = Instant::now();
-        let mut pace = tokio::time::interval(Duration::from_millis(writes.pace_ms));
-        pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut written = 0;
-        let lag_ms = loop {
-            for _ in 0..20 {
-                pace.tick().await;
-                written += 1;
-                writer.put(format!("key {}", written % VALUES), vec![1; VALUE_BYTES]).await.map_err(text)?;
-            }
-            check(began.elapsed() < Duration::from_secs(300), "the new replica does not catch up")?;
-            if let [Some(old_ms), Some(new_ms)] = [1, NEW].map(reached_ms(&run).await) {
-                break old_ms.saturating_sub(new_ms);
-            }
+        let has_copied = async |elapsed| {
+            check(elapsed < Duration::from_secs(300), "the new replica does not catch up")?;
+            let [Some(old_ms), Some(new_ms)] = [1, NEW].map(reached_ms(&run).await) else { return Ok(false) };
+            let lag_ms = old_ms.saturating_sub(new_ms);
+            check(lag_ms < 15_000, &format!("the new replica does not catch up: it lacks {lag_ms} ms")).map(|()| true)
         };
+        let share = Writer::new(seed, &namespace, writes.pace_ms).write_until(has_copied).await?;
 
-        check(lag_ms < 15_000, &format!("the new replica does not catch up: it lacks {lag_ms} ms"))?;
-        let share = (pace.period() * written as u32).div_duration_f64(began.elapsed());
         check(share > writes.least_share, &format!("the writer has kept {share:.2} of its rate"))?;
         has_moved(&run).await?;
         run.finish().await
