@@ -124,8 +124,25 @@ impl Message {
     fn size_hint(&self) -> usize {
         const FIXED: usize = 192;
         let Message::Push(push) = self else { return FIXED };
-        push.writes.iter().map(|write| write.key.len() + write.body.size() + 32).sum::<usize>() + FIXED
+        push.size() + FIXED
     }
+}
+
+impl Push {
+    /// Returns the approximate size of the writes.
+    pub(crate) fn size(&self) -> usize {
+        self.writes.iter().map(|write| size_of_item(&write.key, &write.body)).sum()
+    }
+}
+
+/// Returns the approximate size of a key and its record in a message.
+pub(crate) fn size_of_item(key: &[u8], body: &Body) -> usize {
+    const STAMP_AND_LENGTHS: usize = 32;
+    key.len() + body.size() + STAMP_AND_LENGTHS
+}
+
+pub(crate) fn size_of_items(items: &[(Bytes, Record)]) -> usize {
+    items.iter().map(|(key, record)| size_of_item(key, &record.body)).sum()
 }
 
 /// The id of a session or walk: the boot number of the node that created it, and a counter. A node

@@ -26,6 +26,8 @@ pub enum Planted {
     WritersHalvedOnce,
     /// Leaves the writers their rate as long as the sessions beside a first copy are short.
     WritersCrowdCopies,
+    /// Halves the rate of the writers that a first copy has already lowered.
+    HalvesLoweredRate,
     /// Lets sessions take the whole link of a first copy that cannot follow the writers.
     SessionsStarveCopy,
     /// Takes all records of peers at once while the store is behind.

@@ -4,13 +4,13 @@
 //! target. Without them, a large copy would end as far behind as it took.
 
 use bytes::Bytes;
-use duet_proto::{Level, NodeId, Record, planted_bug};
+use duet_proto::{Level, NodeId, planted_bug};
 use duet_store::{Remaining, StoreError};
 
 use super::{Step, copy_pace::CopyPace, pull::Pull};
 use crate::{
     Frontier, Members, marker,
-    message::{Chunk, Message, Nonce},
+    message::{Chunk, Message, Nonce, size_of_items},
     rows::CopyState,
 };
 
@@ -49,6 +49,15 @@ struct Session {
     parts: Option<Frontier>,
 }
 
+/// A part of the copy.
+#[derive(Debug)]
+pub(super) struct Part<'a> {
+    /// The sender's frontier when it read the part.
+    pub(super) frontier: &'a Frontier,
+    pub(super) bytes: usize,
+    pub(super) is_last: bool,
+}
+
 impl Refresh {
     /// Returns whether the copy must not ask for a part now.
     pub(super) fn holds_copy(&self) -> bool {
@@ -65,20 +74,16 @@ impl Refresh {
         self.moved_ms
     }
 
-    /// Notes the records of a part, before they are merged.
-    pub(super) fn count_part(&mut self, step: &Step<'_>, from: NodeId, items: &[(Bytes, Record)]) {
-        planted_bug!(step.state.config, WritersCrowdCopies, return);
-        self.pace.note_part(step.cx.now_ms, size_of_items(items), step.state.config.stall_ms_for(from));
-    }
-
-    /// Notes a merged part, which was read at `frontier`. Returns whether the copy ends with it.
-    pub(super) fn note_part(&mut self, step: &mut Step<'_>, copy: &Pull, frontier: &Frontier, is_last: bool) -> bool {
+    /// Notes a merged part. Returns whether the copy ends with it.
+    pub(super) fn note_part(&mut self, step: &mut Step<'_>, copy: &Pull, part: &Part<'_>) -> bool {
+        let Part { frontier, bytes, is_last } = *part;
         let CopyState::Joining { target: Some(target), after } = step.state.meta.copy_state.clone() else {
             return is_last;
         };
         let now_ms = step.cx.now_ms;
         let from = copy.from;
         self.moved_ms = now_ms;
+        self.pace.note_part(now_ms, bytes, step.state.config.stall_ms_for(from));
         planted_bug!(step.state.config, CopyEndsBehind, return is_last);
         if target.covers(frontier) {
             // The part may have been on its way since the request.
@@ -123,7 +128,10 @@ impl Refresh {
         if !pull.accepts(from, version, &chunk) {
             return Ok(false);
         }
-        self.pace.note_chunk(size_of_items(&chunk.items));
+        let mut bytes = size_of_items(&chunk.items);
+        planted_bug!(step.state.config, WritersCrowdCopies, bytes = 0);
+        self.pace.note_chunk(bytes);
+
         let is_copied = |key: &Bytes| Some(key) <= through.as_ref();
         let mut is_merged = step.is_mergeable(&chunk.frontier, &chunk.items);
         for (key, record) in chunk.items {
@@ -215,8 +223,4 @@ impl Refresh {
         self.setbacks += u32::from(self.is_awaited);
         step.state.counters.interrupted += 1;
     }
-}
-
-fn size_of_items(items: &[(Bytes, Record)]) -> usize {
-    items.iter().map(|(key, record)| key.len() + record.body.size()).sum()
 }

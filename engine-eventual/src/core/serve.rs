@@ -9,7 +9,7 @@ use duet_store::{Family, ReadError, RowRange, Snapshot, StoreError, View, layout
 use super::{Step, chunk_size::ChunkSize, copy_sender, pull::patience_ms};
 use crate::{
     Frontier, Members, marker,
-    message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal},
+    message::{Chunk, Compare, Copied, Differs, Message, Nonce, Refusal, size_of_item, size_of_items},
     rows::{Beyond, CopyState},
 };
 
@@ -173,7 +173,7 @@ impl Walks {
             let found = read_record(view, id.namespace, &key);
             match found.and_then(|found| found.map(|record| marker::outgoing(view, id, &key, record)).transpose()) {
                 Ok(Some(record)) if (record.stamp.node, record.stamp.hlc) == (origin, hlc) => {
-                    size += key.len() + record.body.size() + 32;
+                    size += size_of_item(&key, &record.body);
                     items.push((key, record));
                 }
                 Err(ReadError::Store(error)) => return Err(error),
@@ -284,8 +284,7 @@ pub(super) fn serve_copy(
         Some((items, last)) => {
             if let Some((key, _)) = items.last().filter(|_| !last) {
                 // The next part loads while the receiver merges this one.
-                let bytes = items.iter().map(|(key, record)| key.len() + record.body.size() + 32).sum();
-                (step.cx.read_ahead)(rows_between(step.state.namespace, Some(key), None), bytes);
+                (step.cx.read_ahead)(rows_between(step.state.namespace, Some(key), None), size_of_items(&items));
             }
             let floor = step.state.synced.floor.clone();
             let begin = step.state.synced.begin;

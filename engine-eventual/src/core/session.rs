@@ -7,10 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_proto::{NodeId, Record, Stamp, origin, planted_bug};
 use duet_store::{Remaining, StoreError};
 
-use super::{Step, converge::Convergence, pull::Pull, refresh::Refresh};
+use super::{
+    Step,
+    converge::Convergence,
+    pull::Pull,
+    refresh::{Part, Refresh},
+};
 use crate::{
     Frontier, Members,
-    message::{Chunk, Copied, Message, Nonce, Push, Refusal},
+    message::{Chunk, Copied, Message, Nonce, Push, Refusal, size_of_items},
     rows::CopyState,
 };
 
@@ -148,7 +153,7 @@ impl Sessions {
     /// Keeps a push until the session that fills the gap has finished. Pushes beyond the size limit
     /// are dropped, which leaves another gap.
     fn keep_for_later(&mut self, from: NodeId, push: Push, most_bytes: usize) {
-        let bytes = push.writes.iter().map(|w| w.key.len() + w.body.size() + 32).sum::<usize>();
+        let bytes = push.size();
         let early = self.early.entry(from).or_default();
         if early.bytes + bytes <= most_bytes {
             early.bytes += bytes;
@@ -356,7 +361,7 @@ impl Sessions {
             self.give_up(step, from);
             return Ok(());
         }
-        self.refresh.count_part(step, from, &copied.items);
+        let part = Part { frontier: &copied.frontier, bytes: size_of_items(&copied.items), is_last: copied.last };
         step.state.meta.floor.join(&copied.floor);
         step.state.meta.begin = step.state.meta.begin.max(copied.begin);
         let last_key = copied.items.last().map(|(key, _)| key.clone()).or(after);
@@ -371,7 +376,7 @@ impl Sessions {
         let mut target = target.unwrap_or(copied.target);
         target.meet(&copied.frontier);
         step.state.meta.copy_state = CopyState::Joining { target: Some(target.clone()), after: last_key.clone() };
-        if self.pull.as_ref().is_some_and(|pull| self.refresh.note_part(step, pull, &copied.frontier, copied.last)) {
+        if self.pull.as_ref().is_some_and(|pull| self.refresh.note_part(step, pull, &part)) {
             step.state.meta.frontier.join(&target);
             step.state.meta.copy_state = CopyState::Whole;
             step.state.counters.sessions += 1;

@@ -84,7 +84,11 @@ impl OwnWrites {
     /// that has already forgotten that tombstone would then accept the write.
     pub(super) fn push(&mut self, step: &mut Step<'_>) {
         let Some(latest) = self.unpushed.last() else { return };
-        self.slowdown.count(self.unpushed.iter().map(|write| write.key.len() + write.body.size()).sum());
+        let bytes = self.unpushed.iter().map(|write| write.key.len() + write.body.size()).sum();
+        let mut is_moving = !step.state.meta.members.leaving.is_empty();
+        planted_bug!(step.state.config, HalvesLoweredRate, is_moving = false);
+        self.slowdown.count(step.cx.now_ms, bytes, is_moving);
+
         let mut to = step.others();
         if self.pushed > Hlc::ZERO {
             // Such a peer lacks the earlier pushes, so it would drop this one.

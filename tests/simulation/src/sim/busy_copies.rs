@@ -88,14 +88,31 @@ pub fn run_flooded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), 
 /// If the writer does not keep about half of its rate during the move, and all of it afterwards.
 pub fn run_crowded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let (run, namespace) = begin_copy(seed, Mode::Eventual, 4 * VALUES, planted).await?;
-        run.world.set_links_to(NEW, Some(&Link::distant(Duration::from_millis(40), 0.0, 8)));
+        let (run, namespace) = fill(seed, Mode::Eventual, 4 * VALUES, planted).await?;
+        add_replica(&run, 8).await?;
         let mut writer = Writer::new(seed, &namespace, 10);
         let during = writer.write_until_moved(&run, Duration::from_secs(100)).await?;
         sleep(LIMIT_LASTS).await;
         let after = writer.write_until(async |elapsed| Ok(elapsed >= Duration::from_secs(5))).await?;
         let is_right = (0.45..0.75).contains(&during) && after > 0.9;
         check(is_right, &format!("the writer has kept {during:.2} of its rate, and then {after:.2}"))?;
+        run.finish().await
+    })
+}
+
+/// The same with a writer that was faster before the move, as if the copy took its processors.
+///
+/// # Errors
+/// If the writer does not keep about half of its earlier rate.
+pub fn run_hindered_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let (run, namespace) = fill(seed, Mode::Eventual, 3 * VALUES, planted).await?;
+        Writer::new(seed, &namespace, 8).write_until(async |elapsed| Ok(elapsed >= Duration::from_secs(21))).await?;
+
+        add_replica(&run, 8).await?;
+        let kept = Writer::new(seed, &namespace, 12).write_until_moved(&run, Duration::from_secs(100)).await?;
+        let kept = kept * 8.0 / 12.0;
+        check((0.48..0.6).contains(&kept), &format!("the writer has kept {kept:.2} of its earlier rate"))?;
         run.finish().await
     })
 }
@@ -245,6 +262,12 @@ async fn continues(run: Run) -> Result<(), String> {
 }
 
 async fn begin_copy(seed: u64, mode: Mode, values: usize, planted: Option<Bug>) -> Result<(Run, Namespace), String> {
+    let (run, namespace) = fill(seed, mode, values, planted).await?;
+    add_replica(&run, 1).await?;
+    Ok((run, namespace))
+}
+
+async fn fill(seed: u64, mode: Mode, values: usize, planted: Option<Bug>) -> Result<(Run, Namespace), String> {
     let mut run = Run::of(&Plan { nodes: 3, ..Plan::scripted(seed) }, planted).await?;
     run.create(NAME, NewNamespace { mode, members: vec![NodeId(1), NodeId(2)], ..NewNamespace::strong() }).await?;
     let namespace = run.client.namespace(NAME).map_err(text)?;
@@ -252,10 +275,12 @@ async fn begin_copy(seed: u64, mode: Mode, values: usize, planted: Option<Bug>) 
         let puts = (first..first + 50).map(|number| namespace.put(format!("key {number}"), vec![0; VALUE_BYTES]));
         futures::future::try_join_all(puts).await.map_err(text)?;
     }
-
-    run.world.set_links_to(NEW, Some(&Link::distant(Duration::from_millis(40), 0.0, 1)));
-    run.admin.set_members(NAME, [1, 2, NEW].map(NodeId).into()).await.map_err(text)?;
     Ok((run, namespace))
+}
+
+async fn add_replica(run: &Run, megabits: u64) -> Result<(), String> {
+    run.world.set_links_to(NEW, Some(&Link::distant(Duration::from_millis(40), 0.0, megabits)));
+    run.admin.set_members(NAME, [1, 2, NEW].map(NodeId).into()).await.map(drop).map_err(text)
 }
 
 async fn progress(run: &Run) -> Result<CopyProgress, String> {

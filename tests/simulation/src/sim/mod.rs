@@ -60,7 +60,7 @@ pub use availability::{AvailabilityCase, run_availability};
 pub use backlogs::run_backlog;
 pub use busy_copies::{
     run_broken_copy, run_busy_copy, run_busy_eventual_copy, run_copy_through_election, run_crowded_eventual_copy,
-    run_flooded_eventual_copy, run_outrun_eventual_copy,
+    run_flooded_eventual_copy, run_hindered_eventual_copy, run_outrun_eventual_copy,
 };
 pub use clocks::run_ahead;
 pub use copies::run_copied;

@@ -93,6 +93,7 @@ planted! {
     writers_that_are_halved_only_once: outrun_eventual_copy, Eventual::WritersHalvedOnce, ["does not catch up"];
     sessions_that_starve_a_copy: flooded_eventual_copy, Eventual::SessionsStarveCopy, ["too little"];
     writers_that_crowd_a_copy: crowded_eventual_copy, Eventual::WritersCrowdCopies, ["has kept"];
+    writers_that_lose_twice: hindered_eventual_copy, Eventual::HalvesLoweredRate, ["has kept"];
     pushes_that_outrun_a_store: backlog, Eventual::PeersOutrunTheStore, ["is flooded"];
     appends_that_outrun_a_store: backlog, Strong::AppendsOutrunTheStore, ["is flooded"];
     proposals_that_outrun_a_store: backlog, Strong::ProposalsOutrunTheStore, ["is flooded"];

@@ -123,6 +123,7 @@ simulations! {
     outrun_eventual_copy, all 2: |seed, bug| sim::run_outrun_eventual_copy(seed, bug).map(scripted), [];
     flooded_eventual_copy, all 1: |seed, bug| sim::run_flooded_eventual_copy(seed, bug).map(scripted), [];
     crowded_eventual_copy, all 2: |seed, bug| sim::run_crowded_eventual_copy(seed, bug).map(scripted), [];
+    hindered_eventual_copy, all 1: |seed, bug| sim::run_hindered_eventual_copy(seed, bug).map(scripted), [];
     copy_through_election, first 1, all 4: |seed, bug| sim::run_copy_through_election(seed, bug).map(scripted), [];
     broken_copy, first 1, all 4: |seed, bug| sim::run_broken_copy(seed, bug).map(scripted), [];
     slow_requests, first 1, all 2: |seed, bug| sim::run_slow_requests(seed, bug).map(scripted), [];
