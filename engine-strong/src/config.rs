@@ -43,8 +43,8 @@ pub struct Config {
     pub announce_after: Duration,
     /// The log is cut in pieces of this size. Default 256 KiB.
     pub piece_bytes: u64,
-    /// Applied log entries that are kept for absent followers. Beyond that they need a snapshot.
-    /// Default 50,000.
+    /// Applied log entries that are kept for absent followers. Beyond that they need a snapshot,
+    /// unless the log is small beside the data. Default 50,000.
     pub keep_entries: u64,
     /// The same limit in bytes. Default 64 MiB.
     pub keep_bytes: u64,

@@ -12,21 +12,46 @@ use crate::throttle::time_for;
 /// A replica may be ahead of its rate by this time, so it suffices to look for due messages at each tick.
 const BURST: Duration = Duration::from_millis(200);
 
+/// Keeps the writes of one replica to a rate. Each `rate` is [`Store::write_rate`](crate::Store::write_rate).
+#[derive(Debug)]
+pub struct Allowance {
+    /// The time until which the earlier writes use up the rate.
+    busy_until: Instant,
+}
+
+impl Allowance {
+    /// Returns an allowance of which nothing is used.
+    #[must_use]
+    pub fn new(now: Instant) -> Allowance {
+        Allowance { busy_until: now }
+    }
+
+    /// Returns whether the next write must wait, if there is a rate.
+    #[must_use]
+    pub fn is_used_up(&self, now: Instant) -> bool {
+        self.busy_until > now + BURST
+    }
+
+    /// Notes a write.
+    pub fn spend(&mut self, bytes: usize, rate: Option<u64>, now: Instant) {
+        self.busy_until = rate.map_or(now, |rate| self.busy_until.max(now) + time_for(bytes, rate));
+    }
+}
+
 /// The messages that wait for one replica, in the order of their arrival. Each `rate` is
 /// [`Store::write_rate`](crate::Store::write_rate).
 #[derive(Debug)]
 pub struct Intake<T> {
     waiting: VecDeque<(T, usize)>,
     bytes: usize,
-    /// The time until which the released messages use up the rate.
-    busy_until: Instant,
+    allowance: Allowance,
 }
 
 impl<T> Intake<T> {
     /// Returns an intake without messages.
     #[must_use]
     pub fn new(now: Instant) -> Intake<T> {
-        Intake { waiting: VecDeque::new(), bytes: 0, busy_until: now }
+        Intake { waiting: VecDeque::new(), bytes: 0, allowance: Allowance::new(now) }
     }
 
     /// Returns whether a message may bypass the intake, as it usually does.
@@ -38,11 +63,7 @@ impl<T> Intake<T> {
     /// Returns whether a new message would be due at once.
     #[must_use]
     pub fn would_pass(&self, now: Instant) -> bool {
-        self.is_empty() && !self.is_busy(now)
-    }
-
-    fn is_busy(&self, now: Instant) -> bool {
-        self.busy_until > now + BURST
+        self.is_empty() && !self.allowance.is_used_up(now)
     }
 
     /// Returns whether no message waits.
@@ -57,6 +78,12 @@ impl<T> Intake<T> {
         self.bytes
     }
 
+    /// Returns the oldest message.
+    #[must_use]
+    pub fn front(&self) -> Option<&T> {
+        self.waiting.front().map(|(message, _)| message)
+    }
+
     /// Lets a message wait.
     pub fn hold(&mut self, message: T, bytes: usize) {
         self.bytes += bytes;
@@ -65,12 +92,12 @@ impl<T> Intake<T> {
 
     /// Returns the oldest message and its size, if it is due.
     pub fn release(&mut self, rate: Option<u64>, now: Instant) -> Option<(T, usize)> {
-        if rate.is_some() && self.is_busy(now) {
+        if rate.is_some() && self.allowance.is_used_up(now) {
             return None;
         }
         let (message, bytes) = self.waiting.pop_front()?;
         self.bytes -= bytes;
-        self.busy_until = rate.map_or(now, |rate| self.busy_until.max(now) + time_for(bytes, rate));
+        self.allowance.spend(bytes, rate, now);
         Some((message, bytes))
     }
 }

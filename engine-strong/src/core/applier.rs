@@ -48,6 +48,15 @@ pub(super) struct Applier {
     unwritten: usize,
 }
 
+/// How a group's backlog stays bounded.
+#[derive(Clone, Copy)]
+pub(super) enum Inflow {
+    /// Entries keep coming, so each turn applies at least an eighth of the backlog.
+    Free,
+    /// Further entries wait in the intake, so the turns can stay short.
+    Held,
+}
+
 /// The result of applying entries.
 #[derive(Default)]
 pub(super) struct ApplyResult {
@@ -80,6 +89,10 @@ impl Applier {
         if let Phase::Serving(machine) = &mut self.phase { Some(machine) } else { None }
     }
 
+    pub(super) fn has_data(&self) -> bool {
+        matches!(self.phase, Phase::Serving(_) | Phase::Offloaded(_))
+    }
+
     pub(super) fn add(&mut self, committed: Vec<Entry>) {
         self.committed.extend(committed);
     }
@@ -97,10 +110,13 @@ impl Applier {
         self.committed.is_empty() || self.offload().is_some()
     }
 
-    /// Removes the entries for one turn. With a long backlog, that is an eighth of it, so that the backlog stays bounded.
-    fn take_share(&mut self) -> Vec<Entry> {
+    /// Removes the entries for one turn.
+    fn take_share(&mut self, inflow: Inflow) -> Vec<Entry> {
         let sizes = || self.committed.iter().map(|entry| entry.data.len());
-        let share = SHARE_BYTES.get().max(sizes().sum::<usize>() / 8);
+        let share = match inflow {
+            Inflow::Free => SHARE_BYTES.get().max(sizes().sum::<usize>() / 8),
+            Inflow::Held => SHARE_BYTES.get(),
+        };
         let mut bytes = 0;
         let last = sizes().position(|size| {
             bytes += size;
@@ -119,11 +135,12 @@ impl Applier {
     pub(super) fn apply(
         &mut self,
         id: EpochId,
+        inflow: Inflow,
         raw: &mut RawNode<Log>,
         cx: &mut StepContext<'_>,
     ) -> Result<ApplyResult, Fault> {
         let mut result = ApplyResult::default();
-        let entries = self.take_share();
+        let entries = self.take_share(inflow);
         let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(result) };
         let mut batch = Batch::new();
         let mut list = Vec::with_capacity(entries.len());
@@ -207,7 +224,7 @@ impl Applier {
     }
 
     /// Lets another task apply the committed entries, if they are many writes of clients and nothing else.
-    pub(super) fn offload_apply(&mut self, id: EpochId, feed: &Arc<Feed>, cx: &mut StepContext<'_>) {
+    pub(super) fn offload_apply(&mut self, id: EpochId, inflow: Inflow, feed: &Arc<Feed>, cx: &mut StepContext<'_>) {
         let Some(offload) = cx.config.offload.filter(|_| !self.is_idle() && id.namespace != NamespaceId::SYSTEM)
         else {
             return;
@@ -218,14 +235,13 @@ impl Applier {
         }
         self.phase = match std::mem::replace(&mut self.phase, Phase::Joining) {
             Phase::Serving(machine) => {
-                cx.metrics.applied += self.committed.len() as u64;
-                Phase::Offloaded(OffloadedApply::new(
-                    id,
-                    machine,
-                    std::mem::take(&mut self.committed),
-                    feed.clone(),
-                    cx,
-                ))
+                let entries = match inflow {
+                    Inflow::Free => std::mem::take(&mut self.committed),
+                    // The next tick waits for the job.
+                    Inflow::Held => self.take_share(inflow),
+                };
+                cx.metrics.applied += entries.len() as u64;
+                Phase::Offloaded(OffloadedApply::new(id, machine, entries, feed.clone(), cx))
             }
             other => other,
         };
@@ -269,6 +285,10 @@ impl Applier {
     /// Returns whether rows are being moved. Raft must not run meanwhile.
     pub(super) fn is_moving_rows(&self) -> bool {
         matches!(&self.phase, Phase::Installing(installation) if installation.is_moving_rows())
+    }
+
+    pub(super) fn is_move_due(&self) -> bool {
+        matches!(&self.phase, Phase::Installing(installation) if installation.is_due())
     }
 
     /// Starts to serve the snapshot that was installed.

@@ -28,6 +28,11 @@ pub(super) fn log_limit(log_bytes: u64, spare_bytes: u64, data_bytes: u64) -> u6
     (log_bytes.saturating_add(spare_bytes) / 2).min(USUAL_LOG_BYTES.max(2 * data_bytes))
 }
 
+/// Returns the bytes of log that may spare an absent member a copy. Applying a longer log takes about as long as the copy.
+pub(super) fn absence_limit(log_limit: u64, data_bytes: u64) -> u64 {
+    (data_bytes / 8).min(log_limit / 4)
+}
+
 /// The sizes of the leader's log, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogSize {

@@ -439,6 +439,7 @@ impl Group {
         if check {
             self.apply(cx)?;
         }
+        self.deliver_due(cx)?;
         self.install_snapshot(cx)?;
         if self.applier.is_moving_rows() {
             return Ok(());
@@ -465,7 +466,7 @@ impl Group {
 
     /// Returns whether the group has more to do in the next step, even without input.
     pub(crate) fn has_more(&self) -> bool {
-        self.applier.is_moving_rows() || self.is_apply_due() || self.has_postponed_reads()
+        self.applier.is_move_due() || self.is_apply_due() || self.has_postponed_reads()
     }
 
     pub(crate) fn has_postponed_reads(&self) -> bool {

@@ -188,7 +188,14 @@ impl Host {
 
     fn keep(&self) -> Keep {
         let Config { keep_entries, keep_bytes, piece_bytes, tail_bytes, .. } = self.config;
-        Keep { entries: keep_entries, bytes: keep_bytes, pursuit_bytes: u64::MAX, piece_bytes, tail_bytes }
+        Keep {
+            entries: keep_entries,
+            bytes: keep_bytes,
+            absence_bytes: 0,
+            pursuit_bytes: u64::MAX,
+            piece_bytes,
+            tail_bytes,
+        }
     }
 
     fn machine_group(&self, id: EpochId, name: NamespaceName) -> machine::MachineContext {
@@ -363,10 +370,7 @@ impl Host {
     /// Keeps the log for followers that are behind, and slows down the writers of those that cannot keep up. `spare` is the
     /// free space of the disk beyond its reserve.
     pub(crate) fn pace(&mut self, spare: u64, now: Instant) {
-        let is_behind = self.store.write_rate().is_some();
-        let ids =
-            self.ticking_if(|group| !group.is_idle() && (is_behind || group.is_leader() || !group.copies.is_empty()));
-        for id in ids {
+        for id in self.ticking_if(|group| !group.is_idle()) {
             let sends = self.sends.states(id);
             self.with(id, now, |group, cx| {
                 group.pace(&sends, spare, cx);

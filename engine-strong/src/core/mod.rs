@@ -28,6 +28,7 @@
 
 mod applier;
 mod backlogs;
+mod catch_up;
 mod commit_notices;
 mod copies;
 mod copy_pace;

@@ -1,15 +1,15 @@
 //! Snapshots from other nodes.
 //!
 //! 1. A [`Download`] stages the chunks while the old data is served.
-//! 2. An [`Installation`] moves the rows into place, a few in each step, so that other groups are
-//!    not delayed. Raft does not run meanwhile, so its view of the group cannot change.
+//! 2. An [`Installation`] moves the rows into place, a few in each step and no faster than the store
+//!    can follow, so that other groups are not delayed. Raft does not run meanwhile, so its view of the group cannot change.
 //! 3. Raft learns of the snapshot. One batch contains the last rows and the log that begins after
 //!    them.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use duet_proto::{EpochId, Level, NodeId, portion::Portion};
-use duet_store::{Batch, Store, StoreError, throttle::time_for};
+use duet_store::{Batch, Store, StoreError, intake::Allowance, throttle::time_for};
 use raft::eraftpb::{ConfState, Snapshot};
 use tokio::time::Instant;
 
@@ -31,8 +31,6 @@ const WINDOW_TIME: Duration = Duration::from_secs(4);
 /// Chunks that have not arrived after this time are requested again. The time doubles with each
 /// request, because copies would delay the chunks that are still on their way.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Steps of the move, of about 1 MiB each, in one step of the host.
-const MOVES: usize = 4;
 
 /// Returns the time until a request is first repeated, on a link with this margin.
 fn first_retry(margin: Duration) -> Duration {
@@ -215,7 +213,8 @@ impl Download {
     pub(super) fn into_installation(self) -> Option<Installation> {
         let stage = Stage::Moving(self.installer?);
         let reported = self.requested.max(self.heard);
-        Some(Installation { id: self.id, from: self.from, reported, stage })
+        let allowance = Allowance::new(reported);
+        Some(Installation { id: self.id, from: self.from, reported, stage, allowance, awaits_store: false })
     }
 }
 
@@ -226,6 +225,9 @@ pub(super) struct Installation {
     /// When the sender was last told that the receiver is alive.
     reported: Instant,
     stage: Stage,
+    allowance: Allowance,
+    /// Whether the move pauses until the next tick, because the store's compaction is behind.
+    awaits_store: bool,
 }
 
 enum Stage {
@@ -244,25 +246,35 @@ impl Installation {
         matches!(self.stage, Stage::Moving(_))
     }
 
+    /// Returns whether the next step can move rows.
+    pub(super) fn is_due(&self) -> bool {
+        self.is_moving_rows() && !self.awaits_store
+    }
+
     /// Moves some rows. After the last ones, returns the snapshot as Raft is to see it.
-    pub(super) fn advance(&mut self, store: &Arc<dyn Store>) -> Result<Option<Snapshot>, Fault> {
+    pub(super) fn advance(&mut self, cx: &StepContext<'_>) -> Result<Option<Snapshot>, Fault> {
         let Stage::Moving(installer) = &mut self.stage else { return Ok(None) };
-        for _ in 0..MOVES {
-            let mut batch = Batch::new();
-            if !installer.advance(&**store, &mut batch).map_err(fault)? {
-                store.write(batch)?;
-                continue;
-            }
-            let conf = decode_conf(&installer.header().host)?;
-            let mut snapshot = Snapshot::default();
-            let metadata = snapshot.mut_metadata();
-            metadata.index = self.id.index;
-            metadata.term = self.id.term;
-            metadata.conf_state = Some(conf.clone());
-            self.stage = Stage::Moved { last_rows: batch, conf, ticket: None };
-            return Ok(Some(snapshot));
+        let rate = cx.store.write_rate();
+        self.awaits_store = rate.is_some() && self.allowance.is_used_up(cx.now);
+        if self.awaits_store {
+            return Ok(None);
         }
-        Ok(None)
+
+        let mut batch = Batch::new();
+        if !installer.advance(&**cx.store, &mut batch).map_err(fault)? {
+            self.allowance.spend(batch.bytes(), rate, cx.now);
+            cx.store.write(batch)?;
+            return Ok(None);
+        }
+
+        let conf = decode_conf(&installer.header().host)?;
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        metadata.index = self.id.index;
+        metadata.term = self.id.term;
+        metadata.conf_state = Some(conf.clone());
+        self.stage = Stage::Moved { last_rows: batch, conf, ticket: None };
+        Ok(Some(snapshot))
     }
 
     /// Adds the last rows to the batch of this step, and the log that begins after the snapshot.

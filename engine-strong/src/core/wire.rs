@@ -205,10 +205,15 @@ impl Outbox {
 /// Splits an append that is too large for a frame, and returns the second part. Raft joins all
 /// entries for a follower into one append, and the transport drops frames that are too long.
 pub(crate) fn split(append: &mut Message) -> Option<Message> {
+    split_after(append, FRAME_BYTES)
+}
+
+/// Leaves an append at most `bytes` of entries, but at least one. Returns an append with the others.
+pub(super) fn split_after(append: &mut Message, bytes: usize) -> Option<Message> {
     let mut size = 0;
     let over = append.entries.iter().position(|entry| {
         size += entry.data.len();
-        size > FRAME_BYTES
+        size > bytes
     });
     let entries = append.entries.split_off(over?.max(1));
     let last = append.entries.last().filter(|_| !entries.is_empty())?;

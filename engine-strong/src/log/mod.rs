@@ -49,6 +49,8 @@ pub(crate) const FOUNDED: LogPosition = LogPosition { index: 1, term: 1 };
 pub(crate) struct Keep {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
+    /// Until the log has cut entries that a member lacks, it may have this size in spite of `entries` and `bytes`.
+    pub(crate) absence_bytes: u64,
     /// Bytes that are kept for a follower that is catching up. Each member sets them by its free disk space.
     pub(crate) pursuit_bytes: u64,
     /// The log is cut in pieces of at least this size.
@@ -74,6 +76,8 @@ pub(crate) struct Log {
     /// Every member has the log durably up to this index, according to the leader. No member will
     /// need that part again.
     replicated: u64,
+    /// The end of the last cut since the log was opened. A member that lacks this index needs a snapshot.
+    cut: u64,
     base: LogPosition,
     last: u64,
     durable: u64,
@@ -122,6 +126,7 @@ impl Log {
             suspended: 0,
             applied: base,
             replicated: 0,
+            cut: 0,
             base,
             last: base.index,
             durable: base.index,
@@ -280,9 +285,10 @@ impl Log {
         self.pieces.iter().rev().take_while(|(last, _)| *last > index).map(|(_, size)| size).sum()
     }
 
-    /// Sets the bytes that are kept for a follower that is catching up.
-    pub(crate) fn keep_for_pursuit(&mut self, bytes: u64) {
-        self.keep.pursuit_bytes = bytes;
+    /// Sets the bytes that are kept for an absent follower, and for one that is catching up.
+    pub(crate) fn keep_bytes(&mut self, for_absence: u64, for_pursuit: u64) {
+        self.keep.absence_bytes = for_absence;
+        self.keep.pursuit_bytes = for_pursuit;
     }
 
     /// Returns how many pieces after `index` fit into `room` bytes, or `None` if all do.
@@ -317,7 +323,8 @@ impl Log {
     /// applies.
     pub(crate) fn compact(&mut self, unneeded: u64, batch: &mut Batch) {
         let durable = self.applied.index.min(self.durable);
-        let spare = durable.min(unneeded);
+        let spares_a_snapshot = self.cut <= self.replicated && self.bytes <= self.keep.absence_bytes;
+        let spare = if spares_a_snapshot { 0 } else { durable.min(unneeded) };
         let mut to = self.whole_until(self.replicated.min(durable)).max(self.base.index);
         if durable.saturating_sub(self.base.index) > self.keep.entries {
             // Cut half of it at once, because each cut is a range deletion.
@@ -330,6 +337,7 @@ impl Log {
         let key = |index| layout::log_key(self.id.namespace, self.id.epoch, index);
         batch.delete_range(Family::RaftLog, key(self.first()), key(to + 1));
         self.base = LogPosition { index: to, term };
+        self.cut = to;
         rows::put_base(batch, self.id, self.base);
         while self.terms.len() > 1 && self.terms[1].index <= to + 1 {
             self.terms.pop_front();

@@ -6,7 +6,8 @@ use raft::Storage;
 use super::*;
 
 const ID: EpochId = EpochId { namespace: NamespaceId(7), epoch: Epoch(1) };
-const KEEP: Keep = Keep { entries: 20, bytes: 4 << 10, pursuit_bytes: 8 << 10, piece_bytes: 400, tail_bytes: 256 };
+const KEEP: Keep =
+    Keep { entries: 20, bytes: 4 << 10, absence_bytes: 0, pursuit_bytes: 8 << 10, piece_bytes: 400, tail_bytes: 256 };
 
 fn entries(from: u64, count: u64, term: u64) -> Vec<Entry> {
     let entry = |index| Entry { index, term, data: vec![index as u8; 30], ..Entry::default() };

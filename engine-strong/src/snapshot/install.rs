@@ -12,7 +12,7 @@ use crate::machine::{
 };
 
 /// Bytes of keys and values that one step of the move copies.
-const MOVE_BYTES: Portion = Portion::new("installed bytes", if cfg!(test) { 400 } else { 1 << 20 }, 100);
+const MOVE_BYTES: Portion = Portion::new("installed bytes", if cfg!(test) { 400 } else { 256 << 10 }, 100);
 
 /// The phase of an installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,10 @@ use duet_store::Batch;
 
 use super::{Fault, Group, StepContext, notify_members};
 use crate::{
-    core::{applier::ApplyResult, wire::Item},
+    core::{
+        applier::{ApplyResult, Inflow},
+        wire::Item,
+    },
     machine::Applied,
 };
 
@@ -22,6 +25,7 @@ impl Group {
             && (self.check_all
                 || self.is_leader()
                 || self.is_busy()
+                || self.holds_early_append()
                 || self.id.namespace == NamespaceId::SYSTEM
                 || self.applier.is_due(self.raw.raft.raft_log.last_index())
                 || self.feed.has_watchers())
@@ -29,11 +33,12 @@ impl Group {
 
     /// Applies committed entries and answers the writes among them that arrived here.
     pub(super) fn apply(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
-        self.applier.offload_apply(self.id, &self.feed, cx);
+        let inflow = if self.holds_early_append() { Inflow::Held } else { Inflow::Free };
+        self.applier.offload_apply(self.id, inflow, &self.feed, cx);
         if self.applier.offload().is_some() {
             return Ok(());
         }
-        let ApplyResult { applied, members_changed } = self.applier.apply(self.id, &mut self.raw, cx)?;
+        let ApplyResult { applied, members_changed } = self.applier.apply(self.id, inflow, &mut self.raw, cx)?;
         self.applier.publish(&self.feed);
         if members_changed {
             self.info_changed = true;

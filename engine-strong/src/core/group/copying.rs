@@ -10,7 +10,7 @@ use super::{Group, StepContext, notify_members};
 use crate::{
     core::{
         copies::CopyNotice,
-        copy_pace::{CopyPace, Follower, LogSize, log_limit},
+        copy_pace::{CopyPace, Follower, LogSize, absence_limit, log_limit},
         members::has_caught_up,
         snapshot_send::SendState,
         wire::Item,
@@ -62,12 +62,13 @@ impl Group {
         }
     }
 
-    /// Sets the size of the log that stays for copies.
+    /// Sets the size of the log that stays for copies and for absent members.
     pub(super) fn limit_log(&mut self, spare: u64, cx: &StepContext<'_>) -> LogSize {
         let data_bytes = self.feed.amount().bytes.unwrap_or(0);
         let log = self.raw.mut_store();
         let limit = log_limit(log.bytes(), spare, data_bytes).max(cx.config.keep_bytes);
-        log.keep_for_pursuit(limit);
+        let for_absence = if cx.peers.is_full(self.node) { 0 } else { absence_limit(limit, data_bytes) };
+        log.keep_bytes(for_absence, limit);
         LogSize { appended: log.appended_bytes(), kept: log.bytes(), limit }
     }
 

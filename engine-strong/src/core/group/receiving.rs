@@ -1,4 +1,5 @@
-//! The way of a peer's message to Raft. While the store is behind, appends wait in the [intake](duet_store::intake).
+//! The way of a peer's message to Raft. Appends wait in the [intake](duet_store::intake) while the store is behind, or the
+//! [applier](catch_up).
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Fault, Group, StepContext};
 use crate::{
-    core::{message_check::check, probes, wire::Item},
+    core::{catch_up, message_check::check, probes, wire::Item},
     machine::Command,
 };
 
@@ -27,7 +28,13 @@ impl Group {
     /// Takes an item of a peer's frame.
     pub(crate) fn receive(&mut self, from: NodeId, item: Item, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         match item {
-            Item::Raft(message) => self.hold_or_deliver(from, *message, cx)?,
+            Item::Raft(message) => {
+                let mut rest = Some(*message);
+                while let Some(mut part) = rest {
+                    rest = catch_up::split(&mut part);
+                    self.hold_or_deliver(from, part, cx)?;
+                }
+            }
             Item::Sleep { term, last } => self.told_to_sleep(from, term, last),
             Item::Wake => self.wake(cx, false),
             Item::Replicated { term, index } => self.replicated(from, term, index),
@@ -44,11 +51,21 @@ impl Group {
 
     fn hold_or_deliver(&mut self, from: NodeId, message: Message, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         planted_bug!(cx.config, AppendsOutrunTheStore, return self.deliver(from, message, cx));
-        if message.msg_type() != MessageType::MsgAppend || self.intake.is_clear(self.intake_rate(cx)) {
+        if message.msg_type() != MessageType::MsgAppend {
             return self.deliver(from, message, cx);
         }
+        let rate = self.intake_rate(cx);
+        if self.intake.is_clear(rate) && !self.is_early(&message) {
+            return self.deliver(from, message, cx);
+        }
+
         let bytes = prost::Message::encoded_len(&message);
         let room = cx.intake_room.clone().try_acquire_many_owned(bytes as u32).ok();
+        if room.is_none() && rate.is_none() {
+            // Long steps are better than appends that must be sent again.
+            while self.deliver_oldest(rate, cx)? {}
+            return self.deliver(from, message, cx);
+        }
         if room.is_some() || self.intake.would_pass(cx.now) {
             self.intake.hold(WaitingAppend { from, message, _room: room }, bytes);
         } else {
@@ -69,13 +86,32 @@ impl Group {
         would_wait.then(|| Error::Unavailable { node: self.node, why: why() })
     }
 
-    /// Gives Raft the waiting appends that the store can take now.
+    /// Gives Raft the waiting appends that the store and the applier can take now.
     pub(super) fn deliver_due(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
-        let rate = self.intake_rate(cx);
-        while let Some((append, _)) = self.intake.release(rate, cx.now) {
-            self.deliver(append.from, append.message, cx)?;
+        while !self.intake.is_empty() && !self.holds_early_append() {
+            if !self.deliver_oldest(self.intake_rate(cx), cx)? {
+                break;
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether an append was due at this rate.
+    fn deliver_oldest(&mut self, rate: Option<u64>, cx: &mut StepContext<'_>) -> Result<bool, Fault> {
+        let Some((append, _)) = self.intake.release(rate, cx.now) else { return Ok(false) };
+        self.deliver(append.from, append.message, cx)?;
+        self.update_leadership();
+        Ok(true)
+    }
+
+    /// Returns whether the intake waits for the applier.
+    pub(super) fn holds_early_append(&self) -> bool {
+        self.intake.front().is_some_and(|append| self.is_early(&append.message))
+    }
+
+    fn is_early(&self, append: &Message) -> bool {
+        let unapplied = self.raw.raft.raft_log.committed.saturating_sub(self.applied());
+        catch_up::is_early(append, unapplied) && self.applier.has_data()
     }
 
     /// Returns the bytes per second of appends. Once the writers have about the limit of its store, a voter keeps up with them.
@@ -93,7 +129,7 @@ impl Group {
     }
 
     /// Gives a peer's message to Raft.
-    fn deliver(&mut self, from: NodeId, message: Message, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+    fn deliver(&mut self, from: NodeId, mut message: Message, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         if self.applier.is_moving_rows() {
             return Ok(());
         }
@@ -102,8 +138,11 @@ impl Group {
             cx.metrics.refused += 1;
             return Ok(());
         }
-        self.prefetch(&message, cx);
         let kind = message.msg_type();
+        if kind == MessageType::MsgAppend {
+            catch_up::skip_committed(&mut message, self.raw.raft.raft_log.committed);
+        }
+        self.prefetch(&message, cx);
         match kind {
             // These are the last answers to a leader that has just fallen asleep.
             MessageType::MsgHeartbeatResponse => {}

@@ -110,7 +110,7 @@ impl Group {
             }
         }
         let Some(installation) = self.applier.installation() else { return Ok(()) };
-        let Some(snapshot) = installation.advance(cx.store)? else { return Ok(()) };
+        let Some(snapshot) = installation.advance(cx)? else { return Ok(()) };
         // The entries of the snapshot are committed, whichever node sent it. So Raft gets it in the
         // name of the current leader.
         let mut message = raft_message(MessageType::MsgSnapshot);

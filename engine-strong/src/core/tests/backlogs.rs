@@ -3,7 +3,7 @@
 use duet_proto::{LeaseChange, LeaseId, Level};
 
 use super::{
-    behind::{led_by_one, led_by_one_with},
+    behind::{absent_from_large_group, led_by_one, led_by_one_with},
     *,
 };
 
@@ -20,7 +20,7 @@ impl Script {
     }
 
     /// Returns the number of entries that the log of node 3 lacks.
-    fn missing_entries(&self) -> u64 {
+    pub(super) fn missing_entries(&self) -> u64 {
         let last = |id| {
             let Slot::Running(group) = &self.nodes[&id].host.groups[&ID] else { panic!("the replica has failed") };
             group.raw.raft.raft_log.last_index()
@@ -64,4 +64,25 @@ fn a_voter_that_cannot_report_its_backlog_takes_all_appends() {
     let mut script = led_by_one();
     script.outrun_store();
     assert_eq!(script.missing_entries(), 0);
+}
+
+#[test]
+fn the_rows_of_a_snapshot_move_into_place_at_the_rate_of_the_store() {
+    let mut script = absent_from_large_group(18);
+    let is_installing = |script: &Script| matches!(&script.nodes[&3].host.groups[&ID], Slot::Running(group) if group.applier.is_installing());
+    while !is_installing(&script) {
+        script.turn();
+        while script.deliver() {}
+        script.tick();
+    }
+
+    script.nodes[&3].store.set_write_rate(Some(2 << 20));
+    let began = script.now;
+    script.run_all(&mut String::new());
+    while is_installing(&script) {
+        script.tick();
+        script.run_all(&mut String::new());
+    }
+    assert!((5..8).contains(&(script.now - began).as_secs()), "{:?} for about 14 MiB", script.now - began);
+    script.catch_up(100);
 }

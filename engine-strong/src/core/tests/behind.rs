@@ -94,6 +94,92 @@ fn a_follower_that_was_away_gets_no_more_at_once_than_its_lane_takes() {
     assert!(sent < 44 * MIB, "{sent} bytes for 40 MiB");
 }
 
+/// Node 3 has missed 20 MiB of values of 4 KiB.
+fn far_behind(configure: fn(&mut Config)) -> Script {
+    let mut script = led_by_one_with(configure);
+    script.cut.insert(3);
+    for _ in 0..20 {
+        script.fill(256, 4 << 10);
+        script.run_all(&mut String::new());
+    }
+    script.cut.clear();
+    script.tick();
+    script
+}
+
+#[test]
+fn a_follower_that_catches_up_applies_little_in_each_step() {
+    let mut script = far_behind(|_| ());
+    while script.missing_entries() > 300 {
+        script.turn();
+        while script.deliver() {}
+        script.tick();
+    }
+
+    let mut applied_by_step = Vec::new();
+    while script.applied(3) < script.applied(1) {
+        assert!(applied_by_step.len() < 1000, "it waits for a tick");
+        let before = script.applied(3);
+        for id in [1, 3] {
+            script.step(id, &mut String::new());
+            script.persist(id, &mut String::new());
+        }
+        while script.deliver() {}
+        applied_by_step.push(script.applied(3) - before);
+    }
+
+    // An entry has about 64 KiB. The last appends find no further ones behind them.
+    applied_by_step.sort_unstable();
+    assert!(applied_by_step[applied_by_step.len() * 9 / 10] <= 2, "{applied_by_step:?}");
+    assert!(applied_by_step.last() <= Some(&7), "{applied_by_step:?}");
+}
+
+#[test]
+fn a_follower_without_room_for_early_appends_gets_each_only_once() {
+    let sent = far_behind(|config| config.tails_bytes = 2 * MIB).catch_up(200);
+    assert!(sent < 23 * MIB, "{sent} bytes for 20 MiB");
+}
+
+/// A group has 16 MiB, and keeps only 256 KiB of log in any case. In a rolling restart, node 3 has missed so many writes of 128 KiB.
+pub(super) fn absent_from_large_group(missed: usize) -> Script {
+    let mut script = led_by_one_with(|config| config.keep_bytes = 256 << 10);
+    script.fill(16, MIB);
+    script.catch_up(60);
+    script.tick();
+    script.run_all(&mut String::new());
+
+    for id in [1, 2] {
+        let store = script.nodes.remove(&id).unwrap().store;
+        script.boot(id, store, 2);
+    }
+    script.cut.insert(3);
+    script.command(1, |reply| Command::Campaign { id: ID, reply });
+    script.run_all(&mut String::new());
+    script.tick();
+
+    for _ in 0..missed {
+        script.fill(1, 128 << 10);
+        // The leader then counts node 3 as absent.
+        for _ in 0..100 {
+            script.tick();
+            script.run_all(&mut String::new());
+        }
+    }
+    script.cut.clear();
+    script.tick();
+    script
+}
+
+#[test]
+fn a_log_of_an_eighth_of_the_data_spares_an_absent_follower_a_snapshot() {
+    let snapshots_after = |missed| {
+        let mut script = absent_from_large_group(missed);
+        script.catch_up(200);
+        script.nodes[&1].host.metrics.snapshots_sent
+    };
+    assert_eq!([12, 18].map(snapshots_after), [0, 1]);
+}
+
 #[test]
 fn much_that_is_written_at_once_is_not_sent_at_once() {
     let mut script = led_by_one();
