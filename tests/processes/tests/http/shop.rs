@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use duet_client::{Client, NodeId};
 use duet_processes::{Layout, Port, leader, root, until};
 use nix::sys::signal::Signal;
 
@@ -60,8 +61,7 @@ async fn the_ledger_stays_exact_through_a_pause_a_rolling_restart_and_a_lost_quo
     visitors.ask("banner restarted")?;
 
     // Without a quorum, orders fail. Carts and the banner continue.
-    served.cluster.kill(2)?;
-    served.cluster.kill(3)?;
+    leave_first_node_alone(&mut served, &client).await?;
     visitors.ask("more failures 8")?;
     visitors.ask("banner sorry")?;
     visitors.ask("refused")?;
@@ -77,6 +77,20 @@ async fn the_ledger_stays_exact_through_a_pause_a_rolling_restart_and_a_lost_quo
     let log = fs::read_to_string(&gunicorn.log)?;
     ensure!(!log.contains("has stopped") && !log.contains("Traceback"), "the shop has logged an error");
     Ok(())
+}
+
+/// Kills two nodes at once, when the first one has all writes up to the positions of the mirrors. It could not continue them otherwise.
+async fn leave_first_node_alone(served: &mut Served, client: &Client) -> Result<()> {
+    // A member gets the writes of another one in order.
+    for node in [2, 3] {
+        client.namespace("carts")?.on(NodeId(node)).copies(3).put("barrier", "").await?;
+    }
+    // Between two kills, a mirror could get a later position from the remaining node.
+    for node in [2, 3] {
+        served.cluster.signal(node, Signal::SIGSTOP)?;
+    }
+    served.cluster.kill(2)?;
+    served.cluster.kill(3)
 }
 
 /// The web server of the shop. It ends with this value, and its workers follow.
