@@ -15,10 +15,8 @@ use tokio::{
 
 use crate::{Family, RowRange, Store, layout, stages};
 
-/// The most threads for one call. A replica that catches up asks for thousands of rows at once.
+/// The most threads for one call.
 const THREADS: usize = 16;
-/// The most rows that the caller looks up in memory. For more, the threads do that, so that it is not held up.
-const LOOKUPS: usize = 128;
 
 /// Loads the records of some keys of a namespace into memory, and completes when all are loaded or
 /// the deadline has passed. The missing ones are read concurrently on threads that may block.
@@ -43,6 +41,19 @@ pub fn prefetch_soon(store: &Arc<dyn Store>, namespace: NamespaceId, keys: impl 
     }
 }
 
+/// Starts loading records that are needed only after those of several earlier calls. One thread looks them up and reads them.
+/// More would take the processor from the caller, and the calls overlap anyway.
+pub fn prefetch_later(store: &Arc<dyn Store>, namespace: NamespaceId, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
+    if !store.is_cold() {
+        return;
+    }
+    let rows = Vec::from_iter(keys.into_iter().map(|key| layout::data_key(namespace, key.as_ref())));
+    let store = store.clone();
+    spawn_blocking(move || {
+        rows.iter().filter(|row| !store.holds(row)).for_each(|row| drop(store.get(Family::Data, row)));
+    });
+}
+
 /// Starts loading the first `bytes` of a range, without waiting for them.
 pub fn read_ahead(store: &Arc<dyn Store>, (family, from, to): RowRange, bytes: usize) {
     if !store.is_cold() {
@@ -63,19 +74,13 @@ pub fn read_ahead(store: &Arc<dyn Store>, (family, from, to): RowRange, bytes: u
 
 fn begin(store: &Arc<dyn Store>, namespace: NamespaceId, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> JoinSet<()> {
     let mut reads = JoinSet::new();
-    let mut rows = Vec::from_iter(keys.into_iter().map(|key| layout::data_key(namespace, key.as_ref())));
-    let all_are_missing = rows.len() <= LOOKUPS;
-    if all_are_missing {
-        rows.retain(|row| !store.holds(row));
-    }
-    for first in 0..rows.len().min(THREADS) {
+    let rows = keys.into_iter().map(|key| layout::data_key(namespace, key.as_ref()));
+    let missing = Vec::from_iter(rows.filter(|row| !store.holds(row)));
+    for first in 0..missing.len().min(THREADS) {
         // All threads begin with the first rows, because the reader needs those first.
-        let share = Vec::from_iter(rows[first..].iter().step_by(THREADS).cloned());
+        let share = Vec::from_iter(missing[first..].iter().step_by(THREADS).cloned());
         let store = store.clone();
-        reads.spawn_blocking(move || {
-            let missing = share.iter().filter(|row| all_are_missing || !store.holds(row));
-            missing.for_each(|row| drop(store.get(Family::Data, row)));
-        });
+        reads.spawn_blocking(move || share.iter().for_each(|row| drop(store.get(Family::Data, row))));
     }
     reads
 }

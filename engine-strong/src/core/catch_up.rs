@@ -20,10 +20,13 @@ pub(super) fn split(message: &mut Message) -> Option<Message> {
 
 /// Returns whether a part must wait while so many committed entries are not applied.
 pub(super) fn is_early(part: &Message, unapplied: u64) -> bool {
-    let bytes = || part.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-    is_committed_append(part)
-        && unapplied > PARTS_AHEAD * part.entries.len() as u64
-        && 2 * bytes() >= PART_BYTES.get()
+    unapplied > PARTS_AHEAD * part.entries.len() as u64 && is_part(part)
+}
+
+/// Returns whether a message is an append of many committed entries.
+pub(super) fn is_part(message: &Message) -> bool {
+    let bytes = || message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+    is_committed_append(message) && 2 * bytes() >= PART_BYTES.get()
 }
 
 fn is_committed_append(message: &Message) -> bool {

@@ -93,7 +93,7 @@ mod tests {
     use tokio::{runtime::Builder, time::Instant};
 
     use super::super::{RocksOptions, RocksStore, handle};
-    use crate::{Batch, Family, Store, layout, prefetch, read_ahead};
+    use crate::{Batch, Family, Store, layout, prefetch, prefetch_later, read_ahead};
 
     const NAMESPACE: NamespaceId = NamespaceId(7);
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -143,19 +143,36 @@ mod tests {
         assert!(!store.is_cold());
     }
 
+    /// Waits for the reads that a function has started.
+    fn finish(start: impl FnOnce()) {
+        // The only thread takes its work in order, so the empty function ends last.
+        let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            start();
+            tokio::task::spawn_blocking(|| ()).await.unwrap();
+        });
+    }
+
+    #[test]
+    fn rows_for_later_are_loaded_only_after_a_read_has_waited() {
+        let folder = tempfile::tempdir().unwrap();
+        let rocks = filled(folder.path());
+        let store: Arc<dyn Store> = rocks.clone();
+        let load = || finish(|| prefetch_later(&store, NAMESPACE, [7, 200].map(u32::to_be_bytes)));
+        load();
+        assert!(!store.holds(&key(7)));
+
+        make_cold(&rocks);
+        load();
+        assert_eq!([7, 100, 200].map(|number| store.holds(&key(number))), [true, false, true]);
+    }
+
     #[test]
     fn only_the_beginning_of_a_range_is_read_ahead() {
         let folder = tempfile::tempdir().unwrap();
         let rocks = filled(folder.path());
         let store: Arc<dyn Store> = rocks.clone();
-        let load = || {
-            // The only thread takes its work in order, so the empty function ends last.
-            let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
-            runtime.block_on(async {
-                read_ahead(&store, (Family::Data, key(100), key(500)), 50_000);
-                tokio::task::spawn_blocking(|| ()).await.unwrap();
-            });
-        };
+        let load = || finish(|| read_ahead(&store, (Family::Data, key(100), key(500)), 50_000));
         load();
         assert!(!store.holds(&key(100)));
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use duet_proto::{Error, Level, NodeId, Op, planted_bug};
-use duet_store::prefetch_soon;
+use duet_store::{prefetch_later, prefetch_soon};
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -110,8 +110,11 @@ impl Group {
     }
 
     fn is_early(&self, append: &Message) -> bool {
-        let unapplied = self.raw.raft.raft_log.committed.saturating_sub(self.applied());
-        catch_up::is_early(append, unapplied) && self.applier.has_data()
+        catch_up::is_early(append, self.unapplied()) && self.applier.has_data()
+    }
+
+    fn unapplied(&self) -> u64 {
+        self.raw.raft.raft_log.committed.saturating_sub(self.applied())
     }
 
     /// Returns the bytes per second of appends. Once the writers have about the limit of its store, a voter keeps up with them.
@@ -169,7 +172,11 @@ impl Group {
             Some(write) => write.op.keys().cloned().collect(),
             None => Vec::new(),
         });
-        prefetch_soon(cx.store, self.id.namespace, keys);
+        if catch_up::is_part(message) && self.unapplied() > 0 {
+            prefetch_later(cx.store, self.id.namespace, keys);
+        } else {
+            prefetch_soon(cx.store, self.id.namespace, keys);
+        }
     }
 
     /// The connection to a node has failed, so messages to it may be lost.
