@@ -35,7 +35,7 @@ pub async fn settled(client: &Client) -> Result<Report, ClientError> {
     // Members follow a switch one by one. Until the last one has, they seem to contradict each other.
     for _ in 1..LOOKS {
         let is_changing = report.following() || report.connecting() || report.moving();
-        if !is_changing && report.differences().is_empty() && report.still_behind(&behind).is_empty() {
+        if !is_changing && report.differences().is_empty() && !report.is_still_behind(&behind) {
             break;
         }
         tokio::time::sleep(PAUSE).await;
@@ -43,7 +43,7 @@ pub async fn settled(client: &Client) -> Result<Report, ClientError> {
     }
 
     report.add_differences(&differences);
-    report.add_problems(report.still_behind(&behind));
+    report.add_behind(&behind);
     add_switches(client, &mut report).await;
     report.add_level(newest(&reports).and_then(|newest| newest.upgrade.clone()));
     Ok(report)

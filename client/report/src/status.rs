@@ -500,7 +500,11 @@ fn namespace_row(
                 replica: replica.map(|r| replica_row(r, committed)),
                 disagrees: replica.and_then(|r| odds(info, *node, r, &replicas)),
             };
-            let wrong = member_problem(info, &row, replica, may_be_new);
+            let mut left_behind = replica.map(|r| eventual::left_behind(r, may_be_new)).unwrap_or_default();
+            // After a restart, a replica does not know for a while which writes the others have.
+            left_behind
+                .retain(|other| !replica_of(other).zip(replica).is_some_and(|(other, r)| eventual::covers(other, r)));
+            let wrong = member_problem(info, &row, replica, &left_behind);
             problems.extend(wrong.map(|why| format!("namespace {}, node {node}: {why}", info.name)));
             row
         })
@@ -569,13 +573,12 @@ fn member_problem(
     info: &NamespaceInfo,
     row: &MemberRow,
     replica: Option<&NamespaceStatus>,
-    may_be_new: impl Fn(NodeId) -> bool,
+    left_behind: &[NodeId],
 ) -> Option<String> {
-    let behind = replica.map(|replica| eventual::left_behind(replica, may_be_new)).unwrap_or_default();
     match (&row.disagrees, replica) {
         (Some(why), _) => Some(why.clone()),
-        (None, Some(r)) if !behind.is_empty() => {
-            let others = past::nodes(&behind);
+        (None, Some(r)) if !left_behind.is_empty() => {
+            let others = past::nodes(left_behind);
             let age = r.eventual.as_ref().map(|eventual| span(eventual.lag_ms)).unwrap_or_default();
             Some(format!("{others} cannot be brought up to date: writes that are {age} old are missing there"))
         }

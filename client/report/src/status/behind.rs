@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{GroupRole, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Topology, readable::count};
+use duet_proto::{
+    GroupRole, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Topology,
+    readable::{count, span},
+};
 
 use super::Report;
 
@@ -20,7 +23,9 @@ type Position = BTreeMap<Option<NodeId>, u64>;
 
 /// The members that seem to be far behind, each with its namespace and epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Behind(BTreeMap<(NamespaceName, u32, NodeId), Lag>);
+pub(crate) struct Behind(BTreeMap<Member, Lag>);
+
+type Member = (NamespaceName, u32, NodeId);
 
 #[derive(Clone, Debug)]
 struct Lag {
@@ -47,11 +52,7 @@ impl Behind {
             let replicas: Vec<_> = info.members.iter().filter_map(replica).collect();
             for (node, own) in &replicas {
                 if let Some((ahead, other)) = replicas.iter().find(|(_, other)| is_far(own, other)) {
-                    let text = format!(
-                        "it is far behind node {ahead} (keys: {} here, {} there)",
-                        count(own.keys),
-                        count(other.keys)
-                    );
+                    let text = format!("it is far behind node {ahead} ({})", evidence(own, other));
                     let lag = Lag { own: position(own), other: position(other), text };
                     behind.insert((info.name.clone(), info.epoch.0, *node), lag);
                 }
@@ -59,18 +60,42 @@ impl Behind {
         }
         Behind(behind)
     }
+
+    /// Returns the members that still lack writes which another member had in an earlier report.
+    fn since(&self, earlier: &Behind) -> impl Iterator<Item = (&Member, &Lag)> {
+        self.0
+            .iter()
+            .filter(|(member, lag)| earlier.0.get(member).is_some_and(|then| distance(&lag.own, &then.other) > 0))
+    }
 }
 
 impl Report {
-    /// Returns a line for each member that has not caught up with an earlier report.
-    pub(crate) fn still_behind(&self, earlier: &Behind) -> Vec<String> {
-        let lacks = |member, lag: &Lag| earlier.0.get(member).is_some_and(|then| distance(&lag.own, &then.other) > 0);
-        let still = self.behind.0.iter().filter(|(member, lag)| lacks(*member, lag));
-        still
-            .map(|((name, _, node), lag)| {
-                format!("namespace {name}, node {node}: {}; stop no other node until it has caught up", lag.text)
-            })
-            .collect()
+    /// Returns whether a member has not caught up with an earlier report.
+    pub(crate) fn is_still_behind(&self, earlier: &Behind) -> bool {
+        self.behind.since(earlier).next().is_some()
+    }
+
+    /// Adds a problem for each such member, which then does not count for the redundancy.
+    pub(crate) fn add_behind(&mut self, earlier: &Behind) {
+        let mut problems = Vec::new();
+        for ((name, _, node), Lag { text, .. }) in self.behind.since(earlier) {
+            problems
+                .push(format!("namespace {name}, node {node}: {text}; stop no other node until it has caught up"));
+            self.redundancy.leave_out(name.as_str(), *node);
+        }
+        self.add_problems(problems);
+    }
+}
+
+/// Returns the evidence of a lag. After overwrites, the numbers of keys are equal.
+fn evidence(own: &NamespaceStatus, other: &NamespaceStatus) -> String {
+    let distance = distance(&position(own), &position(other));
+    if own.keys != other.keys {
+        format!("keys: {} here, {} there", count(own.keys), count(other.keys))
+    } else if own.eventual.is_some() {
+        format!("it lacks the writes of {}", span(distance))
+    } else {
+        format!("it lacks {} entries of the log", count(distance))
     }
 }
 
@@ -90,4 +115,26 @@ pub(crate) fn is_far(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
     let distance = distance(&position(own), &position(other));
     let far = if own.eventual.is_some() { MILLIS } else { ENTRIES };
     distance >= far || distance > 0 && own.keys.abs_diff(other.keys) > other.keys / KEYS_PART
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::Mode;
+
+    use crate::samples::{cluster, replica};
+
+    #[test]
+    fn a_member_that_stays_behind_does_not_count_for_the_redundancy() {
+        let look = |applied| {
+            let mut report = cluster(
+                Mode::Strong,
+                [(1, 900), (2, 900), (3, applied)].map(|(node, at)| Some(replica(node, at, 5))),
+            );
+            report.add_redundancy(&[], &[]);
+            report.add_behind(&report.behind.clone());
+            report
+        };
+        assert_eq!([900, 899, 300].map(|applied| look(applied).redundancy.survives), [Some(1), Some(1), Some(0)]);
+        assert!(look(300).problems[0].contains("it lacks 600 entries of the log"), "{:?}", look(300).problems);
+    }
 }

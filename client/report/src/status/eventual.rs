@@ -149,6 +149,12 @@ pub(super) fn left_behind(replica: &NamespaceStatus, may_be_new: impl Fn(NodeId)
     members.map(|member| member.node).collect()
 }
 
+/// Returns whether a replica has all writes of another one.
+pub(super) fn covers(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
+    let Some((own, other)) = frontier(own).zip(frontier(other)) else { return false };
+    other.iter().all(|(origin, written)| own.iter().any(|(of, held)| of == origin && held >= written))
+}
+
 fn frontier(replica: &NamespaceStatus) -> Option<&[(NodeId, duet_proto::Hlc)]> {
     replica.eventual.as_ref().map(|e| &e.frontier[..])
 }
@@ -337,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_running_member_that_lacks_old_writes_is_a_problem() {
-        let look = |lag_ms, active| {
+        let look_at = |third, lag_ms, active| {
             let other = |node, lag, active| MemberProgress {
                 node: NodeId(node),
                 matched: 0,
@@ -350,13 +356,15 @@ mod tests {
             // Node 2 lacks only the writes of the last moment.
             let busy = MemberProgress { matched: duet_proto::Hlc::from_millis(lag_ms - 10).0, ..other(2, 1, true) };
             let late = late.map(|one| NamespaceStatus { members: vec![busy, other(3, 2, active)], ..one });
-            cluster(Mode::Eventual, [late, Some(member(2, 9, 5)), Some(member(3, 8, 4))])
+            cluster(Mode::Eventual, [late, Some(member(2, 9, 5)), Some(third)])
         };
+        let look = |lag_ms, active| look_at(member(3, 8, 4), lag_ms, active);
         let told = "namespace orders, node 1: node 3 cannot be brought up to date: writes that are 1 min 0 s old are \
                     missing there";
         assert_eq!(look(LASTING_MS, true).problems, [told]);
         assert!(look(LASTING_MS - 1, true).healthy, "members exchange such writes by themselves");
         assert!(look(LASTING_MS, false).healthy, "a member that is down gets them later");
+        assert!(look_at(member(3, 9, 5), LASTING_MS, true).healthy, "its own report shows that it has them");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{GroupRole, Mode, NamespaceId, NamespaceName, NodeFacts, Phase, readable::counted};
+use duet_proto::{GroupRole, Mode, NamespaceId, NamespaceName, NodeFacts, NodeId, Phase, readable::counted};
 use serde::Serialize;
 
 use super::{MemberRow, NamespaceRow, Report};
@@ -17,6 +17,22 @@ pub struct Redundancy {
     pub weakest: Vec<String>,
     /// The namespaces with fewer running replicas than they should have.
     pub lacking: BTreeMap<String, Shortage>,
+    #[serde(skip)]
+    writers: BTreeMap<String, WriteQuorum>,
+}
+
+/// The running replicas that can store a write of a namespace, and how many of them must do so.
+#[derive(Clone, Debug)]
+struct WriteQuorum {
+    mode: Mode,
+    replicas: Vec<NodeId>,
+    needed: usize,
+}
+
+impl WriteQuorum {
+    fn spare(&self) -> usize {
+        self.replicas.len().saturating_sub(self.needed)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -26,6 +42,23 @@ pub struct Shortage {
 }
 
 impl Redundancy {
+    /// Leaves out a member that is far behind. A strong member can store a write only after all earlier ones.
+    pub(super) fn leave_out(&mut self, namespace: &str, node: NodeId) {
+        if let Some(quorum) = self.writers.get_mut(namespace).filter(|quorum| quorum.mode == Mode::Strong) {
+            quorum.replicas.retain(|replica| *replica != node);
+            self.find_weakest();
+        }
+    }
+
+    fn find_weakest(&mut self) {
+        self.survives = self.writers.values().map(WriteQuorum::spare).min();
+        let weakest = self.writers.iter().filter(|(_, quorum)| Some(quorum.spare()) == self.survives);
+        self.weakest = weakest.map(|(name, _)| name.clone()).collect();
+        if self.weakest.len() == self.writers.len() {
+            self.weakest.clear();
+        }
+    }
+
     pub(super) fn lines(&self) -> Vec<String> {
         let cause =
             if self.weakest.is_empty() { String::new() } else { format!(", because of {}", some_of(&self.weakest)) };
@@ -47,27 +80,25 @@ impl Report {
     /// Adds the redundancy. `wanted` has the namespaces that should have more members.
     pub(super) fn add_redundancy(&mut self, nodes: &[NodeFacts], wanted: &[(NamespaceName, u32)]) {
         let wanted = BTreeMap::from_iter(wanted.iter().map(|(name, members)| (name.as_str(), *members as usize)));
-        let mut spare = BTreeMap::new();
         for row in self.namespaces.iter().filter(|row| row.phase != Phase::Deleting) {
             let members = Vec::from_iter(row.members.iter().filter(|member| counts(row, member, nodes)));
-            let replicas = members.iter().filter_map(|member| member.replica.as_ref());
-            let replicas = replicas.filter(|replica| replica.role != GroupRole::Failed).count();
+            let running = Vec::from_iter(members.iter().filter(|member| runs(member)).map(|member| member.node));
+            let replicas = running.len();
             let needed = if row.mode == Mode::Strong { members.len() / 2 + 1 } else { row.copies as usize };
-            spare.insert(&row.name, replicas.saturating_sub(needed));
+            let quorum = WriteQuorum { mode: row.mode, replicas: running, needed };
+            self.redundancy.writers.insert(row.name.clone(), quorum);
 
             let wanted = wanted.get(&*row.name).copied().unwrap_or(members.len());
             if replicas < wanted && row.id != NamespaceId::SYSTEM.0 {
                 self.redundancy.lacking.insert(row.name.clone(), Shortage { replicas, wanted });
             }
         }
-
-        let least = spare.values().min().copied();
-        self.redundancy.survives = least;
-        if least < spare.values().max().copied() {
-            spare.retain(|_, spare| Some(*spare) == least);
-            self.redundancy.weakest = spare.into_keys().cloned().collect();
-        }
+        self.redundancy.find_weakest();
     }
+}
+
+fn runs(member: &MemberRow) -> bool {
+    member.replica.as_ref().is_some_and(|replica| replica.role != GroupRole::Failed)
 }
 
 /// Returns whether a member counts for a write. Below feature level 4, no node is described, and all vote.
