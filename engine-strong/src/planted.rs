@@ -40,6 +40,8 @@ pub enum Planted {
     BacklogsUnreported,
     /// Takes the renewal of a lease on a follower whose appends wait for its store.
     RenewalsWaitForTheStore,
+    /// Takes writes on a follower that is far behind.
+    WritesWaitForACatchUp,
 }
 
 impl Config {

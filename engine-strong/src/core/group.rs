@@ -12,6 +12,7 @@ mod leading;
 mod pacing;
 mod receiving;
 mod recovering;
+mod refusing;
 mod snapshots;
 
 use std::{
@@ -121,6 +122,8 @@ pub(crate) struct Group {
     /// The copies that other members receive.
     pub(super) copies: GroupCopies,
     intake: Intake<receiving::WaitingAppend>,
+    /// The commit index in the latest append. Raft's own is at most the end of this replica's log.
+    leader_commit: u64,
     /// When an append last found no room to wait.
     last_dropped_append: Option<Instant>,
     /// When a client last wrote through this member.
@@ -195,6 +198,7 @@ impl Group {
             download: None,
             copies: GroupCopies::default(),
             intake: Intake::new(now),
+            leader_commit: 0,
             last_dropped_append: None,
             last_client_write: None,
             writes: Writes::default(),

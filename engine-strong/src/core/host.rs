@@ -564,7 +564,9 @@ impl Host {
                 }
                 group.wake(cx, true);
                 group.last_client_write = Some(now);
-                if let Some(refusal) = group.lease_refusal(&op, cx) {
+                // The saved answer of an idempotency key is in another session.
+                let expired = || group.position_refusal(&attempt.filter(|_| options.key_owner.is_none())?);
+                if let Some(refusal) = group.lag_refusal(&op, cx).or_else(expired) {
                     reply.send(Err(refusal));
                     return Ok(());
                 }

@@ -37,7 +37,7 @@ mod timeline;
 
 use duet_proto::{
     Epoch, Error, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, RecordError, Stamp, Summary,
-    WatchPosition,
+    WatchPosition, WriteId,
 };
 use duet_store::{Batch, Family, StoreError, Table, View};
 use duet_typed::Fault;
@@ -428,6 +428,14 @@ impl Machine {
     /// Returns whether values may belong to such leases.
     pub(crate) fn may_inherit_leases(&self) -> bool {
         self.leases.may_inherit()
+    }
+
+    /// Returns `SessionExpired` if a write gets that answer. It then gets it in every later state, too, because the floor only rises.
+    pub(crate) fn expiry_of(&self, attempt: &WriteId) -> Option<Error> {
+        match self.sessions.check(attempt, self.state.floor) {
+            Verdict::Refused(expired @ Error::SessionExpired { .. }) => Some(expired),
+            _ => None,
+        }
     }
 
     pub(crate) fn has_leases(&self) -> bool {

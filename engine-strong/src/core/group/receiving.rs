@@ -1,9 +1,7 @@
 //! The way of a peer's message to Raft. Appends wait in the [intake](duet_store::intake) while the store is behind, or the
 //! [applier](catch_up).
 
-use std::time::Duration;
-
-use duet_proto::{Error, Level, NodeId, Op, planted_bug};
+use duet_proto::{Level, NodeId, planted_bug};
 use duet_store::{prefetch_later, prefetch_soon};
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::sync::OwnedSemaphorePermit;
@@ -13,9 +11,6 @@ use crate::{
     core::{catch_up, message_check::check, probes, wire::Item},
     machine::Command,
 };
-
-/// Raft sends a dropped append again within this time.
-const RESENT_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct WaitingAppend {
     from: NodeId,
@@ -54,6 +49,7 @@ impl Group {
         if message.msg_type() != MessageType::MsgAppend {
             return self.deliver(from, message, cx);
         }
+        self.leader_commit = message.commit;
         let rate = self.intake_rate(cx);
         if self.intake.is_clear(rate) && !self.is_early(&message) {
             return self.deliver(from, message, cx);
@@ -72,18 +68,6 @@ impl Group {
             self.last_dropped_append = Some(cx.now);
         }
         self.deliver_due(cx)
-    }
-
-    /// Refuses a request for a lease whose answer would wait behind other appends. Its client then asks another member.
-    pub(crate) fn lease_refusal(&self, op: &Op, cx: &StepContext<'_>) -> Option<Error> {
-        planted_bug!(cx.config, RenewalsWaitForTheStore, return None);
-        if !matches!(op, Op::Lease { .. }) || self.is_leader() {
-            return None;
-        }
-        let lacks_appends = self.last_dropped_append.is_some_and(|dropped| cx.now < dropped + RESENT_WITHIN);
-        let would_wait = lacks_appends || !self.intake.is_empty();
-        let why = || format!("its disk is behind with the writes of {}", self.name);
-        would_wait.then(|| Error::Unavailable { node: self.node, why: why() })
     }
 
     /// Gives Raft the waiting appends that the store and the applier can take now.

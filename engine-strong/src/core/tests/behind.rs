@@ -374,3 +374,49 @@ fn answers_to_heartbeats_do_not_send_more_entries_over_a_slow_link() {
     // In fact they are lost.
     script.catch_up(200);
 }
+
+impl Script {
+    /// Returns the answer that a put through a node gets before any step.
+    fn immediate_answer(&mut self, at: u32) -> String {
+        self.waiting.clear();
+        self.call("put", at, Op::Write { mutation: Mutation::put("k", "v") });
+        let mut answer = String::new();
+        self.answers(&mut answer);
+        answer
+    }
+}
+
+#[test]
+fn a_follower_that_is_far_behind_leaves_writes_to_the_others() {
+    let mut script = far_behind(|_| ());
+    while script.missing_entries() >= 320 {
+        script.turn();
+        while script.deliver() {}
+        script.tick();
+    }
+    assert!(script.immediate_answer(3).contains("its replica of n is still catching up"));
+
+    script.catch_up(200);
+    assert_eq!(script.immediate_answer(3), "");
+}
+
+#[test]
+fn a_follower_that_receives_a_snapshot_refuses_writes_until_it_loses_the_quorum() {
+    let mut script = absent_from_large_group(18);
+    let has_asked = |script: &Script| script.bulk.iter().any(|(from, ..)| *from == 3);
+    let returned = script.now;
+    while !has_asked(&script) {
+        assert!(script.now - returned < Duration::from_secs(5), "it gets no snapshot");
+        while script.deliver() {}
+        script.tick();
+        script.turn();
+    }
+    assert!(script.immediate_answer(3).contains("its replica of n is still catching up"));
+
+    script.cut.insert(3);
+    for _ in 0..100 {
+        script.tick();
+        script.run_all(&mut String::new());
+    }
+    assert_eq!(script.immediate_answer(3), "", "it ends with NoQuorum, so that it can be deferred");
+}

@@ -42,6 +42,7 @@ mod replacements;
 mod resources;
 mod restored;
 mod resuming;
+mod returning;
 mod rewinds;
 mod routes;
 mod saves;
@@ -89,6 +90,7 @@ pub use replacements::{run_older_snapshot, run_replaced_locks, run_replaced_writ
 pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk, run_slow_disks};
 pub use restored::{run_restored, run_restored_alone};
 pub use resuming::run_missed_end;
+pub use returning::run_returning_member;
 pub use rewinds::{run_past_times, run_rewind};
 pub use routes::run_routes;
 pub use saves::{run_cut_off_old_backup, run_cut_off_save};

@@ -99,6 +99,7 @@ planted! {
     proposals_that_outrun_a_store: backlog, Strong::ProposalsOutrunTheStore, ["is flooded"];
     a_renewal_behind_a_backlog: backlog, Strong::BacklogsUnreported, ["a renewal waits"];
     a_renewal_on_a_late_follower: backlog, Strong::RenewalsWaitForTheStore, ["a renewal waits"];
+    a_write_on_a_returning_member: returning_member, Strong::WritesWaitForACatchUp, ["a write waits"];
     writers_that_outrun_a_copy: busy_copy, Strong::WritersOutrunCopies, ["does not catch up"];
     a_copy_that_an_election_ends: copy_through_election, Strong::ElectionsEndCopies, ["started over"];
     a_copy_that_starts_over: broken_copy, Strong::CopiesStartOver, ["started over"];

@@ -137,6 +137,7 @@ simulations! {
     replaced_writes, first 1, all 4: |seed, bug| sim::run_replaced_writes(seed, bug).map(scripted), [];
     older_snapshot, first 1, all 3: |seed, bug| sim::run_older_snapshot(seed, bug).map(scripted), [];
     backlog, all 5: |seed, bug| sim::run_backlog(seed, bug).map(scripted), [];
+    returning_member, all 3: |seed, bug| sim::run_returning_member(seed, bug).map(scripted), [];
     slow_disks, first 1, all 6: |seed, bug| sim::run_slow_disks(seed, bug).map(scripted), [];
     rewind, first 2, all 8: |seed, bug| sim::run_rewind(seed, bug).map(scripted), [];
     past_times, first 1, all 6: |seed, _| sim::run_past_times(seed).map(scripted), [];
