@@ -497,7 +497,7 @@ impl Handle {
         ends: Vec<End>,
     ) -> Result<Missed, StoreError> {
         // The view must be at least as new, or a written key would seem deleted.
-        let recent = feed.writes_beyond(watcher.known);
+        let recent = feed.writes_since(watcher.known);
         let Some(window) = self.board.windows().get(&id).cloned() else { return Ok(Missed::Gone) };
         let Ok(ReadView { view, reader }) = window.read_view(&*self.store) else { return Ok(Missed::Gone) };
         if let Some(writes) = recent {

@@ -3,7 +3,7 @@
 //! The keys come from the feed's list of writes, or else from the index. Each key is returned with its present record. Pages
 //! follow the times of the writes, so the end of a page is a frontier, with which any member can continue.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use bytes::Bytes;
 use duet_proto::{EpochId, Hlc, KeyRange, NodeId, Record, Stamp, Token, limits, row};
@@ -81,7 +81,7 @@ pub(crate) fn indexed_writes(
 }
 
 impl Watcher<'_> {
-    /// Returns the first changes among some writes and ends. The view must have all of those.
+    /// Returns the first changes among some writes and ends. The view must have all of those. The writes of each key are in order.
     pub(crate) fn page(
         &self,
         view: &dyn View,
@@ -89,7 +89,12 @@ impl Watcher<'_> {
         writes: impl IntoIterator<Item = (Stamp, Bytes)>,
         ends: Vec<End>,
     ) -> Result<Missed, StoreError> {
-        let mut candidates = self.candidates(writes, ends);
+        let watched = writes.into_iter().filter(|(_, key)| self.watches(key));
+        let (known, unknown): (Vec<_>, _) =
+            watched.partition(|(stamp, _)| stamp.hlc <= self.known.time_of(stamp.node));
+        let last_known = BTreeMap::from_iter(known.into_iter().map(|(stamp, key)| (key, stamp)));
+
+        let mut candidates = self.candidates(unknown, ends);
         candidates.sort_by_key(|candidate| (self.is_beyond_goal(candidate), candidate.time));
 
         let mut updates = Vec::new();
@@ -112,12 +117,18 @@ impl Watcher<'_> {
                 Err(ReadError::Record(_)) => return Ok(Missed::Gone),
             };
             size += EVENT_BYTES + candidate.key.len() + record.as_ref().map_or(0, |record| record.body.size());
-            updates.extend(candidate.update(record));
+            // All members had the tombstone, so it was forgotten. It may be of a later write, which the watcher knows.
+            let last = last_known.get(&candidate.key).map_or(candidate.stamp, |known| candidate.stamp.max(*known));
+            updates.extend(candidate.update(record.unwrap_or_else(|| Record::tombstone(last))));
         }
         Ok(Missed::All(updates))
     }
 
-    fn candidates(&self, writes: impl IntoIterator<Item = (Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
+    fn watches(&self, key: &Bytes) -> bool {
+        self.range.contains(&row::owner(marker::subject(key).as_ref().unwrap_or(key)))
+    }
+
+    fn candidates(&self, writes: Vec<(Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
         let writes = writes.into_iter().map(|(stamp, key)| Candidate {
             time: stamp.hlc,
             key: marker::subject(&key).unwrap_or(key),
@@ -130,8 +141,7 @@ impl Watcher<'_> {
             stamp,
             is_end: true,
         });
-        let mut candidates =
-            Vec::from_iter(writes.chain(ends).filter(|it| self.range.contains(&row::owner(&it.key))));
+        let mut candidates = Vec::from_iter(writes.chain(ends.filter(|end| self.watches(&end.key))));
 
         // One candidate stands for a key: its last write, which also shows an end, or else its last end.
         candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
@@ -155,10 +165,8 @@ impl Watcher<'_> {
 
 impl Candidate {
     /// Returns the change for a watcher, given the present record of the key.
-    fn update(self, record: Option<Record>) -> Option<Update> {
+    fn update(self, record: Record) -> Option<Update> {
         let Candidate { key, stamp, is_end, .. } = self;
-        // All members had the tombstone, so it was forgotten.
-        let record = record.unwrap_or_else(|| Record::tombstone(stamp));
         if is_end {
             let has_ended = row::is_life(&key) || record == Record::tombstone(stamp);
             return has_ended.then_some(Update { key, stamp, old: None, new: None, expired: true });
@@ -167,5 +175,27 @@ impl Candidate {
         let update = Update { key, stamp: record.stamp, old: None, new, expired: false };
         // The lifetime before is unknown, so elements may have ended or come back.
         if row::is_life(&update.key) { Some(update) } else { duet_typed::notice(update) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{Epoch, NamespaceId};
+    use duet_store::memory::MemoryStore;
+
+    use super::*;
+
+    #[test]
+    fn a_forgotten_tombstone_has_the_version_of_the_last_write() {
+        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+        let stamp = |node, hlc| Stamp { epoch: id.epoch, hlc: Hlc(hlc), node: NodeId(node) };
+        let frontier = |first| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc(first)), (NodeId(2), Hlc(9))] };
+        let watcher = Watcher { known: &frontier(0), goal: &frontier(9), range: &KeyRange::all(), bytes: 1000 };
+
+        // The watcher knows the delete of node 2, but not the earlier put of node 1.
+        let writes = [(stamp(1, 5), "k".into()), (stamp(2, 7), "k".into()), (stamp(2, 8), "known".into())];
+        let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new()).unwrap();
+        let deleted = Update { key: "k".into(), stamp: stamp(2, 7), old: None, new: None, expired: false };
+        assert_eq!(missed, Missed::All(vec![deleted]));
     }
 }

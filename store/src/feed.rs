@@ -276,8 +276,11 @@ impl Feed {
     pub fn note_step(&self, writes: &[(Stamp, Bytes)], ends: &[End]) {
         let room = self.room.load(Relaxed) / 8;
         let mut state = self.lock();
-        writes.iter().for_each(|(stamp, key)| state.writes.add(*stamp, key, room));
         ends.iter().for_each(|end| state.ends.add(end, room));
+        for (stamp, key) in writes {
+            state.writes.add(*stamp, key, room);
+            state.ends.note_write(*stamp, key);
+        }
     }
 
     /// Notes that the feed lacks the writes up to `held`, and the ends up to a time.
@@ -287,10 +290,10 @@ impl Feed {
         state.ends.forget(time_ms);
     }
 
-    /// Returns the stamps and keys of the writes beyond a frontier, unless the feed has forgotten some.
+    /// Returns the stamps and keys of all writes since the first one beyond a frontier, unless the feed has forgotten some.
     #[must_use]
-    pub fn writes_beyond<'a>(&self, frontier: &'a Token) -> Option<impl Iterator<Item = (Stamp, Bytes)> + use<'a>> {
-        self.lock().writes.beyond(frontier)
+    pub fn writes_since<'a>(&self, frontier: &'a Token) -> Option<impl Iterator<Item = (Stamp, Bytes)> + use<'a>> {
+        self.lock().writes.since(frontier)
     }
 
     /// Returns the values of a range that may have ended after the time of a frontier, unless the feed has forgotten some.

@@ -133,6 +133,11 @@ impl<'a> Registers<'a> {
         }
     }
 
+    /// Returns whether a plain key has a later version.
+    pub(crate) fn is_outdated(&mut self, key: &Bytes, stamp: Stamp) -> bool {
+        row::is_plain(key) && matches!(self.get(key), Ok(Some(own)) if own.stamp > stamp)
+    }
+
     /// Notes that a value may have ended at a time.
     pub(crate) fn note_end(&mut self, key: &Bytes, stamp: Stamp, time_ms: u64) {
         if row::is_plain(key) || row::is_life(key) {

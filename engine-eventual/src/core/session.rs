@@ -301,7 +301,8 @@ impl Sessions {
         for (key, record) in chunk.items {
             let stamp = record.stamp;
             // The sender may have ended a value that this replica never had. The end no longer has its deadline.
-            if !step.state.meta.frontier.includes(stamp) && record == record.ended(&key) {
+            let may_be_end = !step.state.meta.frontier.includes(stamp) && record == record.ended(&key);
+            if may_be_end && !step.registers.is_outdated(&key, stamp) {
                 step.registers.note_end(&key, stamp, chunk.frontier.last().millis().max(step.cx.clock.now_ms()));
             }
             merged &= step.merge(&key, record, &chunk.frontier)?;

@@ -67,17 +67,17 @@ impl Writes {
         }
     }
 
-    /// Returns the writes beyond a frontier, unless some are missing. Reading them needs no lock.
-    pub(super) fn beyond<'a>(&self, known: &'a Token) -> Option<impl Iterator<Item = (Stamp, Bytes)> + use<'a>> {
+    /// Returns all writes since the first one beyond a frontier, unless some are missing. Reading them needs no lock.
+    pub(super) fn since<'a>(&self, known: &'a Token) -> Option<impl Iterator<Item = (Stamp, Bytes)> + use<'a>> {
         if known.epoch != self.forgotten.epoch || !known.covers(&self.forgotten) {
             return None;
         }
-        let unknown = self.closed.iter().filter(|block| !known.covers(&block.latest));
+        let unknown = self.closed.iter().skip_while(|block| known.covers(&block.latest));
         let mut blocks = Vec::from_iter(unknown.map(|block| block.writes.clone()));
         blocks.push(Bytes::copy_from_slice(&self.open.writes));
 
         let writes = blocks.into_iter().flat_map(|mut block| std::iter::from_fn(move || take_write(&mut block)));
-        Some(writes.filter(|(stamp, _)| stamp.hlc > known.time_of(stamp.node)))
+        Some(writes.skip_while(|(stamp, _)| stamp.hlc <= known.time_of(stamp.node)))
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_returns_all_writes_beyond_a_frontier_or_none(
+        fn it_returns_all_writes_since_the_first_unknown_one_or_none(
             times in prop::collection::vec((1..3_u32, 1..50_u64), 0..60),
             known in (0..60_u64, 0..60_u64),
             room in 0..3000_usize,
@@ -115,8 +115,8 @@ mod tests {
             prop_assert!(writes.closed_bytes <= room);
 
             let known = frontier(known.0, known.1);
-            all.retain(|(stamp, _)| stamp.hlc > known.time_of(stamp.node));
-            match writes.beyond(&known) {
+            all.drain(..all.iter().take_while(|(stamp, _)| stamp.hlc <= known.time_of(stamp.node)).count());
+            match writes.since(&known) {
                 Some(found) => prop_assert_eq!(Vec::from_iter(found), all),
                 None => prop_assert!(25 * times.len() > room && !all.is_empty()),
             }
