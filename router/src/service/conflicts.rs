@@ -71,10 +71,17 @@ struct SharedList {
 struct Progress {
     /// The number of its changes.
     changes: u64,
-    /// For each node, the number of the change that it has, and since when.
-    spread: BTreeMap<NodeId, (u64, Instant)>,
+    /// For each node, the edition that it has, and since when.
+    spread: BTreeMap<NodeId, (Edition, Instant)>,
     /// When an engine has last found conflicts.
     found: Option<Instant>,
+}
+
+/// A state of the list and of the members. Between two looks, a member can leave, delete its list and return.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Edition {
+    changes: u64,
+    members_version: u64,
 }
 
 impl ConflictLists {
@@ -93,12 +100,15 @@ impl ConflictLists {
 }
 
 impl Progress {
+    fn edition(&self, record: &NamespaceRecord) -> Edition {
+        Edition { changes: self.changes, members_version: record.version }
+    }
+
     /// Returns the nodes of a namespace that may lack the list, including this one.
     fn behind(&mut self, record: &NamespaceRecord) -> Vec<NodeId> {
         let nodes = record.involved();
-        self.spread.retain(|node, (change, at)| {
-            nodes.contains(node) && *change == self.changes && at.elapsed() < REPEAT_AFTER
-        });
+        let present = self.edition(record);
+        self.spread.retain(|_, (edition, at)| *edition == present && at.elapsed() < REPEAT_AFTER);
         nodes.into_iter().filter(|node| !self.spread.contains_key(node)).collect()
     }
 }
@@ -244,9 +254,9 @@ async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreErro
     if shared.progress.lock().found.is_some_and(|at| at.elapsed() < WRITTEN_WITHIN) {
         update(router, id, Vec::new()).await?;
     }
-    let (change, mut behind) = {
+    let (edition, mut behind) = {
         let mut progress = shared.progress.lock();
-        (progress.changes, progress.behind(record))
+        (progress.edition(record), progress.behind(record))
     };
     if behind.is_empty() {
         return if record.holds(me) { Ok(()) } else { remove(router, id).await };
@@ -259,7 +269,7 @@ async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreErro
         let shared = &shared;
         let spread = |node| async move {
             if node == me || send(router, id, list, node).await.is_some() {
-                shared.progress.lock().spread.insert(node, (change, Instant::now()));
+                shared.progress.lock().spread.insert(node, (edition, Instant::now()));
             }
         };
         join_all(behind.into_iter().map(spread)).await;
