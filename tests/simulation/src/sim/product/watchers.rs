@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duet_client::{Changes, Event, KeyChange, KeyRange, Namespace, Stamp};
+use duet_client::{Changes, ClientError, Event, KeyChange, KeyRange, Namespace, Stamp};
 use parking_lot::Mutex;
 use tokio::{
     task::JoinHandle,
@@ -136,10 +136,13 @@ impl Watcher {
     /// that it has received.
     pub(super) async fn finish(self, deadline: Instant) -> Result<usize, String> {
         let name = self.namespace.name();
-        loop {
+        'compare: loop {
             let mut found = Entries::new();
             let mut scan = self.namespace.scan(KeyRange::all());
             while let Some(entry) = scan.next().await {
+                if entry.as_ref().is_err_and(|error| self.tells_of_lost_write(error)) && Instant::now() < deadline {
+                    continue 'compare;
+                }
                 let entry = entry.map_err(|error| format!("reading {name} after everything healed: {error}"))?;
                 found.insert(entry.key, (entry.stamp, entry.value));
             }
@@ -152,6 +155,14 @@ impl Watcher {
                 Err(_) => sleep(Duration::from_millis(100)).await,
             }
         }
+    }
+
+    /// The next read after such an error succeeds.
+    fn tells_of_lost_write(&self, error: &ClientError) -> bool {
+        let Some(duet_proto::Error::SessionRewound { kept }) = error.cluster() else { return false };
+        let known = self.known.lock();
+        let leavers = known.leavers.lock();
+        kept.seen.iter().all(|(origin, _)| leavers.contains(&duet_proto::origin::node(*origin)))
     }
 
     fn compare(&self, found: &Entries) -> Result<(), String> {
