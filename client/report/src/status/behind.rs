@@ -83,6 +83,7 @@ impl Report {
                 .push(format!("namespace {name}, node {node}: {text}; stop no other node until it has caught up"));
             self.redundancy.leave_out(name.as_str(), *node);
         }
+        self.redundancy.find_weakest();
         self.add_problems(problems);
     }
 }

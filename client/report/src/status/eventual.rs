@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{
-    ClockFault, EventualCounters, EventualStatus, GroupRole, Mode, NamespaceStatus, NodeId, Phase,
+    ClockFault, EventualCounters, EventualStatus, GroupRole, Mode, NamespaceStatus, NodeId, Phase, Token,
     readable::{count, counted, span},
 };
 use serde::Serialize;
@@ -151,8 +151,8 @@ pub(super) fn left_behind(replica: &NamespaceStatus, may_be_new: impl Fn(NodeId)
 
 /// Returns whether a replica has all writes of another one.
 pub(super) fn covers(own: &NamespaceStatus, other: &NamespaceStatus) -> bool {
-    let Some((own, other)) = frontier(own).zip(frontier(other)) else { return false };
-    other.iter().all(|(origin, written)| own.iter().any(|(of, held)| of == origin && held >= written))
+    let token = |replica| frontier(replica).map(|seen| Token { seen: seen.to_vec(), ..Token::default() });
+    token(own).zip(token(other)).is_some_and(|(own, other)| own.covers(&other))
 }
 
 fn frontier(replica: &NamespaceStatus) -> Option<&[(NodeId, duet_proto::Hlc)]> {

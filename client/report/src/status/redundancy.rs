@@ -46,11 +46,11 @@ impl Redundancy {
     pub(super) fn leave_out(&mut self, namespace: &str, node: NodeId) {
         if let Some(quorum) = self.writers.get_mut(namespace).filter(|quorum| quorum.mode == Mode::Strong) {
             quorum.replicas.retain(|replica| *replica != node);
-            self.find_weakest();
         }
     }
 
-    fn find_weakest(&mut self) {
+    /// Derives the survivable failures from the quorums.
+    pub(super) fn find_weakest(&mut self) {
         self.survives = self.writers.values().map(WriteQuorum::spare).min();
         let weakest = self.writers.iter().filter(|(_, quorum)| Some(quorum.spare()) == self.survives);
         self.weakest = weakest.map(|(name, _)| name.clone()).collect();
