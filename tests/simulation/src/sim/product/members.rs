@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_client::Admin;
-use duet_proto::{Mode, NodeId, Phase};
+use duet_proto::{Mode, NodeId, Phase, Token};
 use parking_lot::Mutex;
 use rand::{Rng, seq::IteratorRandom};
 use tokio::time::sleep;
@@ -13,6 +13,12 @@ use crate::sim::{World, text, until, world::address};
 
 /// The nodes that may have left a namespace at some time.
 pub(super) type Leavers = Arc<Mutex<BTreeSet<NodeId>>>;
+
+/// Returns whether the nodes that have left explain a session's rewind to a token.
+pub(super) fn explain_rewind(leavers: &Leavers, kept: &Token) -> bool {
+    let leavers = leavers.lock();
+    kept.seen.iter().all(|(origin, _)| leavers.contains(&duet_proto::origin::node(*origin)))
+}
 
 /// Replaces one member after another, also while the last change is under way. Returns the number of accepted changes.
 pub(super) async fn change(

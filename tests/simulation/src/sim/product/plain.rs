@@ -24,7 +24,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Feature, ProductPlan, members::Leavers};
+use super::{
+    Feature, ProductPlan,
+    members::{Leavers, explain_rewind},
+};
 use crate::{
     checker::{
         Expected, Key, Operation, Step, Value,
@@ -482,8 +485,8 @@ impl Worker {
             _ => false,
         };
         if let Some(Error::SessionRewound { kept }) = error.cluster() {
-            let leavers = self.space.leavers.lock();
-            if !kept.seen.iter().all(|(origin, _)| leavers.contains(&duet_proto::origin::node(*origin))) {
+            if !explain_rewind(&self.space.leavers, kept) {
+                let leavers = self.space.leavers.lock();
                 return Err(format!("a session was rewound to {kept:?}, but only {leavers:?} may have left"));
             }
             self.space.chronicle().rewound(self.number, kept);

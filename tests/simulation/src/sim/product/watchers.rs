@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::members::Leavers;
+use super::members::{Leavers, explain_rewind};
 use crate::sim::{text, until};
 
 type Entries = BTreeMap<Bytes, (Stamp, Bytes)>;
@@ -160,9 +160,7 @@ impl Watcher {
     /// The next read after such an error succeeds.
     fn tells_of_lost_write(&self, error: &ClientError) -> bool {
         let Some(duet_proto::Error::SessionRewound { kept }) = error.cluster() else { return false };
-        let known = self.known.lock();
-        let leavers = known.leavers.lock();
-        kept.seen.iter().all(|(origin, _)| leavers.contains(&duet_proto::origin::node(*origin)))
+        explain_rewind(&self.known.lock().leavers, kept)
     }
 
     fn compare(&self, found: &Entries) -> Result<(), String> {
