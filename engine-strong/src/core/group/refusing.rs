@@ -1,6 +1,7 @@
 //! Writes of clients that a replica refuses at once, without proposing them. Such a write has certainly not run.
 //!
-//! A follower answers a write only when it has applied the write's entry. If that takes long, the client is better served by another member.
+//! A follower answers a write only when it has applied the write's entry.
+//! If that takes long, the client is better served by another member.
 
 use std::time::Duration;
 
