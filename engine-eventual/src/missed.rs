@@ -81,7 +81,7 @@ pub(crate) fn indexed_writes(
 }
 
 impl Watcher<'_> {
-    /// Returns the first changes among some writes and ends. The view must have all of those. The writes of each key are in order.
+    /// Returns the first changes among some writes and ends. The view must have all of those. The ends are in the watcher's range.
     pub(crate) fn page(
         &self,
         view: &dyn View,
@@ -89,12 +89,22 @@ impl Watcher<'_> {
         writes: impl IntoIterator<Item = (Stamp, Bytes)>,
         ends: Vec<End>,
     ) -> Result<Missed, StoreError> {
-        let watched = writes.into_iter().filter(|(_, key)| self.watches(key));
-        let (known, unknown): (Vec<_>, _) =
-            watched.partition(|(stamp, _)| stamp.hlc <= self.known.time_of(stamp.node));
-        let last_known = BTreeMap::from_iter(known.into_iter().map(|(stamp, key)| (key, stamp)));
+        let mut unknown = Vec::new();
+        let mut last_known = BTreeMap::<Bytes, Stamp>::new();
+        for (stamp, written) in writes {
+            let subject = marker::subject(&written);
+            if !self.range.contains(&row::owner(subject.as_ref().unwrap_or(&written))) {
+                continue;
+            }
+            if self.knows(stamp) {
+                let last = last_known.entry(written).or_insert(stamp);
+                *last = stamp.max(*last);
+            } else {
+                unknown.push((stamp, subject.unwrap_or(written)));
+            }
+        }
 
-        let mut candidates = self.candidates(unknown, ends);
+        let mut candidates = Candidate::list(unknown, ends);
         candidates.sort_by_key(|candidate| (self.is_beyond_goal(candidate), candidate.time));
 
         let mut updates = Vec::new();
@@ -124,29 +134,8 @@ impl Watcher<'_> {
         Ok(Missed::All(updates))
     }
 
-    fn watches(&self, key: &Bytes) -> bool {
-        self.range.contains(&row::owner(marker::subject(key).as_ref().unwrap_or(key)))
-    }
-
-    fn candidates(&self, writes: Vec<(Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
-        let writes = writes.into_iter().map(|(stamp, key)| Candidate {
-            time: stamp.hlc,
-            key: marker::subject(&key).unwrap_or(key),
-            stamp,
-            is_end: false,
-        });
-        let ends = ends.into_iter().map(|End { key, stamp, time_ms }| Candidate {
-            time: Hlc::from_millis(time_ms),
-            key,
-            stamp,
-            is_end: true,
-        });
-        let mut candidates = Vec::from_iter(writes.chain(ends.filter(|end| self.watches(&end.key))));
-
-        // One candidate stands for a key: its last write, which also shows an end, or else its last end.
-        candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
-        candidates.dedup_by(|next, kept| next.key == kept.key);
-        candidates
+    pub(crate) fn knows(&self, write: Stamp) -> bool {
+        write.hlc <= self.known.time_of(write.node)
     }
 
     fn is_beyond_goal(&self, candidate: &Candidate) -> bool {
@@ -164,6 +153,22 @@ impl Watcher<'_> {
 }
 
 impl Candidate {
+    /// Returns one candidate for each key: its last write, which also shows an end, or else its last end.
+    fn list(writes: Vec<(Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
+        let writes = writes.into_iter().map(|(stamp, key)| Candidate { time: stamp.hlc, key, stamp, is_end: false });
+        let ends = ends.into_iter().map(|End { key, stamp, time_ms }| Candidate {
+            time: Hlc::from_millis(time_ms),
+            key,
+            stamp,
+            is_end: true,
+        });
+
+        let mut candidates = Vec::from_iter(writes.chain(ends));
+        candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
+        candidates.dedup_by(|next, kept| next.key == kept.key);
+        candidates
+    }
+
     /// Returns the change for a watcher, given the present record of the key.
     fn update(self, record: Record) -> Option<Update> {
         let Candidate { key, stamp, is_end, .. } = self;
