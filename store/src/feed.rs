@@ -274,11 +274,11 @@ impl Feed {
 
     /// Notes the writes of an eventual step, and the ends of values. An engine calls this before it publishes them.
     pub fn note_step(&self, writes: &[(Stamp, Bytes)], ends: &[End]) {
-        let room = self.room.load(Relaxed) / 8;
+        let room = self.room.load(Relaxed);
         let mut state = self.lock();
-        ends.iter().for_each(|end| state.ends.add(end, room));
+        ends.iter().for_each(|end| state.ends.add(end, room / 4));
         for (stamp, key) in writes {
-            state.writes.add(*stamp, key, room);
+            state.writes.add(*stamp, key, room / 8);
             state.ends.note_write(*stamp, key);
         }
     }
