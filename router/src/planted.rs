@@ -92,6 +92,8 @@ pub enum Planted {
     OwedReplicaRemoved,
     /// Keeps each conflict on the member that has found it.
     ConflictsNotSpread,
+    /// Assumes that a member still has the list of conflicts after it has left and returned.
+    ListsIgnoreMembers,
     /// Takes each node with the name of the cluster for a peer.
     NameIsIdentity,
     /// Lets a restored namespace serve while the replaced one may still have a quorum.

@@ -89,6 +89,15 @@ impl ConflictLists {
         self.0.lock().entry(id).or_default().clone()
     }
 
+    /// Forgets a deleted list, unless another task waits for it. That task would otherwise change a second copy of the list.
+    fn forget(&self, id: NamespaceId, list: &Arc<SharedList>) {
+        let mut lists = self.0.lock();
+        // The map and the caller.
+        if Arc::strong_count(list) == 2 {
+            lists.remove(&id);
+        }
+    }
+
     /// Notes that an engine may have found conflicts.
     pub(super) fn expect(&self, id: NamespaceId) {
         self.of(id).progress.lock().found = Some(Instant::now());
@@ -249,17 +258,20 @@ async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreErro
     let view = router.view();
     let me = router.config.me;
     let Some((_, record)) = view.by_id(id) else {
-        return if view.is_deleted(id) { remove(router, id).await } else { Ok(()) };
+        return if view.is_deleted(id) { remove(router, id, &shared).await } else { Ok(()) };
     };
     if shared.progress.lock().found.is_some_and(|at| at.elapsed() < WRITTEN_WITHIN) {
         update(router, id, Vec::new()).await?;
     }
     let (edition, mut behind) = {
         let mut progress = shared.progress.lock();
+        planted_bug!(router, ListsIgnoreMembers, {
+            progress.spread.values_mut().for_each(|(edition, _)| edition.members_version = record.version);
+        });
         (progress.edition(record), progress.behind(record))
     };
     if behind.is_empty() {
-        return if record.holds(me) { Ok(()) } else { remove(router, id).await };
+        return if record.holds(me) { Ok(()) } else { remove(router, id, &shared).await };
     }
     let away = monitor::away(router, &view);
     behind.retain(|node| !away.contains(node));
@@ -305,13 +317,21 @@ async fn send(router: &RouterState, id: NamespaceId, list: &List, to: NodeId) ->
     Some(())
 }
 
-async fn remove(router: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let shared = router.requests.conflicts.of(id);
-    let mut batch = Batch::new();
+/// Deletes the list of this node, unless the list or the members have changed while it waited for the lock.
+async fn remove(router: &RouterState, id: NamespaceId, shared: &Arc<SharedList>) -> Result<(), StoreError> {
     let mut list = shared.list.lock().await;
+    let is_needed = |record: &NamespaceRecord| {
+        record.holds(router.config.me) || !shared.progress.lock().behind(record).is_empty()
+    };
+    if router.view().by_id(id).is_some_and(|(_, record)| is_needed(record)) {
+        return Ok(());
+    }
+
+    let mut batch = Batch::new();
     rows::clear(&mut batch, id);
     router.committer.submit(batch).await?;
     *list = None;
-    router.requests.conflicts.0.lock().remove(&id);
+    shared.open.store(0, Relaxed);
+    router.requests.conflicts.forget(id, shared);
     Ok(())
 }
