@@ -305,6 +305,7 @@ pub struct Handle {
     /// Serializes changes of rows that outlive replicas, because each change reads the result of
     /// the previous one.
     pub(crate) retained_rows: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) planted: Option<crate::Planted>,
 }
 
 impl fmt::Debug for Handle {
@@ -325,7 +326,9 @@ impl Handle {
     ) -> Handle {
         let node = config.replica.node;
         let token_wait = config.token_wait;
-        Handle { node, token_wait, drivers, board, store, disk, committer, clock, retained_rows: Arc::default() }
+        let retained_rows = Arc::default();
+        let planted = config.replica.planted;
+        Handle { node, token_wait, drivers, board, store, disk, committer, clock, retained_rows, planted }
     }
 
     /// Reads or writes. Always answers by `deadline`.
@@ -501,6 +504,8 @@ impl Handle {
         let Some(window) = self.board.windows().get(&id).cloned() else { return Ok(Missed::Gone) };
         let Ok(ReadView { view, reader }) = window.read_view(&*self.store) else { return Ok(Missed::Gone) };
         if let Some(writes) = recent {
+            let ignores_known = self.has_planted(crate::Planted::KnownWritesIgnored);
+            let writes = writes.filter(|(stamp, _)| !(ignores_known && watcher.knows(*stamp)));
             return watcher.page(&*view, id, writes, ends);
         }
         match indexed_writes(&*view, id, watcher.known, &reader.written)? {

@@ -4,7 +4,7 @@
 //! Product code marks each bug with the macro `planted_bug!`. In a release build, no bug
 //! can be chosen, so the compiler removes them.
 
-use crate::Config;
+use crate::{Config, Handle};
 
 /// A bug that a test can plant. It has an effect only in development builds. The
 /// rules are those of `specs/eventual-engine.md`.
@@ -74,6 +74,8 @@ pub enum Planted {
     EndByOwnClock,
     /// Shows changes to watchers before the sync.
     WatchBeforeSync,
+    /// Gives a forgotten tombstone the stamp of a missed write, although the watcher knows a later one.
+    KnownWritesIgnored,
     /// Removes the record of a value that has ended, so that other members bring it back (rule 11).
     EndWithoutTombstone,
     /// Sweeps the rows of typed values without waiting for the other members (rule 12).
@@ -100,5 +102,11 @@ impl Config {
     /// Returns the bug for typed values, if one is planted.
     pub(crate) fn typed_bug(&self) -> Option<duet_typed::Planted> {
         if let Some(Planted::Typed(bug)) = self.planted { Some(bug) } else { None }
+    }
+}
+
+impl Handle {
+    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+        cfg!(debug_assertions) && self.planted == Some(bug)
     }
 }

@@ -68,6 +68,7 @@ planted! {
     a_revision_from_before_a_switch: resumed_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
     a_revision_of_a_deleted_namespace: reused_name, Router::RevisionsAgain, ["missed changes"];
     an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
+    a_delete_with_an_earlier_version: forgotten_delete, Eventual::KnownWritesIgnored, ["has gone back"];
     a_watch_that_waits_for_a_lost_write: lost_write, Router::AwaitsLostWrites, ["knows a lost write"];
     a_session_that_is_not_told_of_a_lost_write: lost_write, Router::SilentRewind, ["has read a lost write"];
     a_gap_between_two_pages: watches, Router::GapAfterSnapshot, ["a watcher of"];
@@ -114,6 +115,7 @@ planted! {
     a_write_with_too_few_copies: choices, Eventual::AskedCopiesIgnored, ["a write with more copies"];
     a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];
     a_conflict_that_only_one_member_lists: rivals, Router::ConflictsNotSpread, ["neither present nor listed"];
+    a_member_that_returns_without_its_list: rejoining, Router::ListsIgnoreMembers, ["lacks the list"];
     an_id_that_is_ignored: rivals, Eventual::Typed(Typed::IgnoresReceipts), ["does not count once"];
     an_addition_that_two_members_count: rivals, Eventual::NoReversals, ["does not count once"];
     a_marker_without_its_late_write: late_merge, Eventual::EmptyMarkers, ["the late counter", "late/599"];

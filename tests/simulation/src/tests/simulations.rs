@@ -99,6 +99,7 @@ simulations! {
     copied_node, first 1, all 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
     clocks_set_right, first 1, all 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
     missed_end, first 1, all 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
+    forgotten_delete, first 2, all 8: |seed, bug| sim::run_forgotten_delete(seed, bug).map(scripted), [];
     lost_write, first 1, all 6: |seed, bug| sim::run_lost_write(seed, bug).map(scripted), [];
     late_delete, first 1, all 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
     late_write, first 1, all 8: |seed, bug| sim::run_late_write(seed, bug).map(scripted), [];
@@ -144,6 +145,7 @@ simulations! {
     availability, first 1, all 8: |seed, bug| sim::run_availability(seed, AvailabilityCase::Plain, bug).map(scripted), [];
     cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
     cut_off_node, first 1, all 3: |seed, bug| sim::run_cut_off_node(seed, bug).map(scripted), [];
+    rejoining, first 1, all 8: |seed, bug| sim::run_rejoining(seed, bug).map(scripted), [];
     long_outage, all 2: |seed, bug| sim::run_long_outage(seed, bug).map(scripted), [];
     deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
