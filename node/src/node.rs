@@ -403,6 +403,12 @@ impl Node {
         self.inner.clock.now_ms()
     }
 
+    /// Returns whether the node has agreed with its peers on the time of the cluster.
+    #[must_use]
+    pub fn knows_time(&self) -> bool {
+        self.inner.clock.standing() == duet_store::Standing::Confirmed
+    }
+
     /// Returns the URLs at which this node serves etcd's API for a namespace.
     pub(crate) fn etcd_urls(&self, namespace: &NamespaceName) -> Vec<String> {
         self.inner.config.etcd.as_ref().map(|settings| settings.urls(namespace)).unwrap_or_default()

@@ -62,8 +62,12 @@ impl World {
                 None
             }
             Fault::WrongClocks { nodes, ahead_ms, heal } => {
-                let machines = nodes.iter().filter_map(|node| self.machines.get(node));
-                machines.for_each(|machine| machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed));
+                for machine in nodes.iter().filter_map(|node| self.machines.get(node)) {
+                    // If all nodes start with clocks that are an hour ahead, they must assume an hour of downtime.
+                    if nodes.len() == 1 || machine.node.as_ref().is_some_and(duet_node::Node::knows_time) {
+                        machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+                    }
+                }
                 Some((heal, Undo::SetClocksRight))
             }
             Fault::WrongStart { node, ahead_ms, down } => self.crash(node).then(|| {
