@@ -50,8 +50,12 @@ async fn serve(node: Node, mut connection: ClientConnection) {
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
                 Some(request) if request.withdrawn => refuse_withdrawn(version, &request.body, request.reply),
-                // The future is large, and the set would copy it several times.
-                Some(request) => waiting.push(Box::pin(answer(&node, &client, version, request.body, request.reply))),
+                Some(request) => {
+                    // The future has kilobytes. With the allocation first, it is built in its place, and never copied.
+                    let place = Box::new_uninit();
+                    let answering = Box::write(place, answer(&node, &client, version, request.body, request.reply));
+                    waiting.push(Box::into_pin(answering));
+                }
                 None => break,
             },
         }

@@ -8,7 +8,7 @@
 //!
 //! A stage gets only the time that no stage within it has claimed. Outside of [`measure`], nothing is recorded.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, future::poll_fn, pin::Pin, time::Duration};
 
 use duet_proto::{Answer, Error, Stage, StageTimes};
 use tokio::{
@@ -16,24 +16,50 @@ use tokio::{
     time::Instant,
 };
 
-tokio::task_local! {
-    static TIMES: Cell<StageTimes>;
+thread_local! {
+    /// The times of the request that this thread is polling. Tokio's task-local values would copy each result several times.
+    static TIMES: Cell<Option<StageTimes>> = const { Cell::new(None) };
 }
 
-/// Runs a request with a stopwatch of its own.
-pub fn measure<F: Future>(request: F) -> impl Future<Output = F::Output> {
-    TIMES.scope(Cell::default(), request)
+/// Runs a request, and adds the times of its stages to `times`.
+pub fn measure<F: Future>(times: &mut StageTimes, mut request: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    poll_fn(move |cx| {
+        let _polling = Polling { outer: TIMES.replace(Some(*times)), times };
+        request.as_mut().poll(cx)
+    })
 }
 
-/// Returns the times of the running request so far.
-#[must_use]
-pub fn times() -> StageTimes {
-    TIMES.try_with(Cell::get).unwrap_or_default()
+/// One poll of a measured request.
+struct Polling<'a> {
+    outer: Option<StageTimes>,
+    times: &'a mut StageTimes,
+}
+
+impl Drop for Polling<'_> {
+    fn drop(&mut self) {
+        *self.times = TIMES.replace(self.outer).unwrap_or_default();
+    }
+}
+
+fn times() -> StageTimes {
+    TIMES.get().unwrap_or_default()
 }
 
 /// Adds times to the running request.
 pub fn add(more: StageTimes) {
-    TIMES.try_with(|times| times.set(times.get().plus(more))).ok();
+    TIMES.set(TIMES.get().map(|times| times.plus(more)));
+}
+
+/// Runs a step that rarely waits. Only if it waits, a stage gets the time since `began`. Most requests so save a read of the clock.
+pub fn if_waiting<F: Future>(stage: Stage, began: Instant, mut step: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    let mut open = None;
+    poll_fn(move |cx| {
+        let polled = step.as_mut().poll(cx);
+        if polled.is_pending() {
+            open.get_or_insert_with(|| enter_at(stage, began));
+        }
+        polled
+    })
 }
 
 /// Begins a stage.
@@ -124,6 +150,8 @@ impl PendingAnswer {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -136,11 +164,33 @@ mod tests {
             let _log = enter(Stage::Log);
             std::future::pending::<()>().await;
         };
-        let times = measure(async {
-            timeout(Duration::from_secs(5), request).await.unwrap_err();
-            times()
-        })
-        .await;
-        assert_eq!(Stage::ALL.map(|stage| times.of(stage).as_secs()), [0, 1, 4, 0, 0, 0]);
+        assert_eq!(seconds_of(timeout(Duration::from_secs(5), request)).await, [0, 1, 4, 0, 0, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_of_one_task_have_their_own_times_and_only_a_wait_opens_a_stage() {
+        let request = async |wait: Option<Duration>| {
+            let began = Instant::now();
+            sleep(Duration::from_secs(1)).await;
+            if_waiting(
+                Stage::Gate,
+                began,
+                pin!(async {
+                    if let Some(wait) = wait {
+                        sleep(wait).await
+                    }
+                }),
+            )
+            .await;
+            sleep(Duration::from_secs(5)).await;
+        };
+        let times = tokio::join!(seconds_of(request(Some(Duration::from_secs(2)))), seconds_of(request(None)));
+        assert_eq!(times, ([3, 0, 0, 0, 0, 0], [0; 6]));
+    }
+
+    async fn seconds_of(request: impl Future) -> [u64; 6] {
+        let mut times = StageTimes::default();
+        measure(&mut times, pin!(request)).await;
+        Stage::ALL.map(|stage| times.of(stage).as_secs())
     }
 }

@@ -20,6 +20,7 @@ mod transport;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
 };
 
 pub(crate) use busy::{Busy, Drivers};
@@ -157,7 +158,13 @@ pub(crate) struct CountedRequest<'a> {
 impl CountedRequest<'_> {
     /// Counts the outcome and the duration.
     pub(crate) fn end(self, error: Option<&Error>) {
-        self.requests.answered(&self.asked, error, self.arrived.elapsed());
+        let took = self.arrived.elapsed();
+        self.end_after(took, error);
+    }
+
+    /// Counts the outcome, and a duration that the caller has measured.
+    pub(crate) fn end_after(self, took: Duration, error: Option<&Error>) {
+        self.requests.answered(&self.asked, error, took);
     }
 }
 

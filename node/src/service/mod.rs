@@ -22,7 +22,7 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
-    Query, Request, Response, Role, Stage, WatchStart, Who, deferred::Defer, limits, readable::span,
+    Query, Request, Response, Role, Stage, StageTimes, WatchStart, Who, deferred::Defer, limits, readable::span,
 };
 use duet_router::NamespaceState;
 use duet_store::stages;
@@ -81,19 +81,21 @@ impl<'a> Service<'a> {
         let deadline = self.deadline(call.timeout, route);
         // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
         let counted = if route == Route::Local { Some(self.admit(request, deadline)?) } else { None };
-        let result = match origin {
+        let mut times = StageTimes::default();
+        let mut result = match origin {
             Origin::Client(client, charge) => {
-                let timed = pin!(async {
-                    let mut result = self.call_for_client(client, charge, request, route, deadline).await;
-                    timing::end(self.node, &client.requester().who, request, deadline.began(), &mut result);
-                    result
-                });
-                stages::measure(timed).await
+                stages::measure(&mut times, pin!(self.call_for_client(client, charge, request, route, deadline)))
+                    .await
             }
             Origin::Monitor => Box::pin(self.call_for_monitor(request, route, deadline)).await,
         };
+
+        let took = deadline.began().elapsed();
+        if let Origin::Client(client, _) = origin {
+            timing::end(self.node, &client.requester().who, request, took, times, &mut result);
+        }
         if let Some(counted) = counted {
-            counted.end(result.as_ref().err());
+            counted.end_after(took, result.as_ref().err());
         }
         result
     }
@@ -155,8 +157,8 @@ impl<'a> Service<'a> {
 
         let read_leases = |lease| -> BoxFuture<'_, _> { Box::pin(self.read_leases(data, lease, route, deadline)) };
         let permit = {
-            let _stage = stages::enter_at(Stage::Gate, deadline.began());
-            client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at).await?
+            let entering = pin!(client.enter(&data.namespace, &data.op, charge, &read_leases, deadline.at));
+            stages::if_waiting(Stage::Gate, deadline.began(), entering).await?
         };
         // A future in a variable would be copied when it is awaited.
         let run = || self.run(request, route, deadline);

@@ -1,8 +1,9 @@
 //! The stages of a request that two nodes serve. The node that knows the client reports it, with the times of both.
 
-use duet_proto::{Error, Request, Response, SlowRequest, Stage, Who};
+use std::time::Duration;
+
+use duet_proto::{Error, Request, Response, SlowRequest, Stage, StageTimes, Who};
 use duet_store::stages;
-use tokio::time::Instant;
 
 use crate::Node;
 
@@ -31,16 +32,15 @@ pub(super) fn end(
     node: &Node,
     caller: &Who,
     request: &Request,
-    began: Instant,
+    took: Duration,
+    known: StageTimes,
     result: &mut Result<Response, Error>,
 ) {
     let Some(threshold) = node.config().log.slow else { return };
-    let took = began.elapsed();
     let Some(data) = request.data().filter(|data| took >= threshold / SHARED_FROM && data.op.watch().is_none())
     else {
         return;
     };
-    let known = stages::times();
     let stages = known.with(Stage::Other, took.saturating_sub(known.total()));
     match result {
         Ok(Response::Data(answer)) if matches!(caller, Who::Node(_)) => answer.meta.stages = Some(stages.into()),
