@@ -95,6 +95,8 @@ pub fn run_rewind(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         shop.delete_range(KeyRange::prefix("many/")).await.map_err(text)?;
         scramble(&shop, &mut rng).await?;
         let mut bad = contents(&shop).await?;
+        // The sweep of a deleted set or map takes revisions, and the undo needs the last one before the rewind.
+        sleep(Duration::from_secs(5)).await;
         let mistake = shop.revision().await.map_err(text)?;
 
         let saved = async {
