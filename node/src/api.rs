@@ -157,8 +157,14 @@ impl duet_http::Authenticator for Connection {
         Box::pin(self.api.clients.hash(password))
     }
 
-    fn secret(&self) -> Vec<u8> {
-        self.api.clients.gate().policy().token_secret(&NamespaceName::system())
+    fn secret(&self) -> Option<Vec<u8>> {
+        let node = self.api.node.upgrade().ok()?;
+        let gate = node.router().gate();
+        let secret = || gate.policy().token_secret(&NamespaceName::system());
+        // A new node replays the catalog from its beginning. Below feature level 4, the secret stays empty.
+        let has_joined = node.router().view().is_active(node.config().node);
+        let is_settled = (has_joined && !secret().is_empty()) || node.ready().is_ok();
+        (is_settled || gate.has_planted(duet_gate::Planted::KeysWithoutSecret)).then(secret)
     }
 
     fn node(&self) -> Option<&dyn ServingNode> {

@@ -52,7 +52,7 @@ pub(crate) async fn run(call: &Call, op: Op, defer: Defer) -> Result<Outcome, Pr
     }
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
-        let session = idempotency::session(&[b"key", user, &call.users.authenticator.secret()]);
+        let session = idempotency::session(&[b"key", user, &secret(call, namespace, defer).await?]);
         return once(namespace, session, key, op, defer).await;
     };
     let number = WriteId { session: idempotency::session(&[b"attempt", user, key]), ..number };
@@ -61,6 +61,18 @@ pub(crate) async fn run(call: &Call, op: Op, defer: Defer) -> Result<Outcome, Pr
     }
     let options = RequestOptions { defer, ..RequestOptions::default() };
     Ok(namespace.routing().run_numbered(op, number, Some(&options)).await?.outcome)
+}
+
+/// Returns the secret that all nodes share. With another one, a retry through another node would run again.
+async fn secret(call: &Call, namespace: &Namespace, defer: Defer) -> Result<Vec<u8>, Problem> {
+    let known = || call.users.authenticator.secret();
+    if let Some(secret) = known() {
+        return Ok(secret);
+    }
+    // This waits a moment for the catalog.
+    position(namespace, defer).await?;
+    let why = "this node is still joining the cluster, and cannot take an Idempotency-Key yet".into();
+    Ok(known().ok_or_else(|| Error::Changing { namespace: namespace.name().clone(), why })?)
 }
 
 /// Runs a write unless the namespace remembers its answer.

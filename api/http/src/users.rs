@@ -46,7 +46,8 @@ pub trait Authenticator: Send + Sync + 'static {
     fn hash(&self, password: String) -> BoxFuture<'_, Option<PasswordHash>>;
 
     /// Returns bytes that no user knows. An `Idempotency-Key` holds on all servers with the same bytes.
-    fn secret(&self) -> Vec<u8>;
+    /// Returns `None` while the server may still get other bytes.
+    fn secret(&self) -> Option<Vec<u8>>;
 
     /// Returns the node, unless another program serves the API.
     fn node(&self) -> Option<&dyn ServingNode> {

@@ -84,7 +84,7 @@ impl duet_http::Authenticator for Personal {
         Box::pin(async { hash.await.ok()?.ok().map(PasswordHash) })
     }
 
-    fn secret(&self) -> Vec<u8> {
-        self.token.clone().into()
+    fn secret(&self) -> Option<Vec<u8>> {
+        Some(self.token.clone().into())
     }
 }

@@ -441,7 +441,9 @@ impl Gate {
         }
     }
 
-    pub(crate) fn has_planted(&self, bug: Planted) -> bool {
+    /// Returns whether the simulation has planted a bug.
+    #[must_use]
+    pub fn has_planted(&self, bug: Planted) -> bool {
         cfg!(debug_assertions) && self.config.planted == Some(bug)
     }
 }

@@ -65,4 +65,6 @@ pub enum Planted {
     WatchesOutliveRights,
     /// Admits any amount of writes, whatever the links deliver.
     NoWriteWindow,
+    /// Derives the session of an idempotency key before the node has the secret of the cluster.
+    KeysWithoutSecret,
 }

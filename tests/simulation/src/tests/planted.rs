@@ -135,6 +135,7 @@ planted! {
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
     a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
+    a_key_on_a_node_without_the_secret: joining_node, Router::Gate(Gate::KeysWithoutSecret), ["has run twice"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
     a_backup_from_a_member_that_is_behind: backups, WayIn::BackupsReadLocally, ["before a backup"];
     a_patch_that_runs_in_the_client: settings, WayIn::PatchesInTheClient, ["an acknowledged setting is lost"];
