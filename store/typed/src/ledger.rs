@@ -28,6 +28,7 @@ pub struct Ledger {
     values: Vec<Value>,
     active: [Option<usize>; ACTIVE],
     requests: Vec<Request>,
+    lag_ms: u64,
 }
 
 /// The number of additions and removals whose effect was certain, and was checked.
@@ -134,6 +135,12 @@ impl Request {
 }
 
 impl Ledger {
+    /// Returns a ledger for nodes whose time may lag by this much. Such a node later prolongs its lifetimes by its lag.
+    #[must_use]
+    pub fn with_lag(lag_ms: u64) -> Ledger {
+        Ledger { lag_ms, ..Ledger::default() }
+    }
+
     /// Returns the next request with its number. Its outcome counts as unknown until it is [answered](Ledger::answered).
     pub fn draw(&mut self, rng: &mut impl Rng) -> (usize, Op) {
         let place = &mut self.active[rng.random_range(0..ACTIVE)];
@@ -291,7 +298,7 @@ impl Ledger {
                 Some(End::At(deadline_ms) | End::Prolonged(deadline_ms) | End::MaybeProlonged(deadline_ms))
                     if made.hlc.millis() >= deadline_ms =>
                 {
-                    true
+                    made.hlc.millis() >= deadline_ms + self.lag_ms
                 }
                 // A member that has not heard of the longer lifetime may have ended the element before it added again.
                 Some(End::Prolonged(deadline_ms)) => !additions.clone().any(|(_, other)| late(other, deadline_ms)),

@@ -36,8 +36,7 @@ pub(super) struct Precision {
 impl Precision {
     pub(super) fn of(plan: &ProductPlan) -> Precision {
         let drift_ppm = plan.drift_ppm.iter().map(|ppm| ppm.abs()).max().unwrap_or(0);
-        let lag = if plan.may_start_alone() { plan.base.work } else { Duration::ZERO };
-        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, lag }
+        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, lag: plan.longest_lag() }
     }
 
     /// Returns the longest real time that two nodes may take for this one.

@@ -212,10 +212,18 @@ impl ProductPlan {
             | Fault::CutLeader { heal }
             | Fault::Pause { heal, .. }
             | Fault::Crash { down: heal, .. }
-            | Fault::Stop { down: heal, .. } => Some(*at..*at + *heal),
+            | Fault::Stop { down: heal, .. }
+            | Fault::WrongStart { down: heal, .. }
+            | Fault::Blackout { down: heal }
+            | Fault::FailingDisk { heal, .. } => Some(*at..*at + *heal),
             _ => None,
         });
         starts.any(|start| absences.clone().any(|absence| absence.contains(&start)))
+    }
+
+    /// Returns how far the time of a node may be behind.
+    pub(super) fn longest_lag(&self) -> Duration {
+        if self.may_start_alone() { self.base.work } else { Duration::ZERO }
     }
 
     /// Returns whether the run uses a feature.

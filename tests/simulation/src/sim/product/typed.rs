@@ -59,7 +59,8 @@ impl Clients {
         let watch = namespace.watch(KeyRange::prefix(PREFIX)).with_types().with_present().restarting().page(40);
         // Typed values need a feature level that the cluster reaches after a moment.
         let changes = until(async || watch.clone().start().await.map_err(|error| error.to_string())).await?;
-        let (ledger, copy) = (Arc::<Mutex<Ledger>>::default(), Arc::<Mutex<Copy>>::default());
+        let ledger = Arc::new(Mutex::new(Ledger::with_lag(run.plan.longest_lag().as_millis() as u64)));
+        let copy = Arc::<Mutex<Copy>>::default();
         let mut workers = Vec::new();
         for (number, member) in (first + 1..).zip(space.members().iter().map(Some).chain([None])) {
             // A client that stays with a member keeps writing there while the others switch without it.
