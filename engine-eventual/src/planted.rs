@@ -72,6 +72,10 @@ pub enum Planted {
     FollowJumps,
     /// Ends values by the node's clock instead of the frontier (rule 11).
     EndByOwnClock,
+    /// Ends a value although its writer is about to prolong it.
+    EndsBeforeProlonged,
+    /// Leaves the members before it has prolonged the TTLs that it gave without the time of the cluster.
+    LeavesBeforeProlonging,
     /// Shows changes to watchers before the sync.
     WatchBeforeSync,
     /// Gives a forgotten tombstone the stamp of a missed write, although the watcher knows a later one.

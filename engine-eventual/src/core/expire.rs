@@ -28,7 +28,7 @@ pub(super) fn are_left(table: &Table, meta: &Meta) -> bool {
 pub(super) fn end_values(step: &mut Step<'_>) -> Result<bool, StoreError> {
     let Some(next) = step.registers.table.next_deadline() else { return Ok(false) };
     reach_deadline(step, next);
-    let mut time_ms = step.state.meta.frontier.last().millis().min(prolong::limit_ms(step).unwrap_or(u64::MAX));
+    let mut time_ms = step.state.meta.frontier.last().millis().min(prolong::limit_ms(step));
     planted_bug!(step.state.config, EndByOwnClock, time_ms = step.cx.clock.now_ms());
     if next > time_ms {
         return Ok(false);

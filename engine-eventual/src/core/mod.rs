@@ -36,6 +36,7 @@ mod late;
 mod leases;
 mod merge;
 mod peers;
+mod postpone;
 mod prolong;
 mod pull;
 mod read;

@@ -8,7 +8,7 @@ use duet_proto::{Attributes, Body, Expiry, Record, StampWindow, TypedAction, rec
 use duet_store::{ReadError, Standing, StoreError, layout};
 
 use super::{
-    Step,
+    Step, postpone,
     write::{Writer, admit},
 };
 
@@ -27,7 +27,7 @@ pub(super) fn with_margin(step: &Step<'_>, mut action: TypedAction) -> TypedActi
     action
 }
 
-/// Returns whether a fence must wait, because no value can be prolonged behind it.
+/// Returns whether a fence or the removal of this member must wait, because no value can be prolonged afterwards.
 pub(super) fn is_pending(step: &Step<'_>) -> bool {
     step.state.has_unconfirmed == Some(true) && !matches!(step.cx.clock.standing(), Standing::Disputed(_))
 }
@@ -44,10 +44,22 @@ pub(super) fn note(step: &mut Step<'_>, key: &[u8], body: &Body) {
     }
 }
 
-/// Returns the time up to which values may end, if listed ones limit it. A fenced replica must end the same values as all others.
-pub(super) fn limit_ms(step: &Step<'_>) -> Option<u64> {
-    let is_limited = step.state.has_unconfirmed != Some(false) && !step.is_fenced();
-    is_limited.then(|| if step.cx.clock.standing() == Standing::Confirmed { 0 } else { step.cx.clock.now_ms() })
+/// Returns the time up to which values may end, by the list of this replica and the requests of its peers.
+pub(super) fn limit_ms(step: &Step<'_>) -> u64 {
+    limit_if(step, step.state.has_unconfirmed != Some(false) || postpone::is_asked(step))
+}
+
+/// The same for the values that arrive, which the list of this replica does not concern.
+pub(super) fn arrival_limit_ms(step: &Step<'_>) -> u64 {
+    limit_if(step, postpone::is_asked(step))
+}
+
+fn limit_if(step: &Step<'_>, is_limited: bool) -> u64 {
+    // A fenced replica must end the same values as all others.
+    if !is_limited || step.is_fenced() {
+        return u64::MAX;
+    }
+    if step.cx.clock.standing() == Standing::Confirmed { 0 } else { step.cx.clock.now_ms() }
 }
 
 /// Prolongs some of the listed values, if the node knows the time by now.
@@ -88,8 +100,11 @@ fn prolong(writer: &mut Writer<'_, '_>, key: Bytes, lag_ms: u64) -> Result<(), S
     }
 
     let body = ending_at(&key, record.body, deadline_ms.saturating_add(lag_ms));
-    if let Err(error) = writer.write_record(key, StampWindow::ANY, |_| body)? {
-        tracing::warn!(%error, "cannot prolong a TTL that was given while the time of the cluster was not known");
+    match writer.write_record(key, StampWindow::ANY, |_| body)? {
+        Ok(_) => postpone::note_prolonged(writer.step),
+        Err(error) => {
+            tracing::warn!(%error, "cannot prolong a TTL that was given while the time of the cluster was not known");
+        }
     }
     Ok(())
 }

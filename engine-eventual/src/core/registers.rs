@@ -27,6 +27,8 @@ pub(crate) struct Registers<'a> {
     pub(crate) updates: Vec<Update>,
     /// The values that the step has found ended.
     pub(crate) ends: Vec<End>,
+    /// A value with a later deadline is stored as it arrives, even if the frontier has passed that deadline.
+    pub(crate) ends_until_ms: u64,
     pub(crate) written: &'a mut LatestStamps,
 }
 
@@ -71,6 +73,7 @@ impl<'a> Registers<'a> {
             indexed_to: Frontier::default(),
             updates: Vec::new(),
             ends: Vec::new(),
+            ends_until_ms: u64::MAX,
             written,
         }
     }
@@ -125,7 +128,7 @@ impl<'a> Registers<'a> {
     /// clocks say (rule 11).
     fn as_of(&mut self, meta: &Meta, key: &Bytes, record: Record) -> Record {
         match record.deadline() {
-            Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => {
+            Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis().min(self.ends_until_ms) => {
                 self.note_end(key, record.stamp, deadline_ms);
                 record.ended(key)
             }

@@ -16,7 +16,7 @@ use super::{
     forget::{IndexRows, Tombstones, drop_tombstones},
     heal::Heal,
     peers::{Finding, Reports, reported},
-    prolong,
+    postpone, prolong,
     serve::{Walks, serve_compare, serve_copy, serve_fetch},
     session::Sessions,
     sweep::Sweeper,
@@ -37,6 +37,8 @@ pub(super) struct Roles {
     departed: Departed,
     tombstones: Tombstones,
     index: IndexRows,
+    /// The members without this one, while it must still prolong values.
+    removal: Option<Members>,
 }
 
 impl Roles {
@@ -53,6 +55,7 @@ impl Roles {
             departed: Departed::default(),
             tombstones: Tombstones::default(),
             index: IndexRows::default(),
+            removal: None,
         }
     }
 
@@ -60,6 +63,9 @@ impl Roles {
     pub(super) fn take(&mut self, step: &mut Step<'_>, input: Input) -> Result<(), StoreError> {
         if step.state.has_unconfirmed != Some(false) {
             prolong::advance(&mut self.writer(step))?;
+        }
+        if let Some(members) = self.removal.take() {
+            self.members(step, members);
         }
         match input {
             Input::Write { ticket, op, token, options, deadline_ms } => {
@@ -82,6 +88,9 @@ impl Roles {
     /// Does the work that is due after all inputs of a step.
     pub(super) fn finish(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
         self.writes.push(step);
+        if postpone::note_delivery(step) {
+            self.reports.send_soon();
+        }
         if end_values(step)? || step.restored {
             self.tombstones.search_again();
         }
@@ -122,6 +131,10 @@ impl Roles {
         if let Some(peer) = step.state.peers.get_mut(&from) {
             peer.heard_ms = step.cx.now_ms;
         }
+        if envelope.postpone_ms > 0 || step.state.peers.contains_key(&from) {
+            postpone::note_request(step.state.peers.entry(from).or_default(), envelope.postpone_ms, step.cx.now_ms);
+        }
+        step.registers.ends_until_ms = prolong::arrival_limit_ms(step);
         match envelope.message {
             Message::Push(_) | Message::Copied(_) | Message::Fetched { .. } | Message::Differs(_)
                 if step.ignores_unrequested_data() => {}
@@ -166,6 +179,13 @@ impl Roles {
     /// time (rule 8).
     fn members(&mut self, step: &mut Step<'_>, members: Members) {
         if members.version <= step.state.meta.members.version {
+            return;
+        }
+        let is_removed = !members.nodes.contains(&step.state.config.node);
+        let mut waits = is_removed && prolong::is_pending(step) && !step.is_fenced();
+        planted_bug!(step.state.config, LeavesBeforeProlonging, waits = false);
+        if waits {
+            self.removal = Some(members);
             return;
         }
         step.state.meta.moved = step.state.meta.frontier.clone();

@@ -24,6 +24,7 @@ impl Replica {
             || !state.damage.is_empty()
             || state.synced.miscounted
             || state.has_unconfirmed == Some(true) && state.meta.fence.is_none()
+            || state.undelivered.is_some()
             || state.synced.copy_state != CopyState::Whole
             || table.as_ref().is_some_and(|table| expire::are_left(table, &state.meta) || measuring(table))
             || table.as_ref().is_some_and(|table| roles.sweeper.is_open(state, table, &roles.sessions))

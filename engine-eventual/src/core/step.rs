@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, origin, planted_bug};
 use duet_store::{Standing, StoreError};
 
-use super::{Cx, Effects, State, registers::Registers};
+use super::{Cx, Effects, State, postpone, registers::Registers};
 use crate::{Envelope, Frontier, message::Message, rows::CopyState};
 
 /// The shared state of a replica, and the output of the current step.
@@ -46,6 +46,7 @@ impl Step<'_> {
             version: self.state.meta.members.version,
             time_ms: self.cx.clock.now_ms(),
             message,
+            postpone_ms: postpone::request_ms(self),
             origin: Some(self.state.config.node).filter(|me| origin::node(*me) != *me),
         };
         self.effects.messages.push((to.into_iter().collect(), envelope));

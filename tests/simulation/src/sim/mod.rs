@@ -53,6 +53,7 @@ mod settings;
 mod shapes;
 mod slow_requests;
 mod stopping;
+mod unconfirmed;
 mod watch;
 mod ways;
 mod world;
@@ -104,6 +105,7 @@ pub use shapes::{run_growth, run_repair_after_switch};
 pub use slow_requests::run_slow_requests;
 pub use stopping::run_stopping;
 use tokio::time::{Instant, sleep};
+pub use unconfirmed::run_unconfirmed_ttls;
 pub use world::{Bug, World};
 
 /// The time in which the cluster must answer and agree after all faults have healed.
