@@ -395,9 +395,9 @@ impl Handle {
 
     /// Returns the age of a read from a replica that had all writes up to a time.
     fn age(&self, complete_ms: u64) -> Age {
-        match complete_ms {
-            0 => Age::Unknown,
-            _ => Age::AtMost(Duration::from_millis(self.clock.now_ms().saturating_sub(complete_ms))),
+        match self.clock.confirmed_ms() {
+            Some(now_ms) if complete_ms > 0 => Age::AtMost(Duration::from_millis(now_ms.saturating_sub(complete_ms))),
+            _ => Age::Unknown,
         }
     }
 

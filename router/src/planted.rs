@@ -80,6 +80,8 @@ pub enum Planted {
     BoundIgnored,
     /// Calls the local copy current when a read finds no quorum.
     FallbackUnmarked,
+    /// Computes the age of an answer by the time of a node that has started alone.
+    AgeByUnconfirmedTime,
     /// Asks one member too few for a quorum read.
     ReadQuorumTooSmall,
     /// Lets a removal run without the unanswered writes of its session.

@@ -62,7 +62,10 @@ impl NodeClock {
     /// follow it.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        let mut time = self.time();
+        self.read(&mut self.time())
+    }
+
+    fn read(&self, time: &mut SharedTime) -> u64 {
         let steady_ms = self.steady_ms();
         time.uncorrected_ms(steady_ms).unwrap_or_else(|| time.now_ms(self.wall.now_ms(), steady_ms))
     }
@@ -71,6 +74,13 @@ impl NodeClock {
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.time().standing()
+    }
+
+    /// Returns the time if it is known to be that of the cluster. An age by another time could be too low.
+    #[must_use]
+    pub fn confirmed_ms(&self) -> Option<u64> {
+        let mut time = self.time();
+        (time.standing() == Standing::Confirmed).then(|| self.read(&mut time))
     }
 
     /// Returns the time if it has passed for certain. Nothing may be deleted because of another time.

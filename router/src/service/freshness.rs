@@ -189,7 +189,9 @@ impl Replica<'_> {
     /// Returns the time since a write that the strong replica has applied. All reads of one millisecond share a read of the store.
     fn age_of_last_write(&self) -> Age {
         let Replica { router, record, tracker } = self;
-        let now_ms = self.router.clock.now_ms();
+        let mut now_ms = router.clock.confirmed_ms();
+        planted_bug!(router, AgeByUnconfirmedTime, now_ms = Some(router.clock.now_ms()));
+        let Some(now_ms) = now_ms else { return Age::Unknown };
         let known =
             tracker.state.lock().last_write.filter(|last| (last.epoch, last.read_ms) == (record.epoch, now_ms));
         let last = known.unwrap_or_else(|| {
@@ -201,6 +203,7 @@ impl Replica<'_> {
             .and_then(|time_ms| now_ms.checked_sub(time_ms))
             .map_or(Age::Unknown, |ms| Age::AtMost(Duration::from_millis(ms)))
     }
+
     async fn read_locally(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
         let Replica { router, record, .. } = self;
         let mut age = self.confirmed_age();

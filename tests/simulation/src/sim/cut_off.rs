@@ -7,13 +7,13 @@ use axum::{
     http::{Request, request::Builder},
 };
 use duet_client::{
-    Class, Client, ClientError, Consistency, Freshness, Grant, Grantee, Namespace, NewNamespace, PasswordHash, Right,
-    RightsChange, SettingsChange, Submitted,
+    Age, Class, Client, ClientError, Consistency, Freshness, Grant, Grantee, Namespace, NewNamespace, PasswordHash,
+    Right, RightsChange, SettingsChange, Submitted,
 };
 use duet_front::Caller;
 use duet_proto::{Mode, NodeId, Role};
 use serde_json::{Value as Json, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     Bug, Finding, World,
@@ -42,6 +42,7 @@ pub fn run_cut_off_node(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         sleep(Duration::from_secs(2)).await;
 
         run.world.cut(&[WAREHOUSE], false, true);
+        let cut = Instant::now();
         sleep(NOTICED).await;
         Site::open(&mut run.world, 2, "before").await?.check_table().await?;
 
@@ -53,6 +54,7 @@ pub fn run_cut_off_node(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         sleep(NOTICED).await;
         let site = Site::open(&mut run.world, 4, "after").await?;
         site.check_table().await?;
+        site.check_ages(cut.elapsed()).await?;
 
         if seed % 2 == 1 {
             let without = || vec![NodeId(WAREHOUSE)];
@@ -147,6 +149,15 @@ impl<'a> Site<'a> {
             let answer = Box::pin(self.answer(request)).await;
             let about = format!("{} the power failure, {request:?} gives {answer:?}, not {promised:?}", self.key);
             check(answer == Ok(promised), &about)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no answer claims to know of the time since the link has failed.
+    async fn check_ages(&self, cut_off: Duration) -> Result<(), String> {
+        for namespace in [&self.stock, &self.carts] {
+            let (_, age) = namespace.freshness(Freshness::IfPossible).get_with_age("first").await.map_err(text)?;
+            check(age >= Age::AtMost(cut_off), &format!("an age of {age} is too low after {cut_off:?}"))?;
         }
         Ok(())
     }

@@ -113,6 +113,7 @@ planted! {
 
     a_bounded_read_of_any_age: cut_off_readers, Router::BoundIgnored, ["a read with Within"];
     a_fallback_that_is_not_marked: cut_off_readers, Router::FallbackUnmarked, ["a read with IfPossible"];
+    an_age_without_the_downtime: cut_off_node, Router::AgeByUnconfirmedTime, ["too low"];
     a_read_quorum_that_is_too_small: freshness, Router::ReadQuorumTooSmall, ["a read with Quorum"];
     a_write_with_too_few_copies: choices, Eventual::AskedCopiesIgnored, ["a write with more copies"];
     a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];
