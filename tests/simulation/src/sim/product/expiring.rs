@@ -71,15 +71,14 @@ pub(super) async fn to_their_ends(
 /// Writes a value, and checks that it is there for its lifetime and not much longer. Returns whether it was written.
 async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision: Precision) -> Result<bool, String> {
     let called = Instant::now();
-    if namespace.put_for(key.clone(), "x", lifetime).await.is_err() {
-        return Ok(false);
-    }
+    let Ok(stamp) = namespace.put_for(key.clone(), "x", lifetime).await else { return Ok(false) };
+    let value = format!("{key} in {} was written for {lifetime:?} with {stamp}", namespace.name());
     let written = Instant::now();
     let early = called + precision.shortest(lifetime);
     while Instant::now() < early {
         // A read that a fault delays beyond the end of the value proves nothing.
         if let Ok(Ok(None)) = timeout_at(early, namespace.get(key.clone())).await {
-            return Err(format!("{key} was written for {lifetime:?}, but is gone after {:?}", written.elapsed()));
+            return Err(format!("{value}, but is gone after {:?} in epoch {}", written.elapsed(), namespace.epoch()));
         }
         sleep(Duration::from_millis(700)).await;
     }
@@ -102,7 +101,7 @@ async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision
         }
         sleep(PROMPT / 3).await;
     }
-    Err(format!("{key} was written for {lifetime:?}, but is there after {:?}", written.elapsed()))
+    Err(format!("{value}, but is there after {:?}", written.elapsed()))
 }
 
 /// Writes values with lifetimes. Returns the number of acknowledged ones.
