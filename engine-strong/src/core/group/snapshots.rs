@@ -29,6 +29,10 @@ impl Group {
             cx.bulk.push((from, Bulk::Done { id }));
             return;
         }
+        if self.is_sealed() {
+            cx.bulk.push((from, Bulk::Stop { id }));
+            return;
+        }
         if self.applier.is_installing() || self.download.as_ref().is_some_and(Download::is_complete) {
             return;
         }
@@ -87,20 +91,30 @@ impl Group {
         self.download.take().map_or(Ok(()), |download| download.abandon(&**cx.store))
     }
 
+    /// Returns whether this replica has applied the end of its epoch. The next epoch may then change the records at any time,
+    /// and a snapshot would undo that.
+    fn is_sealed(&self) -> bool {
+        self.applier.machine().is_some_and(|machine| machine.state().sealed.is_some())
+    }
+
     /// Replaces the data by a snapshot that has arrived completely, a few rows in each step.
     pub(super) fn install_snapshot(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         if let Some(download) = self.download.as_ref().filter(|download| download.is_complete()) {
-            let id = download.id;
+            let Download { id, from, .. } = *download;
             let raft = &self.raw.raft;
             let stale = id.index <= raft.raft_log.committed || raft.raft_log.match_term(id.index, id.term);
             if stale || self.is_leader() {
-                cx.bulk.push((download.from, Bulk::Done { id }));
+                cx.bulk.push((from, Bulk::Done { id }));
                 return self.abandon_download(cx);
             }
             if self.leader().is_none() || !self.unsynced.is_empty() {
                 return Ok(());
             }
             self.take_back(cx)?;
+            if self.is_sealed() {
+                cx.bulk.push((from, Bulk::Stop { id }));
+                return self.abandon_download(cx);
+            }
             if let Some(installation) = self.download.take().and_then(Download::into_installation) {
                 self.applier.install(installation);
             }

@@ -39,6 +39,7 @@ mod behind;
 mod copies;
 mod members;
 mod readers;
+mod sealed;
 mod sessions;
 
 const ID: EpochId = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
