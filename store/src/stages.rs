@@ -164,7 +164,8 @@ mod tests {
             let _log = enter(Stage::Log);
             std::future::pending::<()>().await;
         };
-        assert_eq!(seconds_of(timeout(Duration::from_secs(5), request)).await, [0, 1, 4, 0, 0, 0]);
+        let limited = async { timeout(Duration::from_secs(5), request).await.unwrap_err() };
+        assert_eq!(seconds_of(limited).await, [0, 1, 4, 0, 0, 0]);
     }
 
     #[tokio::test(start_paused = true)]
