@@ -52,7 +52,8 @@ const LEADER_HOLD_MS: u32 = 10_000;
 const PROGRESS_LOOK: Duration = Duration::from_millis(200);
 /// The number of revisions by which a watch may begin in the future of a strong epoch whose revisions are times.
 const FUTURE: u64 = 1 << 20;
-/// The longest pause before another attempt to reach the cluster.
+/// The shortest and the longest pause before another attempt to reach the cluster.
+const FIRST_RETRY: Duration = Duration::from_millis(1);
 const RETRY: Duration = Duration::from_millis(500);
 
 type Sender = Outbox<WatchResponse>;
@@ -462,7 +463,7 @@ impl Follower {
                         self.sender.send(Err(error::no_leader())).await.ok();
                         return;
                     }
-                    sleep(RETRY.min(answered.elapsed())).await;
+                    sleep(answered.elapsed().clamp(FIRST_RETRY, RETRY)).await;
                     Ok(())
                 }
                 Err(cause) => {
