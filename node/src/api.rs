@@ -162,9 +162,12 @@ impl duet_http::Authenticator for Connection {
         let gate = node.router().gate();
         let secret = || gate.policy().token_secret(&NamespaceName::system());
         // A new node replays the catalog from its beginning. Below feature level 4, the secret stays empty.
-        let has_joined = node.router().view().is_active(node.config().node);
-        let is_settled = (has_joined && !secret().is_empty()) || node.ready().is_ok();
-        (is_settled || gate.has_planted(duet_gate::Planted::KeysWithoutSecret)).then(secret)
+        if node.router().view().is_active(node.config().node)
+            && let Some(secret) = Some(secret()).filter(|secret| !secret.is_empty())
+        {
+            return Some(secret);
+        }
+        (node.ready().is_ok() || gate.has_planted(duet_gate::Planted::KeysWithoutSecret)).then(secret)
     }
 
     fn node(&self) -> Option<&dyn ServingNode> {
