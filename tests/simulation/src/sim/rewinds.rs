@@ -95,8 +95,6 @@ pub fn run_rewind(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         shop.delete_range(KeyRange::prefix("many/")).await.map_err(text)?;
         scramble(&shop, &mut rng).await?;
         let mut bad = contents(&shop).await?;
-        // The sweep of a deleted set or map takes revisions, and the undo needs the last one before the rewind.
-        sleep(Duration::from_secs(5)).await;
         let mistake = shop.revision().await.map_err(text)?;
 
         let saved = async {
@@ -109,6 +107,7 @@ pub fn run_rewind(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             () = saved => {}
             ended = rewind(&run, target, &state) => return Err(format!("the rewind was not interrupted: {ended:?}")),
         }
+        let interrupted = shop.revision().await.map_err(text)?;
         shop.put("many/299", "meanwhile").await.map_err(text)?;
         good.insert("many/299".into(), ("meanwhile".into(), false));
 
@@ -128,7 +127,10 @@ pub fn run_rewind(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 
         // The undo leaves the client's write, too.
         let undo = folder.path().read_dir().map_err(text)?.flatten().next().ok_or("there is no file for an undo")?;
-        drop(rewind(&run, mistake, &undo.path()).await);
+        // It accepts only the revision at which the rewind began. The sweep of a deleted set or map may have taken some before.
+        for began in (mistake..=interrupted).take_while(|_| undo.path().exists()) {
+            drop(rewind(&run, began, &undo.path()).await);
+        }
         bad.insert("many/299".into(), ("meanwhile".into(), false));
         has(&shop, &bad, "an undone rewind").await?;
         run.world.heal().await?;
