@@ -184,7 +184,7 @@ sim: deps ## simulates whole clusters with any seeds: SIMS="product strong" FROM
 
 chaos: FROM ?= $(shell date +%s)000
 chaos: deps ## simulates the whole product with new seeds, and counts what was checked: MINUTES=10 FROM=seed
-	DUET_SIM_SIMS="product restore_under_faults recovery_under_faults repair_under_faults ways_in sessions availability rewind" \
+	DUET_SIM_SIMS="product site_outages restore_under_faults recovery_under_faults repair_under_faults ways_in sessions availability rewind" \
 	 DUET_SIM_MINUTES=$(or $(MINUTES),10) $(call SIMULATE,$(OPTIMIZED))
 
 planted-seeds: deps ## stores the seeds that find the planted bugs, so that their tests need not search

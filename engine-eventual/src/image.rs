@@ -17,7 +17,7 @@ pub struct Image {
     pub frontier: Frontier,
     /// A stamp that is as late as all of these, and as those of earlier epochs.
     pub last: Stamp,
-    /// The summary of the records, unless it must be computed again.
+    /// The summary of the records, unless it must be computed again, or some deadlines are provisional.
     pub summary: Option<Summary>,
 }
 
@@ -28,9 +28,11 @@ impl Image {
     /// If the store cannot be read.
     pub fn read(view: &dyn View, id: EpochId) -> Result<Option<Image>, StoreError> {
         let meta = Meta::read(view, id.namespace, id.epoch)?.filter(|meta| meta.copy_state == CopyState::Whole);
+        let (from, to) = layout::prefix_range(layout::provisional_prefix(id.namespace));
+        let is_final = view.scan(Family::Namespace, &from, Some(&to))?.next().is_none();
         Ok(meta.map(|meta| Image {
             last: Stamp { epoch: id.epoch, hlc: meta.frontier.last().max(meta.begin.hlc), node: NodeId(0) },
-            summary: (!meta.miscounted).then_some(meta.summary),
+            summary: (is_final && !meta.miscounted).then_some(meta.summary),
             frontier: meta.frontier,
         }))
     }
@@ -60,7 +62,11 @@ pub fn written_after(
             return Ok(None);
         }
         match read_record(view, id.namespace, &key) {
-            Ok(record) => Ok(record.filter(|record| record.stamp == Stamp { epoch, hlc, node }).map(|it| (key, it))),
+            Ok(Some(record)) if record.stamp == (Stamp { epoch, hlc, node }) => {
+                let record = record.with_final_deadline(&key, hlc.millis());
+                Ok(Some((key, record)))
+            }
+            Ok(_) => Ok(None),
             Err(ReadError::Record(_)) => Ok(None),
             Err(ReadError::Store(error)) => Err(error),
         }

@@ -8,8 +8,6 @@ use crate::Frontier;
 
 /// The version of the protocol between replicas.
 pub const VERSION: u8 = 1;
-/// The version byte of a message that begins with [`Envelope::postpone_ms`]. From feature level 5.
-const POSTPONING: u8 = 2;
 
 /// A message with the sender's data that every message carries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,9 +23,6 @@ pub struct Envelope {
     pub time_ms: u64,
     /// The message.
     pub message: Message,
-    /// The time for which the receiver should end no value, because some are about to be prolonged.
-    #[serde(skip)]
-    pub postpone_ms: u64,
     /// The origin of the sender, if that is not its node. Only then does it follow the message.
     #[serde(skip)]
     pub origin: Option<NodeId>,
@@ -267,7 +262,7 @@ pub enum Refusal {
     /// The sender does not have the session, or has it no longer.
     Unknown,
     /// The sender is still receiving its first copy, is moving to another version of the
-    /// members, or leaves a copy to a more current member.
+    /// members, leaves a copy to a more current member, or is about to settle provisional values.
     Behind,
     /// The sender has forgotten tombstones that the requesting replica has not seen. That replica
     /// would keep deleted keys.
@@ -280,7 +275,7 @@ pub enum Refusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The message has another version of the protocol.
-    #[error("the other replica uses protocol version {0}, but this release supports only {VERSION} and {POSTPONING}")]
+    #[error("the other replica uses protocol version {0}, but this release supports only {VERSION}")]
     Version(u8),
     /// The message is incomplete, too long or damaged.
     #[error("malformed message between replicas: {0}")]
@@ -292,10 +287,7 @@ impl Envelope {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(self.message.size_hint());
-        match self.postpone_ms {
-            0 => buffer.push(VERSION),
-            postpone_ms => buffer = frame::append(&(POSTPONING, postpone_ms), buffer),
-        }
+        buffer.push(VERSION);
         let bytes = match self.origin {
             None => frame::append(self, buffer),
             Some(origin) => frame::append(&(self, origin), buffer),
@@ -305,7 +297,7 @@ impl Envelope {
 
     /// Returns the namespace of an encoded message, if it can be read.
     pub(crate) fn namespace(bytes: &[u8]) -> Option<NamespaceId> {
-        let (_, rest) = split_head(bytes).ok()?;
+        let (_, rest) = bytes.split_first().filter(|(version, _)| **version == VERSION)?;
         Some(postcard::take_from_bytes(rest).ok()?.0)
     }
 
@@ -314,29 +306,22 @@ impl Envelope {
     /// # Errors
     /// If the bytes are no such message.
     pub fn decode(bytes: &[u8]) -> Result<Envelope, MessageError> {
-        let (postpone_ms, rest) = split_head(bytes)?;
-        let (envelope, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
-        let origin = match postcard::take_from_bytes(rest) {
-            _ if rest.is_empty() => None,
-            Ok((sender, [])) if origin::node(sender) != sender => Some(sender),
-            _ => return Err(malformed(format!("it has {} extra bytes", rest.len()))),
-        };
-        Ok(Envelope { postpone_ms, origin, ..envelope })
+        match bytes.split_first() {
+            None => Err(MessageError::Malformed("it is empty".into())),
+            Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
+                Ok((envelope, [])) => Ok(envelope),
+                Ok((envelope, rest))
+                    if let Ok((sender, [])) = postcard::take_from_bytes(rest)
+                        && origin::node(sender) != sender =>
+                {
+                    Ok(Envelope { origin: Some(sender), ..envelope })
+                }
+                Ok((_, rest)) => Err(MessageError::Malformed(format!("it has {} extra bytes", rest.len()))),
+                Err(error) => Err(MessageError::Malformed(error.to_string())),
+            },
+            Some((&version, _)) => Err(MessageError::Version(version)),
+        }
     }
-}
-
-/// Returns the [`Envelope::postpone_ms`] of an encoded message, and the bytes of the other fields.
-fn split_head(bytes: &[u8]) -> Result<(u64, &[u8]), MessageError> {
-    match bytes {
-        [] => Err(malformed("it is empty")),
-        [VERSION, rest @ ..] => Ok((0, rest)),
-        [POSTPONING, rest @ ..] => postcard::take_from_bytes(rest).map_err(malformed),
-        [version, ..] => Err(MessageError::Version(*version)),
-    }
-}
-
-fn malformed(why: impl ToString) -> MessageError {
-    MessageError::Malformed(why.to_string())
 }
 
 #[cfg(test)]
@@ -356,7 +341,7 @@ mod tests {
         let epoch = Epoch(1);
         let version = 5;
         let time_ms = 1000;
-        Envelope { namespace, epoch, version, time_ms, message: Message::Push(push), postpone_ms: 0, origin: None }
+        Envelope { namespace, epoch, version, time_ms, message: Message::Push(push), origin: None }
     }
 
     #[test]
@@ -368,19 +353,12 @@ mod tests {
         assert!(matches!(Envelope::decode(&[&bytes[..], &[0]].concat()), Err(MessageError::Malformed(_))));
     }
 
-    #[test]
-    fn a_request_to_postpone_ends_comes_first() {
-        let postponing = Envelope { postpone_ms: 3000, ..envelope() };
-        let bytes = postponing.encode();
-        assert_eq!(bytes[..], [&[2, 184, 23], &envelope().encode()[1..]].concat());
-        assert_eq!(Envelope::namespace(&bytes), Some(postponing.namespace));
-        assert_eq!(Envelope::decode(&bytes), Ok(postponing));
-    }
-
     proptest! {
         #[test]
-        fn no_bytes_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..64), version in prop::option::of(VERSION..=POSTPONING)) {
-            bytes.splice(..0, version);
+        fn no_bytes_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..64), version in any::<bool>()) {
+            if version {
+                bytes.insert(0, VERSION);
+            }
             let _ = Envelope::decode(&bytes);
         }
 

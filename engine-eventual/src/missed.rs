@@ -87,7 +87,7 @@ impl Watcher<'_> {
         view: &dyn View,
         id: EpochId,
         writes: impl IntoIterator<Item = (Stamp, Bytes)>,
-        ends: Vec<End>,
+        mut ends: Vec<End>,
     ) -> Result<Missed, StoreError> {
         let mut unknown = Vec::new();
         let mut last_known = BTreeMap::<Bytes, Stamp>::new();
@@ -99,8 +99,17 @@ impl Watcher<'_> {
             if self.knows(stamp) {
                 let last = last_known.entry(written).or_insert(stamp);
                 *last = stamp.max(*last);
-            } else {
-                unknown.push((stamp, subject.unwrap_or(written)));
+                continue;
+            }
+            let settled =
+                marker::version(&written).filter(|version| version.epoch == id.epoch && self.knows(*version));
+            let key = subject.unwrap_or(written);
+            match settled {
+                // A settlement changes a plain value only if it ends it.
+                Some(version) if row::is_plain(&key) => {
+                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis() })
+                }
+                _ => unknown.push((stamp, key)),
             }
         }
 

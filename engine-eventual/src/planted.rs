@@ -72,10 +72,14 @@ pub enum Planted {
     FollowJumps,
     /// Ends values by the node's clock instead of the frontier (rule 11).
     EndByOwnClock,
-    /// Ends a value although its writer is about to prolong it.
-    EndsBeforeProlonged,
-    /// Leaves the members before it has prolonged the TTLs that it gave without the time of the cluster.
-    LeavesBeforeProlonging,
+    /// Gives final deadlines by an unconfirmed time (rule 14).
+    LaggingDeadlines,
+    /// Leaves a provisional value to its writer (rule 14).
+    OnlyWritersSettle,
+    /// Takes the deadline of each settlement that arrives, also of an earlier one (rule 14).
+    LastSettlementWins,
+    /// Leaves the members before it has settled its provisional values (rule 14).
+    LeavesBeforeSettling,
     /// Shows changes to watchers before the sync.
     WatchBeforeSync,
     /// Gives a forgotten tombstone the stamp of a missed write, although the watcher knows a later one.

@@ -15,7 +15,7 @@ use std::{
 use duet_engine_strong::Offload;
 use duet_proto::{Build, CertificateEnd};
 use duet_store::{
-    Committer, Store, StoreError, SystemClock, check_refusal,
+    Committer, Store, StoreError, SystemClock, WallClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
 use duet_transport::{CertificateAuthority, Part, PkiError, Revoked, Tls, TlsError, Udp, enrolment::Presented};
@@ -333,7 +333,8 @@ pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
     let current = config.data_dir.join("db/CURRENT");
     fs::metadata(&current)
         .map_err(|error| format!("there is no store in `data_dir`: {}: {error}", current.display()))?;
-    Ok(duet_router::save_disk(&open_store(config, &store_options(config))?.snapshot(), io::stdout().lock())?)
+    let store = open_store(config, &store_options(config))?;
+    Ok(duet_router::save_disk(&store.snapshot(), SystemClock.now_ms(), io::stdout().lock())?)
 }
 
 /// The parts of a node that SIGHUP can change.

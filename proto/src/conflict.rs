@@ -133,7 +133,7 @@ impl From<&Record> for ConflictWrite {
             value: record.live().cloned(),
             truncated: false,
             element: None,
-            deadline_ms: record.deadline(),
+            deadline_ms: record.body.deadline(),
         }
     }
 }

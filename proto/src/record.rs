@@ -5,14 +5,14 @@
 //!
 //! | offset | bytes | content |
 //! | --- | --- | --- |
-//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes, 4 removal |
+//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes, 4 removal, 5 provisional value |
 //! | 1 | 4 | CRC-32C of the kind, the key, the stamp and the rest, little-endian |
 //! | 5 | 16 | stamp, big-endian |
-//! | 21 | 2 to 63 | only in kind 3: the [`Attributes`], in postcard |
+//! | 21 | 2 to 63 | only in kinds 3 and 5: the [`Attributes`], in postcard |
 //! | 21 | 4 to 21 | only in kind 4: the removed version and whether it was swept, in postcard |
 //! | then | rest | the value; absent in a tombstone and a removal |
 //!
-//! Kind 3 exists from feature level 2 on, kind 4 from level 3 on.
+//! Kind 3 exists from feature level 2 on, kind 4 from level 3 on, and kind 5 from level 5 on.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ const KIND_VALUE: u8 = 1;
 const KIND_TOMBSTONE: u8 = 2;
 const KIND_EXTENDED: u8 = 3;
 const KIND_REMOVAL: u8 = 4;
+const KIND_PROVISIONAL: u8 = 5;
 const HEADER: usize = 5 + Stamp::LEN;
 /// The largest encoded [`Attributes`]: six numbers of at most ten bytes, and three marks.
 const ATTRIBUTES: usize = 63;
@@ -43,6 +44,9 @@ pub enum Body {
         /// Whether readers had already stopped seeing the row.
         swept: bool,
     },
+    /// A value whose deadline was given by a time that may lag. It does not end until it has a final deadline. Only the replicas
+    /// of an eventual epoch store such values.
+    Provisional(Bytes, Attributes),
 }
 
 /// The attributes of a value.
@@ -131,7 +135,7 @@ impl Body {
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         match self {
-            Body::Value(value) | Body::Extended(value, _) => Some(value),
+            Body::Value(value) | Body::Extended(value, _) | Body::Provisional(value, _) => Some(value),
             Body::Tombstone | Body::Removal { .. } => None,
         }
     }
@@ -139,14 +143,40 @@ impl Body {
     /// Returns the attributes.
     #[must_use]
     pub fn attributes(&self) -> Attributes {
-        if let Body::Extended(_, attributes) = self { *attributes } else { Attributes::default() }
+        match self {
+            Body::Extended(_, attributes) | Body::Provisional(_, attributes) => *attributes,
+            Body::Value(_) | Body::Tombstone | Body::Removal { .. } => Attributes::default(),
+        }
     }
 
-    /// Returns the same value with other attributes. A tombstone has none.
+    /// Returns the deadline that readers see, which may be provisional.
+    #[must_use]
+    pub fn deadline(&self) -> Option<u64> {
+        self.attributes().expiry?.deadline()
+    }
+
+    /// Returns whether the deadline of the value is provisional.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        matches!(self, Body::Provisional(..))
+    }
+
+    /// Makes the deadline of the value provisional, if it has one.
+    #[must_use]
+    pub fn provisional(self) -> Body {
+        match self {
+            Body::Extended(value, attributes) if self.deadline().is_some() => Body::Provisional(value, attributes),
+            other => other,
+        }
+    }
+
+    /// Returns the same value with other attributes, which are final. A tombstone has none.
     #[must_use]
     pub fn with(self, attributes: Attributes) -> Body {
         match self {
-            Body::Value(value) | Body::Extended(value, _) => Body::new(value, attributes),
+            Body::Value(value) | Body::Extended(value, _) | Body::Provisional(value, _) => {
+                Body::new(value, attributes)
+            }
             tombstone => tombstone,
         }
     }
@@ -208,10 +238,10 @@ impl Record {
         self.body.value()
     }
 
-    /// Returns the time at which the value ends, if it has one.
+    /// Returns the time at which the value ends, if it has a final one.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        self.body.attributes().expiry?.deadline()
+        self.body.deadline().filter(|_| !self.body.is_provisional())
     }
 
     /// Encodes the record for `key`, as it is stored.
@@ -222,6 +252,7 @@ impl Record {
             Body::Value(_) => (KIND_VALUE, Ok(&mut space[..0])),
             Body::Tombstone => (KIND_TOMBSTONE, Ok(&mut space[..0])),
             Body::Extended(_, attributes) => (KIND_EXTENDED, postcard::to_slice(attributes, &mut space)),
+            Body::Provisional(_, attributes) => (KIND_PROVISIONAL, postcard::to_slice(attributes, &mut space)),
             Body::Removal { version, swept } => (KIND_REMOVAL, postcard::to_slice(&(version, swept), &mut space)),
         };
         let attributes: &[u8] = attributes.expect("they fit the space");
@@ -256,9 +287,14 @@ impl Record {
         let body = match kind {
             KIND_VALUE => Body::Value(value),
             KIND_TOMBSTONE if value.is_empty() => Body::Tombstone,
-            KIND_EXTENDED => {
+            KIND_EXTENDED | KIND_PROVISIONAL => {
                 let (attributes, rest) = postcard::take_from_bytes(&value).map_err(|_| RecordError::Attributes)?;
-                Body::Extended(value.slice(value.len() - rest.len()..), attributes)
+                let value = value.slice(value.len() - rest.len()..);
+                if kind == KIND_EXTENDED {
+                    Body::Extended(value, attributes)
+                } else {
+                    Body::Provisional(value, attributes)
+                }
             }
             KIND_REMOVAL => {
                 let (version, swept) = postcard::from_bytes(&value).map_err(|_| RecordError::Attributes)?;
@@ -302,7 +338,8 @@ mod tests {
             Just(Body::Tombstone),
             any::<([u8; Stamp::LEN], bool)>()
                 .prop_map(|(version, swept)| Body::Removal { version: Stamp::from_bytes(version), swept }),
-            (value(), attributes).prop_map(|(value, attributes)| Body::new(value, attributes))
+            (value(), attributes.clone()).prop_map(|(value, attributes)| Body::new(value, attributes)),
+            (value(), attributes).prop_map(|(value, attributes)| Body::new(value, attributes).provisional())
         ];
         (any::<u32>(), any::<u64>(), any::<u32>(), body).prop_map(|(epoch, hlc, node, body)| Record {
             stamp: Stamp { epoch: Epoch(epoch), hlc: Hlc(hlc), node: NodeId(node) },

@@ -5,7 +5,7 @@
 //!   RESERVED · key · 0                               the lifetime of the whole value
 //!   RESERVED · key · type · name · writer · slot     one writer's part of an element
 //!   RESERVED · "" · 4 · …                            the receipt of an addition with an id
-//!   RESERVED · "" · 5 · …                            the marker of a late write
+//!   RESERVED · "" · 5 · …                            the marker of a late write or a settled value
 //!   RESERVED · "" · 6 · …                            the tombstone of a range
 //!   RESERVED · "" · 7 · …                            the mark of an outbox
 //! ```
@@ -28,7 +28,7 @@ pub const RESERVED: &[u8] = b"\xff\xff\x00duet\x00";
 const AFTER_RESERVED: &[u8] = b"\xff\xff\x00duet\x01";
 /// The prefix of receipts. They belong to the empty key, which no user can write.
 pub const RECEIPTS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x04";
-/// The prefix of the markers of late writes.
+/// The prefix of the markers of late writes and settled values.
 pub const MARKERS: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x05";
 /// The prefix of the tombstones of ranges.
 pub const RANGE_TOMBSTONES: &[u8] = b"\xff\xff\x00duet\x00\x00\x00\x06";
@@ -106,6 +106,9 @@ pub struct Life {
     /// settings store it, from feature level 5 on. It follows `removed`, for which the lowest version then means none.
     #[serde(skip)]
     pub born: Option<Hlc>,
+    /// Whether the deadline is [provisional](Body::Provisional), so that no time reaches it.
+    #[serde(skip)]
+    pub is_provisional: bool,
 }
 
 /// The order in which records of one key replace each other: the greater one wins.
@@ -239,7 +242,10 @@ impl Life {
     #[must_use]
     pub fn of(body: Option<&Body>) -> Life {
         let life: Life = body.and_then(Life::stored).unwrap_or_default();
-        if body.is_some_and(|body| body.attributes().expiry.is_some()) { life } else { life.at(Hlc::MAX) }
+        match body.filter(|body| body.attributes().expiry.is_some()) {
+            Some(body) => Life { is_provisional: body.is_provisional(), ..life },
+            None => life.at(Hlc::MAX),
+        }
     }
 
     /// Returns the lifetime as it was written, also after its deadline.
@@ -261,7 +267,7 @@ impl Life {
     #[must_use]
     pub fn at(self, time: Hlc) -> Life {
         match self.deadline_ms.map(Hlc::from_millis) {
-            Some(end) if end <= time => Life { cut: self.cut.max(end), ..Life::default() },
+            Some(end) if end <= time && !self.is_provisional => Life { cut: self.cut.max(end), ..Life::default() },
             _ => self,
         }
     }
@@ -274,11 +280,45 @@ impl Life {
             (Some(removed), None) => frame::encode(&(self, removed)),
             (removed, Some(born)) => frame::encode(&(self, removed.unwrap_or_default(), born)),
         };
-        Body::new(value, Attributes { expiry: self.deadline_ms.map(Expiry::At), revisions: None })
+        let body = Body::new(value, Attributes { expiry: self.deadline_ms.map(Expiry::At), revisions: None });
+        if self.is_provisional { body.provisional() } else { body }
+    }
+}
+
+impl Body {
+    /// Returns the content of a key with another deadline, which is final.
+    #[must_use]
+    pub fn ending_at(self, key: &[u8], at_ms: u64) -> Body {
+        if is_life(key) {
+            return Life { deadline_ms: Some(at_ms), is_provisional: false, ..Life::of(Some(&self)) }.body();
+        }
+        let attributes = self.attributes();
+        let expiry = match attributes.expiry {
+            Some(Expiry::Renewable { lease, ttl_ms, .. }) => Expiry::Renewable { at_ms, lease, ttl_ms },
+            _ => Expiry::At(at_ms),
+        };
+        self.with(Attributes { expiry: Some(expiry), ..attributes })
     }
 }
 
 impl Record {
+    /// Returns the TTL with which the record of a key was written, if its deadline is provisional.
+    #[must_use]
+    pub fn provisional_ttl_ms(&self, key: &[u8]) -> Option<u64> {
+        let Body::Provisional(_, attributes) = &self.body else { return None };
+        let (version, ..) = self.rank(key);
+        Some(attributes.expiry?.deadline()?.saturating_sub(version.hlc.millis()))
+    }
+
+    /// Returns the record of a key with a final deadline. If that was provisional, its whole TTL begins at `time_ms`.
+    #[must_use]
+    pub fn with_final_deadline(self, key: &[u8], time_ms: u64) -> Record {
+        match self.provisional_ttl_ms(key) {
+            Some(ttl_ms) => Record { body: self.body.ending_at(key, time_ms.saturating_add(ttl_ms)), ..self },
+            None => self,
+        }
+    }
+
     /// Returns the rank of the record of a key. A plain record ranks by its stamp. A removal ranks right above the
     /// version that it removes, so a later addition wins even if its stamp is below that of the removal.
     #[must_use]
@@ -421,7 +461,7 @@ mod tests {
         assert_eq!(&part_key(&element, part)[..], b"\xff\xff\0duet\0a\0\xff\0\0\x02f\0\0\0\0\0\x03\0\0\0\0\x01");
         let stamp = Stamp { epoch: Epoch(1), hlc: Hlc(9), node: NodeId(3) };
         assert_eq!(Count { stamp, sum: -2 }.body(), Body::Value(Bytes::from_static(&[1, 9, 3, 3])));
-        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into(), removed: None, born: None };
+        let life = Life { cut: Hlc(5), deadline_ms: Some(7), swept: "s".into(), ..Life::default() };
         assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's']);
         let life = Life { removed: Some(stamp), ..life };
         assert_eq!(life.body().value().unwrap()[..], [5, 1, 7, 1, b's', 1, 9, 3]);

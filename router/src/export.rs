@@ -36,6 +36,8 @@ pub(crate) struct Export {
     unwritten: Overlay,
     unwritten_answers: Vec<SavedAnswer>,
     content: Content,
+    /// The time at which the TTLs of provisional values begin again. No block has such a value.
+    time_ms: u64,
 }
 
 /// The rows in the blocks of an export.
@@ -78,6 +80,7 @@ impl Export {
             unwritten,
             unwritten_answers,
             content: Content::Exact,
+            time_ms: 0,
         }
     }
 
@@ -102,7 +105,13 @@ impl Export {
             unwritten: Overlay::new(),
             unwritten_answers: Vec::new(),
             content: Content::Exact,
+            time_ms: last.hlc.millis(),
         }
+    }
+
+    /// Sets the present time, which may be later than the last write.
+    pub(crate) fn at(self, now_ms: u64) -> Export {
+        Export { time_ms: self.time_ms.max(now_ms), ..self }
     }
 
     /// Returns a complete replica of either mode, with the end of its log and with the node's late writes.
@@ -284,8 +293,10 @@ impl Export {
         let stored = stored.transpose()?.into_iter().flatten();
         let stored = stored.filter(move |found| is_exact || !matches!(found, Ok((_, Err(_)))));
         let stored = stored.map(move |found| match found? {
-            (key, Ok(record)) if is_exact => Ok(Row::Record(key, record)),
-            (key, Ok(record)) => Ok(Row::Record(key, self.with_deadline(record))),
+            (key, Ok(record)) => {
+                let record = record.with_final_deadline(&key, self.time_ms);
+                Ok(Row::Record(key, if is_exact { record } else { self.with_deadline(record) }))
+            }
             (key, Err(error)) => {
                 Err(StoreError::corrupt(format!("the record of key {} is damaged: {error}", key.escape_ascii())))
             }

@@ -87,7 +87,7 @@ impl NodeClock {
     #[must_use]
     pub fn passed_ms(&self) -> Option<u64> {
         let mut time = self.time();
-        time.has_passed().then(|| time.now_ms(self.wall.now_ms(), self.steady_ms()))
+        time.has_passed().then(|| self.read(&mut time))
     }
 
     /// Returns the best guess of the present time. A node that starts alone is behind by its downtime, which only its wall clock
@@ -96,12 +96,6 @@ impl NodeClock {
     pub fn latest_ms(&self) -> u64 {
         let now_ms = self.now_ms();
         if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.wall_ms()) }
-    }
-
-    /// Returns how far this start of the node was behind when it learned the time of the cluster, in milliseconds.
-    #[must_use]
-    pub fn lag_ms(&self) -> u64 {
-        self.time().lag_ms()
     }
 
     /// Returns the time of the wall clock, in milliseconds since the Unix epoch.

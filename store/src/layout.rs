@@ -11,7 +11,7 @@
 //! | `namespace` | namespace 8, kind 1, the rest depends on the kind |
 
 use bytes::{BufMut, Bytes, BytesMut};
-use duet_proto::{Boot, Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, limits};
+use duet_proto::{Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, limits};
 
 use crate::StoreError;
 
@@ -235,27 +235,52 @@ pub fn size_key(namespace: NamespaceId) -> Bytes {
     namespace_key(namespace, SIZE, &[])
 }
 
-const UNCONFIRMED: u8 = 0x26;
+const PROVISIONAL: u8 = 0x26;
 
-/// In `namespace`: returns the key that lists a value whose TTL a start of the node has given by an unconfirmed time. The row has
-/// an empty value.
-#[must_use]
-pub fn unconfirmed_key(namespace: NamespaceId, boot: Boot, key: &[u8]) -> Bytes {
-    namespace_key(namespace, UNCONFIRMED, &[&boot.0.to_be_bytes(), key].concat())
+/// In `namespace`: the key that lists a value with a provisional deadline. Keys sort as these do, and their rows have an empty value.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProvisionalRow {
+    /// The [uptime](uptime_key) at which the TTL is over.
+    pub due_ms: u64,
+    /// The write that has given the TTL.
+    pub version: Stamp,
+    /// The key of the value.
+    pub key: Bytes,
 }
 
-/// Returns the prefix of a namespace's list of such values.
-#[must_use]
-pub fn unconfirmed_prefix(namespace: NamespaceId) -> Bytes {
-    namespace_key(namespace, UNCONFIRMED, &[])
+impl ProvisionalRow {
+    /// Returns the key of the row.
+    #[must_use]
+    pub fn encode(&self, namespace: NamespaceId) -> Bytes {
+        let parts: [&[u8]; 3] = [&self.due_ms.to_be_bytes(), &self.version.to_bytes(), &self.key];
+        namespace_key(namespace, PROVISIONAL, &parts.concat())
+    }
+
+    /// Reads the key of a row.
+    ///
+    /// # Errors
+    /// If the key is too short.
+    pub fn decode(bytes: &Bytes) -> Result<ProvisionalRow, StoreError> {
+        Ok(ProvisionalRow {
+            due_ms: u64::from_be_bytes(fixed(bytes, 9)?),
+            version: Stamp::from_bytes(fixed(bytes, 17)?),
+            key: bytes.slice(17 + Stamp::LEN..),
+        })
+    }
 }
 
-/// Splits a key of that list into the start and the user's key.
-///
-/// # Errors
-/// If the key is too short.
-pub fn split_unconfirmed_key(bytes: &Bytes) -> Result<(Boot, Bytes), StoreError> {
-    split_expiry_key(bytes).map(|(boot, key)| (Boot(boot), key))
+/// Returns the prefix of a namespace's list of provisional values.
+#[must_use]
+pub fn provisional_prefix(namespace: NamespaceId) -> Bytes {
+    namespace_key(namespace, PROVISIONAL, &[])
+}
+
+const UPTIME: u8 = 0x27;
+
+/// In `namespace`: returns the key of the time with which a replica measures the TTLs of that list. It stands still while the node is down.
+#[must_use]
+pub fn uptime_key(namespace: NamespaceId) -> Bytes {
+    namespace_key(namespace, UPTIME, &[])
 }
 
 const LITTER: u8 = 0x25;

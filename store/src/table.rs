@@ -126,7 +126,7 @@ impl Table {
         let (from, to) = layout::prefix_range(layout::namespace_prefix(namespace));
         batch.delete_range(Family::Data, from, to);
         for list in
-            [layout::tombstone_prefix, layout::expiry_prefix, layout::litter_prefix, layout::unconfirmed_prefix]
+            [layout::tombstone_prefix, layout::expiry_prefix, layout::litter_prefix, layout::provisional_prefix]
         {
             let (from, to) = layout::prefix_range(list(namespace));
             batch.delete_range(Family::Namespace, from, to);

@@ -13,10 +13,10 @@
 //! Writes raise the frontier. If there are none, a member whose clock has reached the next deadline
 //! raises its own part: it has made no write up to then.
 
-use duet_proto::{HlcState, planted_bug, row};
+use duet_proto::{HlcState, planted_bug};
 use duet_store::{ReadError, StoreError, Table, layout};
 
-use super::{Step, prolong};
+use super::Step;
 use crate::rows::{CopyState, Meta};
 
 /// Returns whether values may have ended by the time of a frontier that are not deleted yet.
@@ -28,7 +28,7 @@ pub(super) fn are_left(table: &Table, meta: &Meta) -> bool {
 pub(super) fn end_values(step: &mut Step<'_>) -> Result<bool, StoreError> {
     let Some(next) = step.registers.table.next_deadline() else { return Ok(false) };
     reach_deadline(step, next);
-    let mut time_ms = step.state.meta.frontier.last().millis().min(prolong::limit_ms(step));
+    let mut time_ms = step.state.meta.frontier.last().millis();
     planted_bug!(step.state.config, EndByOwnClock, time_ms = step.cx.clock.now_ms());
     if next > time_ms {
         return Ok(false);
@@ -45,11 +45,7 @@ fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Resul
         Ok(Some(record)) if record.deadline() == Some(deadline_ms) => {
             let mut end = Some(record.ended(key));
             planted_bug!(step.state.config, EndWithoutTombstone, end = None);
-            step.registers.replace(&mut step.state.meta, key, Some(&record), end);
-            step.registers.note_end(key, record.stamp, deadline_ms);
-            if let Some(update) = step.registers.updates.last_mut().filter(|_| !row::is_reserved(key)) {
-                update.expired = true;
-            }
+            step.registers.end(&mut step.state.meta, key, &record, end, deadline_ms);
         }
         // A peer's copy will replace the record, and its end is found again.
         Err(ReadError::Record(_)) => step.damaged(key),

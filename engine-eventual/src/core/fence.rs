@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use duet_proto::{Hlc, NodeId, Stamp, Summary};
 use duet_store::{ReadError, StoreError, View, read_record};
 
-use super::{Replica, Step, peers::Peer, serve};
+use super::{Replica, Step, peers::Peer, provisional, serve};
 use crate::{
     Frontier, marker,
     rows::{Beyond, CopyState, next_beyond},
@@ -160,13 +160,16 @@ pub(super) fn stash(step: &mut Step<'_>, beyond: &Frontier, from: Stamp) -> Resu
         if bytes >= step.state.config.chunk_bytes {
             return Ok(Some(stamp));
         }
-        // Its late write has reached a majority, and so the base, or still waits on the disk of its member.
+        // Its late write has reached a majority, and so the base, or still waits on the disk of its member. A member of the base
+        // has settled its own copy of a provisional value.
         if marker::subject(&key).is_some() {
             continue;
         }
         match read_record(step.cx.view, id.0, &key) {
             Ok(Some(record)) if record.stamp == stamp => {
                 bytes += key.len() + record.body.size() + 64;
+                // A replica that was leaving could not settle its values.
+                let record = record.with_final_deadline(&key, provisional::time_ms(step));
                 stash::put(&mut step.registers.batch, id.0, &key, &record)?;
             }
             Err(ReadError::Store(error)) => return Err(error),

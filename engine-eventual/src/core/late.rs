@@ -46,13 +46,12 @@ pub(super) fn merge(
         if !verdict.wins {
             continue;
         }
-        match writer.write_record(marker::key(&key, late.stamp), StampWindow::ANY, |_| Body::Tombstone)? {
+        let mut packed = marker::pack(&late);
+        planted_bug!(writer.step.state.config, EmptyMarkers, packed = Body::Tombstone);
+        match writer.write_record(marker::key(&key, late.stamp), StampWindow::ANY, |_| packed)? {
             Ok(stamp) => writer.step.state.markers.raise(stamp.node, stamp.hlc),
             Err(error) => return Ok(Err(error)),
         }
-        let mut packed = marker::pack(&late);
-        planted_bug!(writer.step.state.config, EmptyMarkers, packed = Body::Tombstone);
-        writer.own.push_last_with(packed);
         writer.step.registers.merge(&mut writer.step.state.meta, &key, late)?;
         writer.step.reversals.extend(reversals);
     }

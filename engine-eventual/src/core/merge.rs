@@ -69,18 +69,42 @@ impl Step<'_> {
         sender: &Frontier,
     ) -> Result<bool, Fault> {
         let stamp = marker.stamp;
-        if let Some(late) = marker::unpack(marker).filter(|late| late.stamp.epoch < self.state.epoch) {
-            if !self.merge_record(subject, late, stamp, sender)? {
-                return Ok(false);
+        match marker::unpack(marker) {
+            Some(late) if late.stamp.epoch < self.state.epoch => {
+                if !self.merge_record(subject, late, stamp, sender)? {
+                    return Ok(false);
+                }
+                self.state.markers.raise(stamp.node, stamp.hlc);
             }
-            self.state.markers.raise(stamp.node, stamp.hlc);
+            Some(settled) if settled.stamp.epoch == self.state.epoch => {
+                let is_latest = self.rows().get(key)?.is_none_or(|stored| stored.stamp <= stamp);
+                if !self.merge_settled(subject, settled, is_latest, sender)? {
+                    return Ok(false);
+                }
+            }
+            _ => {}
         }
         self.merge_record(key, Record::tombstone(stamp), stamp, sender)
     }
 
     /// Merges a record. `indexed` is the stamp by which frontiers know it: its own, or that of its marker.
-    fn merge_record(&mut self, key: &Bytes, new: Record, indexed: Stamp, sender: &Frontier) -> Result<bool, Fault> {
+    pub(super) fn merge_record(
+        &mut self,
+        key: &Bytes,
+        new: Record,
+        indexed: Stamp,
+        sender: &Frontier,
+    ) -> Result<bool, Fault> {
+        // No epoch may end with a provisional value. This attempt fails, and the replica settles the value before the next one.
+        if new.body.is_provisional() && self.is_fenced() {
+            return Ok(false);
+        }
         let old = self.rows().get(key)?;
+        if let Some(old) = old.as_ref().filter(|old| old.stamp == new.stamp && old.body != new.body)
+            && self.is_settled(key, old)?
+        {
+            return Ok(true);
+        }
         if self.state.meta.copy_state == CopyState::Whole && old.as_ref().is_none_or(|old| old.stamp != new.stamp) {
             let wins = old.as_ref().is_none_or(|old| old.rank(key) < new.rank(key));
             if row::is_reserved(key) {
@@ -105,7 +129,7 @@ impl Step<'_> {
         Ok(true)
     }
 
-    fn rows(&self) -> Stored<'_> {
+    pub(super) fn rows(&self) -> Stored<'_> {
         Stored::of(self.cx.view, self.registers.table)
     }
 
@@ -124,7 +148,7 @@ impl Step<'_> {
 
     /// Notes the rows that a merge calls for. Returns false if this member cannot write them now. So no epoch ends
     /// with an addition that counts twice: the attempt fails, and the next one finds the reversal.
-    fn plan_rows(&mut self, rows: Vec<(Bytes, Body)>) -> bool {
+    pub(super) fn plan_rows(&mut self, rows: Vec<(Bytes, Body)>) -> bool {
         // A node that joins or leaves does not write. The members get both records, too.
         if rows.is_empty() || !self.state.meta.members.nodes.contains(&self.state.config.node) {
             return true;

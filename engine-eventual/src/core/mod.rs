@@ -16,6 +16,7 @@
 //! | `compare.rs` | `Comparisons`: finds the records in which equal replicas differ |
 //! | `departed.rs` | `Departed`: adopts the records of former members |
 //! | `forget.rs` | `Tombstones`, `IndexRows`: removes the rows that no member needs |
+//! | `provisional.rs`, `settlement.rs` | `ProvisionalValues`: gives final deadlines to the values that were written without the time of the cluster |
 //! | `sweep.rs` | `Sweeper`: removes the rows of typed values that no reader needs |
 //! | `converge.rs` | `Convergence`: makes the members equal at the end of the epoch |
 
@@ -36,8 +37,7 @@ mod late;
 mod leases;
 mod merge;
 mod peers;
-mod postpone;
-mod prolong;
+mod provisional;
 mod pull;
 mod read;
 mod recount;
@@ -46,6 +46,7 @@ mod registers;
 mod roles;
 mod serve;
 mod session;
+mod settlement;
 mod slowdown;
 mod state;
 mod status;
@@ -66,6 +67,7 @@ use duet_proto::{
 use duet_store::{Batch, End, RowRange, Snapshot, StoreError, Table, Update, View, conflicts};
 pub use fence::{Base, Order, Refused};
 pub use late::LateWrites;
+use provisional::ProvisionalValues;
 pub(crate) use read::Reader;
 use registers::{LatestStamps, Registers};
 use roles::Roles;
@@ -240,6 +242,7 @@ pub struct Replica {
     table: Option<Table>,
     written: LatestStamps,
     in_flight: bool,
+    has_stepped: bool,
     /// The time of the first step since the node's start. A new replica has 0, because it has
     /// missed nothing.
     begun_ms: Option<u64>,
@@ -311,6 +314,7 @@ impl Replica {
             table: None,
             written: LatestStamps::default(),
             in_flight: false,
+            has_stepped: false,
             begun_ms: None,
             converged: None,
         }
@@ -332,6 +336,9 @@ impl Replica {
             Some(table) => table,
             none => none.insert(Table::open(cx.view, state.namespace, &state.meta.summary)?),
         };
+        if !std::mem::replace(&mut self.has_stepped, true) {
+            self.roles.provisional = ProvisionalValues::open(table, cx)?;
+        }
         duet_proto::planted_bug!(state.config, StaleKeyLists, table.plant_stale_key_lists());
         cx.view.warm(state.namespace, &mut inputs.iter().flat_map(Input::written_keys));
         let ended_late = expire::are_left(table, &state.meta);

@@ -3,7 +3,7 @@
 use duet_proto::{NodeId, Summary};
 use duet_store::StoreError;
 
-use super::{Step, chunk_size::ChunkRequests, postpone};
+use super::{Step, chunk_size::ChunkRequests};
 use crate::{
     Config, Frontier,
     message::{Message, Report},
@@ -33,8 +33,6 @@ pub(super) struct Peer {
     pub(super) declined_copy_ms: Option<u64>,
     /// The time of its last message.
     pub(super) heard_ms: u64,
-    /// Until this time, it has asked this replica to [end no value](super::postpone).
-    pub(super) postponed_until_ms: u64,
     /// The time of its latest report.
     pub(super) reported_ms: u64,
     /// This replica has all writes that the peer had acknowledged by this time of the cluster.
@@ -92,7 +90,7 @@ impl Reports {
             None => 0,
             Some((_, last)) if last.members.version != step.state.synced.members.version => 0,
             Some((_, last)) if *last != step.state.synced => step.state.config.report_ms,
-            Some(_) if step.state.is_apart() || postpone::asks(step) => step.state.config.apart_report_ms,
+            Some(_) if step.state.is_apart() => step.state.config.apart_report_ms,
             Some(_) => step.state.config.idle_report_ms,
         };
         if self.reported.as_ref().is_some_and(|(at, _)| step.cx.now_ms < at + wait) {

@@ -27,9 +27,18 @@ pub(crate) struct Registers<'a> {
     pub(crate) updates: Vec<Update>,
     /// The values that the step has found ended.
     pub(crate) ends: Vec<End>,
-    /// A value with a later deadline is stored as it arrives, even if the frontier has passed that deadline.
-    pub(crate) ends_until_ms: u64,
+    /// The provisional values that the step has stored and not listed yet.
+    pub(crate) provisional: Vec<Unlisted>,
     pub(crate) written: &'a mut LatestStamps,
+}
+
+/// A provisional value that the replica does not list yet.
+#[derive(Debug)]
+pub(crate) struct Unlisted {
+    pub(crate) key: Bytes,
+    /// The write that has given the TTL.
+    pub(crate) version: Stamp,
+    pub(crate) ttl_ms: u64,
 }
 
 /// For each origin, a time that none of its records in this epoch exceeds. Unlike the frontier, it does not rise when a
@@ -73,7 +82,7 @@ impl<'a> Registers<'a> {
             indexed_to: Frontier::default(),
             updates: Vec::new(),
             ends: Vec::new(),
-            ends_until_ms: u64::MAX,
+            provisional: Vec::new(),
             written,
         }
     }
@@ -99,9 +108,10 @@ impl<'a> Registers<'a> {
             return Merge::Won;
         };
         let new = self.as_of(meta, key, new);
-        if ends(key, &old, &new) || ends(key, &new, &old) {
-            // Another replica has seen the end of this value. Here, the time of the frontier decides.
-            if new.deadline().is_some() {
+        if differ_only_in_end(key, &old, &new) {
+            // Another replica has ended or settled this value. Here, only the frontier or a marker does that.
+            let end = |record: &Record| (end_ms(key, record), record.deadline().is_some());
+            if end(&new) > end(&old) {
                 self.replace(meta, key, Some(&old), Some(new));
             }
             return Merge::Same;
@@ -123,12 +133,32 @@ impl<'a> Registers<'a> {
         Merge::Won
     }
 
+    /// Replaces a value by the same write with another end, which may have passed.
+    pub(crate) fn settle(&mut self, meta: &mut Meta, key: &Bytes, old: Option<&Record>, new: Record, now_ms: u64) {
+        let new = self.as_of(meta, key, new);
+        match old {
+            Some(old) if old.body.deadline().is_some() && new.deadline().is_none() => {
+                self.end(meta, key, old, Some(new), now_ms);
+            }
+            _ => self.replace(meta, key, old, Some(new)),
+        }
+    }
+
+    /// Replaces a value by the record of its end.
+    pub(crate) fn end(&mut self, meta: &mut Meta, key: &Bytes, old: &Record, end: Option<Record>, time_ms: u64) {
+        self.replace(meta, key, Some(old), end);
+        self.note_end(key, old.stamp, time_ms);
+        if let Some(update) = self.updates.last_mut().filter(|_| !row::is_reserved(key)) {
+            update.expired = true;
+        }
+    }
+
     /// Returns a record as it is at the time of the replica's frontier: a value that has ended is a
     /// tombstone with the same stamp. So replicas with equal frontiers have equal data, whatever their
     /// clocks say (rule 11).
     fn as_of(&mut self, meta: &Meta, key: &Bytes, record: Record) -> Record {
         match record.deadline() {
-            Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis().min(self.ends_until_ms) => {
+            Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => {
                 self.note_end(key, record.stamp, deadline_ms);
                 record.ended(key)
             }
@@ -152,7 +182,16 @@ impl<'a> Registers<'a> {
     pub(crate) fn replace(&mut self, meta: &mut Meta, key: &Bytes, old: Option<&Record>, new: Option<Record>) {
         let new = new.map(|new| self.as_of(meta, key, new));
         let stamp = old.map_or_else(Stamp::default, |old| old.stamp);
-        self.updates.extend(Update::between(key, old, new.as_ref(), stamp).and_then(duet_typed::notice));
+        let waits_for_end = |record: &Record| record.stamp == stamp && record.body.deadline().is_some();
+        // Watchers see no change if only the deadline moves.
+        if !(new.as_ref().is_some_and(waits_for_end) && old.is_some_and(waits_for_end)) {
+            self.updates.extend(Update::between(key, old, new.as_ref(), stamp).and_then(duet_typed::notice));
+        }
+        if let Some(new) = &new
+            && let Some(ttl_ms) = new.provisional_ttl_ms(key)
+        {
+            self.provisional.push(Unlisted { key: key.clone(), version: new.rank(key).0, ttl_ms });
+        }
         if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
             self.batch.delete(Family::Origin, self.index_key(old.stamp));
         }
@@ -210,9 +249,21 @@ impl<'a> Registers<'a> {
     }
 }
 
-/// Returns whether one record is the end of the other.
-fn ends(key: &[u8], one: &Record, other: &Record) -> bool {
-    one.stamp == other.stamp && other.deadline().is_some() && *one == other.ended(key)
+/// Returns whether two records are the same write of a value with a TTL, whatever their deadlines are and whether they have ended.
+fn differ_only_in_end(key: &[u8], one: &Record, other: &Record) -> bool {
+    let has_ttl = || one.body.deadline().is_some() || other.body.deadline().is_some();
+    let has_same_value = || one.live().zip(other.live()).is_none_or(|(one, other)| one == other);
+    one.stamp == other.stamp && (row::is_life(key) || has_ttl() && has_same_value())
+}
+
+/// Returns when a value with a TTL ends or has ended. That is 0 if its record no longer says it, and never for a provisional value.
+pub(crate) fn end_ms(key: &[u8], record: &Record) -> u64 {
+    match record.deadline() {
+        Some(deadline_ms) => deadline_ms,
+        None if record.body.is_provisional() => u64::MAX,
+        None if row::is_life(key) => row::Life::of(Some(&record.body)).cut.millis(),
+        None => 0,
+    }
 }
 
 #[cfg(test)]

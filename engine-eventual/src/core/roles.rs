@@ -4,7 +4,7 @@
 //! roles, this file calls them in order.
 
 use duet_proto::{NodeId, origin, planted_bug};
-use duet_store::StoreError;
+use duet_store::{Standing, StoreError};
 
 use super::{
     Input, Order, Refused, State, Step, Ticket,
@@ -16,13 +16,16 @@ use super::{
     forget::{IndexRows, Tombstones, drop_tombstones},
     heal::Heal,
     peers::{Finding, Reports, reported},
-    postpone, prolong,
+    provisional::ProvisionalValues,
     serve::{Walks, serve_compare, serve_copy, serve_fetch},
     session::Sessions,
     sweep::Sweeper,
     write::{OwnWrites, Writer},
 };
-use crate::{Envelope, Frontier, Members, message::Message};
+use crate::{
+    Envelope, Frontier, Members,
+    message::{Message, Refusal},
+};
 
 #[derive(Debug)]
 pub(super) struct Roles {
@@ -33,11 +36,12 @@ pub(super) struct Roles {
     pub(super) comparisons: Comparisons,
     pub(super) convergence: Convergence,
     pub(super) sweeper: Sweeper,
+    pub(super) provisional: ProvisionalValues,
     heal: Heal,
     departed: Departed,
     tombstones: Tombstones,
     index: IndexRows,
-    /// The members without this one, while it must still prolong values.
+    /// The members without this one, while it must still settle values.
     removal: Option<Members>,
 }
 
@@ -51,6 +55,7 @@ impl Roles {
             comparisons: Comparisons::default(),
             convergence: Convergence::default(),
             sweeper: Sweeper::default(),
+            provisional: ProvisionalValues::default(),
             heal: Heal::default(),
             departed: Departed::default(),
             tombstones: Tombstones::default(),
@@ -61,9 +66,6 @@ impl Roles {
 
     /// Handles one input of a step.
     pub(super) fn take(&mut self, step: &mut Step<'_>, input: Input) -> Result<(), StoreError> {
-        if step.state.has_unconfirmed != Some(false) {
-            prolong::advance(&mut self.writer(step))?;
-        }
         if let Some(members) = self.removal.take() {
             self.members(step, members);
         }
@@ -87,10 +89,8 @@ impl Roles {
 
     /// Does the work that is due after all inputs of a step.
     pub(super) fn finish(&mut self, step: &mut Step<'_>) -> Result<(), StoreError> {
+        self.provisional.advance(&mut Writer::new(step, &mut self.writes, &mut self.heal))?;
         self.writes.push(step);
-        if postpone::note_delivery(step) {
-            self.reports.send_soon();
-        }
         if end_values(step)? || step.restored {
             self.tombstones.search_again();
         }
@@ -131,10 +131,6 @@ impl Roles {
         if let Some(peer) = step.state.peers.get_mut(&from) {
             peer.heard_ms = step.cx.now_ms;
         }
-        if envelope.postpone_ms > 0 || step.state.peers.contains_key(&from) {
-            postpone::note_request(step.state.peers.entry(from).or_default(), envelope.postpone_ms, step.cx.now_ms);
-        }
-        step.registers.ends_until_ms = prolong::arrival_limit_ms(step);
         match envelope.message {
             Message::Push(_) | Message::Copied(_) | Message::Fetched { .. } | Message::Differs(_)
                 if step.ignores_unrequested_data() => {}
@@ -152,6 +148,9 @@ impl Roles {
                 Some(Finding::Mismatch) => self.comparisons.begin(step, from),
                 None => {}
             },
+            Message::Pull { nonce, .. } if self.provisional.must_wait(step, envelope.time_ms) => {
+                step.send([from], Message::Refused { nonce, why: Refusal::Behind });
+            }
             Message::Pull { nonce, frontier } => self.walks.serve(step, from, nonce, frontier)?,
             Message::More { nonce, walk, sequence } => self.walks.serve_more(step, from, nonce, walk, sequence)?,
             Message::Chunk(chunk) => {
@@ -182,8 +181,11 @@ impl Roles {
             return;
         }
         let is_removed = !members.nodes.contains(&step.state.config.node);
-        let mut waits = is_removed && prolong::is_pending(step) && !step.is_fenced();
-        planted_bug!(step.state.config, LeavesBeforeProlonging, waits = false);
+        // The other members would give the values their whole TTL again, which is better than a wait for right clocks.
+        let mut waits = is_removed
+            && self.provisional.are_pending(step)
+            && !matches!(step.cx.clock.standing(), Standing::Disputed(_));
+        planted_bug!(step.state.config, LeavesBeforeSettling, waits = false);
         if waits {
             self.removal = Some(members);
             return;
@@ -226,8 +228,8 @@ impl Roles {
                 ));
             }
             Some(same) if same == attempt => return Ok(()),
-            None if prolong::is_pending(step) => {
-                return refused("it must first prolong the TTLs that it has given without the time of the cluster");
+            None if self.provisional.are_pending(step) => {
+                return refused("it must first correct the TTLs that were given without the time of the cluster");
             }
             _ => step.state.meta.fence = Some(attempt),
         }

@@ -171,7 +171,8 @@ impl Walks {
             serving.at = (origin, hlc.next());
             let id = EpochId { namespace: step.state.namespace, epoch: step.state.epoch };
             let found = read_record(view, id.namespace, &key);
-            match found.and_then(|found| found.map(|record| marker::outgoing(view, id, &key, record)).transpose()) {
+            let outgoing = |record| marker::outgoing(view, id, &serving.frontier, &key, record);
+            match found.and_then(|found| found.map(outgoing).transpose()) {
                 Ok(Some(record)) if (record.stamp.node, record.stamp.hlc) == (origin, hlc) => {
                     size += size_of_item(&key, &record.body);
                     items.push((key, record));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_proto::{ClockFault, Epoch, EventualCounters, Hlc, HlcState, NamespaceId, NodeId, origin, planted_bug};
 use duet_store::{StoreError, View};
 
-use super::{Clock, heal::Damage, merge::ConflictRate, peers::Peer, postpone::Undelivered};
+use super::{Clock, heal::Damage, merge::ConflictRate, peers::Peer};
 use crate::{
     Config, Frontier,
     message::Nonce,
@@ -28,9 +28,6 @@ pub(super) struct State {
     pub(super) stamps: HlcState,
     /// Whether the index may have rows beyond the frontier. If not, a search is unnecessary.
     pub(super) beyond: bool,
-    /// Whether values are listed because of their [unconfirmed TTL](super::prolong). `None` until the list was read.
-    pub(super) has_unconfirmed: Option<bool>,
-    pub(super) undelivered: Option<Undelivered>,
     pub(super) damage: Damage,
     pub(super) counters: EventualCounters,
     pub(super) conflict_rate: ConflictRate,
@@ -52,8 +49,6 @@ impl State {
             meta,
             peers: BTreeMap::new(),
             beyond: true,
-            has_unconfirmed: None,
-            undelivered: None,
             damage: Damage::default(),
             counters: EventualCounters::default(),
             conflict_rate: ConflictRate::default(),

@@ -23,17 +23,16 @@ impl Replica {
             || roles.convergence.is_open()
             || !state.damage.is_empty()
             || state.synced.miscounted
-            || state.has_unconfirmed == Some(true) && state.meta.fence.is_none()
-            || state.undelivered.is_some()
+            || roles.provisional.are_open(state)
             || state.synced.copy_state != CopyState::Whole
             || table.as_ref().is_some_and(|table| expire::are_left(table, &state.meta) || measuring(table))
             || table.as_ref().is_some_and(|table| roles.sweeper.is_open(state, table, &roles.sessions))
     }
 
-    /// Returns whether the next tick would sweep rows of typed values.
+    /// Returns whether the next tick would sweep rows of typed values, or settle provisional values.
     #[must_use]
-    pub fn is_sweeping(&self) -> bool {
-        self.roles.sweeper.is_sweeping(&self.state)
+    pub fn has_backlog(&self) -> bool {
+        self.roles.sweeper.is_sweeping(&self.state) || self.roles.provisional.has_backlog
     }
 
     /// Returns a time before which no value ends, in milliseconds since 1970. `None` if no value has

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, origin, planted_bug};
 use duet_store::{Standing, StoreError};
 
-use super::{Cx, Effects, State, postpone, registers::Registers};
+use super::{Cx, Effects, State, registers::Registers};
 use crate::{Envelope, Frontier, message::Message, rows::CopyState};
 
 /// The shared state of a replica, and the output of the current step.
@@ -19,7 +19,7 @@ pub(super) struct Step<'a> {
     pub(super) restored: bool,
     /// Whether the durable state has values that have ended and are not deleted yet.
     pub(super) ended_late: bool,
-    /// The rows that the current input calls for: two writers have run an addition, or a value has ended.
+    /// The rows that the current input calls for: two writers have run an addition, a value has ended, or was settled too late.
     pub(super) reversals: Vec<(Bytes, Body)>,
 }
 
@@ -46,7 +46,6 @@ impl Step<'_> {
             version: self.state.meta.members.version,
             time_ms: self.cx.clock.now_ms(),
             message,
-            postpone_ms: postpone::request_ms(self),
             origin: Some(self.state.config.node).filter(|me| origin::node(*me) != *me),
         };
         self.effects.messages.push((to.into_iter().collect(), envelope));

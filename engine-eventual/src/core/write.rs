@@ -17,12 +17,13 @@ use super::{
     late::{self, LateWrites},
     leases::{self, Leased},
     peers::Peer,
-    prolong,
+    provisional,
     slowdown::Slowdown,
     typed::Clearing,
 };
 use crate::{
     core::registers::Merge,
+    marker,
     message::{Message, Push, Written},
     rows::CopyState,
 };
@@ -67,13 +68,6 @@ impl OwnWrites {
 
     pub(super) fn are_waiting(&self) -> bool {
         !self.waiting.is_empty()
-    }
-
-    /// Lets the last write have another content in its push than on the disk.
-    pub(super) fn push_last_with(&mut self, body: Body) {
-        if let Some(last) = self.unpushed.last_mut() {
-            last.body = body;
-        }
     }
 
     /// Pushes the writes of this step, in messages of limited size. Each message has the time of
@@ -214,7 +208,7 @@ impl<'w, 's> Writer<'w, 's> {
         Ok(())
     }
 
-    /// Writes the reversals and the ends that merged records call for, in the same step.
+    /// Writes the reversals, ends and settlements that merged records call for, in the same step.
     pub(super) fn write_reversals(&mut self) -> Result<(), StoreError> {
         while let Some((key, body)) = self.step.reversals.pop() {
             if let Err(error) = self.write_record(key, StampWindow::ANY, |_| body)? {
@@ -334,8 +328,10 @@ impl<'w, 's> Writer<'w, 's> {
         }
         self.step.state.stamps = stamps;
         let stamp = Stamp { epoch: self.step.state.epoch, hlc, node };
-        let body = body(hlc);
-        let record = duet_proto::Record { stamp, body: body.clone() };
+        let body = provisional::mark(self.step, &key, body(hlc));
+        // Only the push of a marker contains its subject.
+        let stored = if marker::version(&key).is_some() { Body::Tombstone } else { body.clone() };
+        let record = duet_proto::Record { stamp, body: stored };
         let merge = match lost {
             None => self.step.registers.merge_with(&mut self.step.state.meta, &key, old, record),
             Some(lost) => self.heal.overwrite_damaged(self.step, &key, record, lost)?,
@@ -351,7 +347,6 @@ impl<'w, 's> Writer<'w, 's> {
             }
         }
         self.step.state.meta.frontier.raise(node, hlc);
-        prolong::note(self.step, &key, &body);
         self.own.unpushed.push(Written { hlc, key, body });
         Ok(Ok(stamp))
     }

@@ -471,10 +471,10 @@ impl Running {
     /// Returns when the replica needs its next step if no input arrives.
     pub(crate) fn schedule(&mut self, context: &StepContext<'_>) -> Instant {
         let forgotten = self.replica.counters().forgotten;
-        // Many tombstones were forgotten, so there are probably more, or rows wait for their sweep. The replica
+        // Many tombstones were forgotten, so there are probably more, or other work waits for a tick. The replica
         // looks ten times as often.
         let full =
-            forgotten - self.forgotten > context.config.replica.forget_rows as u64 / 2 || self.replica.is_sweeping();
+            forgotten - self.forgotten > context.config.replica.forget_rows as u64 / 2 || self.replica.has_backlog();
         let grid = context.config.tick / if full { 10 } else { 1 };
         let pace = if full {
             grid

@@ -250,6 +250,7 @@ impl World {
         // Machines set their clocks when they start.
         node.jumped_ms = 0;
         node.clock = SimClock::new(START_MS + self.now + node.skew_ms, self.now, follows_wall(&node.config));
+        node.clock.note_passed(node.passed_ms);
         node.clock.set_peers(&others, true);
         node.replica = Replica::open(node.config.clone(), NAMESPACE, EPOCH, &*node.store).unwrap();
     }

@@ -9,6 +9,7 @@ mod clients;
 mod conflicts;
 mod cost;
 mod faults;
+mod outages;
 mod refresh;
 mod scenarios;
 mod script;

@@ -595,7 +595,6 @@ fn messages_of_strangers_and_other_epochs_are_ignored() {
     let mut world = World::scripted(2, 1, plain);
     let mut envelope = duet_engine_eventual::Envelope {
         origin: None,
-        postpone_ms: 0,
         namespace: NAMESPACE,
         epoch: crate::world::EPOCH,
         version: 1,

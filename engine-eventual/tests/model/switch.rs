@@ -26,7 +26,7 @@ pub(crate) struct Switch {
     begun: Option<u64>,
     sealed: BTreeMap<NodeId, Frontier>,
     /// The members of the base, once they are chosen.
-    base: BTreeSet<NodeId>,
+    pub(crate) base: BTreeSet<NodeId>,
     held: BTreeMap<NodeId, (Frontier, Base)>,
     /// Whether the next epoch has begun.
     over: bool,
@@ -244,7 +244,9 @@ impl World {
             }
             _ => {}
         }
-        node.ending.sealed = status.fence.map(|fence| (fence, Some(now)));
+        // The values that had ended before the fence are deleted in several steps.
+        let is_final = !node.replica.as_ref().unwrap().has_ends_left();
+        node.ending.sealed = status.fence.map(|fence| (fence, is_final.then_some(now)));
         Ok(())
     }
 

@@ -62,6 +62,10 @@ impl SimClock {
         self.steady_ms.set(steady_ms);
     }
 
+    pub(crate) fn note_passed(&self, time_ms: u64) {
+        self.time.borrow_mut().note_passed(time_ms);
+    }
+
     /// Names the other nodes. At its start, a node does not know their time.
     pub(crate) fn set_peers(&self, nodes: &BTreeSet<NodeId>, starts: bool) {
         self.time.borrow_mut().set_peers(nodes, starts);
@@ -95,8 +99,8 @@ impl Clock for SimClock {
         self.time.borrow().has_passed()
     }
 
-    fn lag_ms(&self) -> u64 {
-        self.time.borrow().lag_ms()
+    fn latest_ms(&self) -> u64 {
+        self.now_ms().max(self.wall_ms.get())
     }
 
     fn reach_ms(&self) -> u64 {
@@ -118,6 +122,8 @@ pub(crate) struct Node {
     pub(crate) skew_ms: u64,
     /// How far the wall clock has jumped, in milliseconds.
     pub(crate) jumped_ms: i64,
+    /// The time on its disk, from which it continues after a start. 0 if it has none.
+    pub(crate) passed_ms: u64,
     pub(crate) inbox: Vec<Input>,
     pub(crate) in_flight: Option<(u64, Persisting, Vec<Stamp>)>,
     pub(crate) up_at: u64,
@@ -186,6 +192,8 @@ pub(crate) struct World {
     pub(crate) calm: bool,
     /// Whether the checks after each step are skipped, because there are too many records.
     pub(crate) unchecked: bool,
+    /// Whether the run has provisional values, whose ends it checks itself.
+    pub(crate) settles: bool,
     /// The answers to clients without a session.
     pub(crate) answers: Vec<Result<Answer, Error>>,
     pub(crate) configure: fn(&mut Config),
@@ -227,6 +235,7 @@ impl World {
             wipes: 0,
             calm: false,
             unchecked: false,
+            settles: false,
             answers: Vec::new(),
             configure,
         };
@@ -257,6 +266,7 @@ impl World {
             clock,
             skew_ms,
             jumped_ms: 0,
+            passed_ms: 0,
             inbox: Vec::new(),
             in_flight: None,
             up_at: 0,
@@ -439,6 +449,8 @@ impl World {
                     stamps.push(record.stamp);
                 }
                 Some(old) if (&old.key, &old.body) == (&write.key, &write.body) => {}
+                // Such a value gets another deadline.
+                Some(old) if old.key == write.key && self.settles => {}
                 // The value has ended.
                 Some(old) if old.key == write.key && old.deletes(ends_ms) && write.body == Body::Tombstone => {}
                 Some(_) => return Err(format!("the stamp {} was given to two writes", record.stamp)),

@@ -163,6 +163,7 @@ fn capture(
     export: Export,
     covers: Vec<NodeId>,
 ) -> Capture {
+    let export = export.at(router.clock.latest_ms());
     Capture {
         saved: export.describe(view, (name, record), router.config.me, covers, router.clock.now_ms()),
         digest: export.digest.filter(|_| !router.has_planted(crate::Planted::SnapshotsOfManyMoments)),

@@ -210,10 +210,10 @@ rules! {
     ExpiryIgnoresWallClock = 15;
     /// Before a node shows that a value has ended, its disk has a time at or after the deadline.
     ExpirySavesTime = 15;
-    /// A node that learns the cluster's time prolongs the values that it wrote meanwhile by its lag.
-    ProlongByLag = 15;
-    /// The node prolongs those values before it uses the cluster's time.
-    ProlongFirst = 15;
+    /// A node that learns the cluster's time gives the values that it wrote meanwhile the rest of their TTL.
+    SettleWithRest = 15;
+    /// The cluster's time does not end those values before they are settled.
+    SettleFirst = 15;
     /// The disk records which values were written with an unconfirmed time.
     UnconfirmedWritesDurable = 15;
 

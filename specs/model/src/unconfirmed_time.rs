@@ -50,7 +50,7 @@ pub struct State {
     /// The latest time on the disk.
     disk: u8,
     value: Option<Value>,
-    /// The lag by which the node has yet to prolong the value.
+    /// The lag by which the node has yet to move the deadline, so that the value gets the rest of its TTL.
     pending_lag: u8,
     /// For the properties: the property that a read has broken.
     fault: Option<&'static str>,
@@ -67,7 +67,7 @@ pub enum Action {
     WriteOther,
     Read(WallClock),
     Confirm,
-    Prolong,
+    Settle,
 }
 
 /// The state of the wall clock.
@@ -135,12 +135,12 @@ impl UnconfirmedTime {
     fn confirm(&self, state: &mut State) -> Option<()> {
         if let Some(value) = state.value.as_mut().filter(|value| value.unconfirmed) {
             value.unconfirmed = false;
-            if self.rules.keep(Rule::ProlongByLag) {
+            if self.rules.keep(Rule::SettleWithRest) {
                 state.pending_lag = state.now.saturating_sub(state.time?);
             }
         }
-        if self.rules.keep(Rule::ProlongFirst) {
-            state.prolong();
+        if self.rules.keep(Rule::SettleFirst) {
+            state.settle();
         }
 
         state.time = Some(state.now);
@@ -160,7 +160,7 @@ impl State {
         }
     }
 
-    fn prolong(&mut self) {
+    fn settle(&mut self) {
         if let Some(value) = &mut self.value {
             value.deadline += std::mem::take(&mut self.pending_lag);
         }
@@ -189,7 +189,7 @@ impl Model for UnconfirmedTime {
         }
         actions.extend(WallClock::ALL.map(Action::Read));
         actions.extend((!state.confirmed).then_some(Action::Confirm));
-        actions.extend((state.pending_lag > 0).then_some(Action::Prolong));
+        actions.extend((state.pending_lag > 0).then_some(Action::Settle));
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
@@ -214,7 +214,7 @@ impl Model for UnconfirmedTime {
             Action::WriteOther => next.disk = state.time?,
             Action::Read(wall) => self.read(&mut next, wall)?,
             Action::Confirm => self.confirm(&mut next)?,
-            Action::Prolong => next.prolong(),
+            Action::Settle => next.settle(),
         }
         (next != *state).then_some(next)
     }
@@ -254,7 +254,7 @@ impl Protocol for UnconfirmedTime {
                 format!("the wall clock shows {}, and a reader finds that the value {found}", wall.shows(after.now))
             }
             Action::Confirm => format!("the node learns the cluster's time {time}"),
-            Action::Prolong => format!("the node prolongs the value until {deadline}"),
+            Action::Settle => format!("the node settles the value with the deadline {deadline}"),
         }
     }
 

@@ -116,7 +116,6 @@ pub struct SharedTime {
     reached_ms: u64,
     /// An offset that the shared time has reached for certain, by the disk.
     floor: Option<i64>,
-    lag_ms: u64,
     /// The offsets on which the wall clocks of most nodes agree.
     agreed: Option<Interval>,
     peers: BTreeMap<NodeId, Peer>,
@@ -175,7 +174,6 @@ impl SharedTime {
             dispute: None,
             reached_ms: 0,
             floor: None,
-            lag_ms: 0,
             agreed: None,
             peers: BTreeMap::new(),
             told: BTreeMap::new(),
@@ -225,12 +223,6 @@ impl SharedTime {
     #[must_use]
     pub fn has_passed(&self) -> bool {
         self.standing() == Standing::Confirmed || self.standing() == Standing::Silent && self.floor.is_some()
-    }
-
-    /// Returns how far the time was behind when the node learned the shared time, in milliseconds.
-    #[must_use]
-    pub fn lag_ms(&self) -> u64 {
-        self.lag_ms
     }
 
     /// Returns whether this is known to be the time of the cluster.
@@ -363,7 +355,6 @@ impl SharedTime {
         // If the peers have several times, the one that is nearer to the wall clocks is right.
         let near = self.agreed.map_or(self.ahead, Interval::middle);
         if !self.known {
-            let before = self.ahead;
             if !times.is_empty() {
                 self.take_over(most_common(&times, near).1.middle(), wall);
             } else if self.agreed.is_some() {
@@ -377,7 +368,6 @@ impl SharedTime {
                 let uses_walls = walls.len() >= majority || self.floor.is_none();
                 self.dispute = (uses_walls && with_own * 2 <= walls.len()).then(|| self.fault(differs_ms));
             }
-            self.lag_ms += self.ahead.saturating_sub(before).max(0).cast_unsigned();
             return;
         }
         let own = around(self.ahead, 0);
@@ -603,7 +593,6 @@ mod tests {
             cluster.nodes[0].up = true;
             cluster.pass(2);
             assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Confirmed, 0));
-            assert_eq!(cluster.nodes[2].time.lag_ms(), 600_000);
         }
     }
 

@@ -323,7 +323,11 @@ impl<'a> Editor<'a> {
         }
         let deadline_ms = after_ms.map(|after_ms| self.cx.stamp.hlc.millis().saturating_add(after_ms));
         let born = self.birth(key, &life, deadline_ms.is_some())?;
-        self.set_life(key, record.as_ref(), &Life { deadline_ms, removed: None, born, ..life });
+        self.set_life(
+            key,
+            record.as_ref(),
+            &Life { deadline_ms, removed: None, born, is_provisional: false, ..life },
+        );
         Ok(())
     }
 

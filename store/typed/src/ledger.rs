@@ -135,10 +135,9 @@ impl Request {
 }
 
 impl Ledger {
-    /// Returns a ledger for nodes whose time may lag by this much. Such a node later prolongs its lifetimes by its lag.
-    #[must_use]
-    pub fn with_lag(lag_ms: u64) -> Ledger {
-        Ledger { lag_ms, ..Ledger::default() }
+    /// Notes that the time of a node may have lagged by this much. The lifetimes that it gave meanwhile have later deadlines now.
+    pub fn allow_lag(&mut self, lag_ms: u64) {
+        self.lag_ms = lag_ms;
     }
 
     /// Returns the next request with its number. Its outcome counts as unknown until it is [answered](Ledger::answered).

@@ -1,9 +1,9 @@
-//! Runs in which a site with two nodes restarts while it is cut off, and writes values with a TTL that is shorter than its downtime.
+//! Runs in which a site restarts while it is cut off, and writes values with a TTL that is shorter than its downtime.
 
 use std::time::Duration;
 
 use duet_client::{Event, KeyRange, Namespace, NewNamespace};
-use duet_proto::NodeId;
+use duet_proto::{Mode, NodeId};
 use futures::{TryStreamExt, future::try_join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -13,66 +13,115 @@ use super::{
     simulate, text, until,
 };
 
-const SITE: [u32; 2] = [WRITER, 5];
 const WRITER: u32 = 4;
+/// The member at the site of the writer.
+const NEIGHBOUR: u32 = 5;
 const DOWNTIME: Duration = Duration::from_secs(120);
-const TTL: Duration = Duration::from_secs(40);
-/// The writer needs many steps to prolong them.
+const TTL: Duration = Duration::from_secs(60);
+/// The time from the last write until the link returns.
+const OUTAGE: Duration = Duration::from_secs(20);
+/// A member needs many steps to settle them.
 const BATCHES: usize = 40;
 const BATCH_KEYS: usize = 250;
+const REVOKED: &str = "revoked";
 
-/// Runs one seed. With odd ones, the majority removes the writer from the members meanwhile.
+/// The fate of the writer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Case {
+    Reconnects,
+    /// It is alone at its site, and the majority removes it from the members meanwhile.
+    IsRemoved,
+    /// It is down when its neighbour reconnects.
+    IsDown,
+    /// It is down, and a switch to strong leaves it out.
+    IsLeftOut,
+}
+
+/// Runs one seed.
 ///
 /// # Errors
-/// If a value ends early on any member, even for a moment, or stays.
+/// If a value ends early on any member, even for a moment, or stays. If the correction of a TTL undoes a later delete.
 pub fn run_unconfirmed_ttls(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let case = [Case::Reconnects, Case::IsRemoved, Case::IsDown, Case::IsLeftOut][seed as usize % 4];
     simulate(seed, async {
         let mut run = Run::start(seed, 5, "", planted).await?;
         run.admin.hold_balance(true).await.map_err(text)?;
-        let members = [1, WRITER, 5].map(NodeId).into();
+        let members = [1, WRITER, NEIGHBOUR].map(NodeId).into();
         run.create("passes", NewNamespace { members, ..NewNamespace::eventual() }).await?;
         let passes = run.client.namespace("passes").map_err(text)?.session(false).timeout(RECOVERY);
         sleep(Duration::from_secs(2)).await;
 
-        run.world.cut(&SITE, false, true);
-        for node in SITE {
-            run.world.crash(node);
+        // The site loses its link and its power.
+        let site: &[u32] = if case == Case::IsRemoved { &[WRITER] } else { &[WRITER, NEIGHBOUR] };
+        run.world.cut(site, false, true);
+        for node in site {
+            run.world.crash(*node);
         }
-        if !seed.is_multiple_of(2) {
-            until(async || run.admin.set_members("passes", [1, 5].map(NodeId).into()).await.map_err(text)).await?;
+        if case == Case::IsRemoved {
+            let staying = [1, NEIGHBOUR].map(NodeId);
+            until(async || run.admin.set_members("passes", staying.into()).await.map_err(text)).await?;
         }
         sleep(DOWNTIME).await;
-        for node in SITE {
-            run.world.boot(node).await?;
+        for node in site {
+            run.world.boot(*node).await?;
         }
         sleep(Duration::from_secs(5)).await;
 
+        // It issues passes, and the other side revokes one.
         let began = Instant::now();
         let writer = passes.on(NodeId(WRITER));
         for batch in 0..BATCHES {
             let keys = (0..BATCH_KEYS).map(|key| format!("pass/{batch}/{key}"));
             keys.fold(writer.batch(), |batch, key| batch.put_for(key, "valid", TTL)).run().await.map_err(text)?;
         }
+        writer.set("visitors").add("ada").await.map_err(text)?;
+        writer.expire("visitors", TTL).await.map_err(text)?;
+        writer.put_for(REVOKED, "valid", TTL).await.map_err(text)?;
+        passes.on(NodeId(1)).delete(REVOKED).await.map_err(text)?;
         let written = Instant::now();
 
-        let staying = [1, 5].map(|node| passes.on(NodeId(node)));
-        let watching = try_join_all(staying.iter().map(|member| no_end_before(member, began + TTL * 3 / 4)));
-        let healing = async {
-            sleep(Duration::from_secs(2)).await;
-            run.world.heal().await
-        };
-        futures::try_join!(watching, healing)?;
+        // A short TTL ends during the outage, although the power fails again.
+        writer.put_for("short", "valid", OUTAGE * 2 / 3).await.map_err(text)?;
+        sleep(OUTAGE / 2).await;
+        for node in site {
+            run.world.crash(*node);
+            run.world.boot(*node).await?;
+        }
+        sleep(OUTAGE / 2).await;
+        check(writer.get("short").await.map_err(text)?.is_none(), "a value outlasts its TTL during the outage")?;
+
+        let staying = [1, NEIGHBOUR].map(|node| passes.on(NodeId(node)));
+        let watching = try_join_all(staying.iter().map(|member| no_end_before(member, began + TTL * 9 / 10)));
+        futures::try_join!(watching, reconnect(&mut run, case, site))?;
         for member in &staying {
             let found = count(member).await?;
             check(found == BATCHES * BATCH_KEYS, &format!("values have ended early, and {found} are left"))?;
+            check(has_visitor(member).await?, "a set has ended early")?;
+            check(member.get(REVOKED).await.map_err(text)?.is_none(), "a later delete is undone")?;
         }
 
-        sleep_until(written + TTL * 5 / 4).await;
+        // A writer that returns has not counted its downtime, but must not prolong them elsewhere.
+        run.world.heal().await?;
+        sleep_until(written + TTL * 6 / 5).await;
         for member in &staying {
-            check(count(member).await? == 0, "a value outlasts its TTL")?;
+            check(count(member).await? == 0 && !has_visitor(member).await?, "a value outlasts its TTL")?;
         }
         run.finish().await
     })
+}
+
+async fn reconnect(run: &mut Run, case: Case, site: &[u32]) -> Result<(), String> {
+    if matches!(case, Case::IsDown | Case::IsLeftOut) {
+        run.world.crash(WRITER);
+    }
+    run.world.cut(site, false, false);
+    if case == Case::IsLeftOut {
+        until(async || run.admin.switch_mode("passes", Mode::Strong, vec![NodeId(WRITER)]).await.map_err(text))
+            .await?;
+        until(async || check(run.admin.namespace("passes").await.map_err(text)?.mode == Mode::Strong, "no switch"))
+            .await?;
+    }
+    Ok(())
 }
 
 async fn no_end_before(member: &Namespace, time: Instant) -> Result<(), String> {
@@ -88,4 +137,8 @@ async fn no_end_before(member: &Namespace, time: Instant) -> Result<(), String> 
 async fn count(member: &Namespace) -> Result<usize, String> {
     let entries = member.scan(KeyRange::prefix("pass/"));
     entries.try_fold(0, async |count, _| Ok(count + 1)).await.map_err(text)
+}
+
+async fn has_visitor(member: &Namespace) -> Result<bool, String> {
+    member.set("visitors").contains("ada").await.map_err(text)
 }

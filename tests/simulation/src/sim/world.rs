@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -45,6 +45,8 @@ const BEGIN_MS: i64 = 1_900_000_000_000;
 const STOP: Duration = Duration::from_secs(10);
 /// The time between two checks of the replicas.
 const LOOK: Duration = Duration::from_millis(50);
+/// A node continues from the time on its disk 1.5 s after its start. This leaves room for a check before that.
+const WITHOUT_TIME: Duration = Duration::from_millis(1300);
 
 /// The etcd service of each running node, by machine.
 pub(super) type EtcdServices = Arc<Mutex<BTreeMap<u32, Arc<KvService>>>>;
@@ -80,6 +82,17 @@ pub struct World {
     disks: Disks,
     etcd: EtcdServices,
     pub(super) http: HttpServices,
+    pub(super) lone_start: LoneStart,
+}
+
+/// Whether some node has started without a majority so far. Its time then lags until it reaches one.
+#[derive(Clone, Default)]
+pub(super) struct LoneStart(Arc<AtomicBool>);
+
+impl LoneStart {
+    pub(super) fn has_happened(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 /// A host: the parts that survive a crash, and its node while that runs.
@@ -93,6 +106,8 @@ pub(super) struct Machine {
     pub(super) clock: Arc<Clock>,
     pub(super) node: Option<Node>,
     starts: u64,
+    /// Its last start, if it has started before.
+    restarted: Option<Instant>,
     build: Build,
 }
 
@@ -179,7 +194,10 @@ impl World {
             disks.put(NodeId(id), disk.clone());
             let (identity, build) = (NodeId(id), build.clone());
             let founders = founders.clone();
-            machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
+            machines.insert(
+                id,
+                Machine { identity, founders, disk, tls, clock, node: None, starts: 0, restarted: None, build },
+            );
         }
         let rng = ChaCha8Rng::seed_from_u64(plan.seed ^ 0x5eed);
         let sync = plan.sync;
@@ -206,6 +224,7 @@ impl World {
             disks,
             etcd: EtcdServices::default(),
             http: HttpServices::default(),
+            lone_start: LoneStart::default(),
         };
         for id in 1..=plan.nodes {
             world.boot(id).await?;
@@ -270,6 +289,7 @@ impl World {
             // A machine asks a time server when it starts, but the answer can be wrong.
             let ahead_ms = machine.clock.ahead_at_start_ms.swap(self.ahead_ms, Ordering::Relaxed);
             machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+            machine.restarted = Some(Instant::now());
         }
         machine.starts += 1;
         let (usual, slow_disks) = (self.sync, self.slow_disks.clone());
@@ -316,7 +336,10 @@ impl World {
         let (disk, clock, build) = (MemoryStore::new(), Clock::new(self.began, 0), Build::new("new"));
         self.disks.put(identity, disk.clone());
         let founders = self.founders.clone();
-        self.machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
+        self.machines.insert(
+            id,
+            Machine { identity, founders, disk, tls, clock, node: None, starts: 0, restarted: None, build },
+        );
         self.boot(id).await
     }
 
@@ -349,6 +372,7 @@ impl World {
             clock: machine.clock.clone(),
             node: None,
             starts: machine.starts,
+            restarted: None,
             build: machine.build.clone(),
         };
         self.machines.insert(to, copy);
@@ -509,6 +533,12 @@ impl World {
                 self.crash(id);
             }
         }
+        let lacks_time = |machine: &Machine| {
+            machine.restarted.is_some_and(|start| start.elapsed() > WITHOUT_TIME)
+                && machine.node.as_ref().is_some_and(|node| !node.knows_time())
+        };
+        self.lone_start.0.fetch_or(self.machines.values().any(lacks_time), Ordering::Relaxed);
+
         let mut leaders = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(id, _)| !self.pauses.of(**id).is_on()) {
             let may_fail = self.failing_disks.contains(id) || self.damaged_disks.contains(id);

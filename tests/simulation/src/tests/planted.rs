@@ -40,8 +40,9 @@ planted! {
     a_time_that_follows_a_jumping_clock: eventual, Eventual::FollowJumps, ["the newer write", "does not converge"];
     strong_values_that_end_by_a_wall_clock: strong_lifetimes, Eventual::FollowJumps, ["was written for"];
     eventual_values_that_end_by_a_wall_clock: eventual_lifetimes, Eventual::FollowJumps, ["was written for"];
-    a_value_that_ends_before_it_is_prolonged: unconfirmed_ttls, Eventual::EndsBeforeProlonged, ["ended early"];
-    a_member_that_leaves_before_it_prolongs: unconfirmed_ttls, Eventual::LeavesBeforeProlonging, ["ended early"];
+    a_deadline_by_a_time_that_lags: unconfirmed_ttls, Eventual::LaggingDeadlines, ["ended early"];
+    a_value_that_only_its_writer_settles: unconfirmed_ttls, Eventual::OnlyWritersSettle, ["outlasts"];
+    a_member_that_leaves_before_it_settles: unconfirmed_ttls, Eventual::LeavesBeforeSettling, ["outlasts"];
     an_abandoned_write_that_is_stamped_late: abandoned_write, Eventual::StampTooLate, ["an abandoned write"];
     a_token_without_the_stamps_returned: eventual, Eventual::TokenWithoutStamps, ["a session that had seen"];
     an_event_before_the_sync: watches, Eventual::WatchBeforeSync, ["a watcher of"];

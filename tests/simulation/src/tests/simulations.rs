@@ -64,6 +64,7 @@ simulations! {
     mixed_batches, first 1, all 4: |seed, bug| sessions(seed, SessionCase::MixedBatches, bug), [10 "reads in a session"];
     prefix_deletes, first 1, all 4: |seed, bug| sessions(seed, SessionCase::PrefixDeletes, bug), [];
     lone_starts, first 1, all 8: |seed, bug| product(&ProductPlan::lone_start(seed), bug), [20 "acknowledged writes"];
+    site_outages, all 8: |seed, bug| product(&ProductPlan::site_outage(seed), bug), [20 "acknowledged writes"];
     deferred, first 1, all 12: |seed, bug| sim::run_deferred(seed, bug).map(Progress::of),
         [20 "replayed writes", 3 "refused writes", 50 "reads of deliveries"];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
@@ -146,7 +147,7 @@ simulations! {
     cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
     cut_off_node, first 1, all 3: |seed, bug| sim::run_cut_off_node(seed, bug).map(scripted), [];
     joining_node, first 1, all 8: |seed, bug| sim::run_joining_node(seed, bug).map(scripted), [];
-    unconfirmed_ttls, all 4: |seed, bug| sim::run_unconfirmed_ttls(seed, bug).map(scripted), [];
+    unconfirmed_ttls, all 8: |seed, bug| sim::run_unconfirmed_ttls(seed, bug).map(scripted), [];
     rejoining, first 1, all 8: |seed, bug| sim::run_rejoining(seed, bug).map(scripted), [];
     long_outage, all 2: |seed, bug| sim::run_long_outage(seed, bug).map(scripted), [];
     deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];

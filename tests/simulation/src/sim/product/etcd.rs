@@ -42,7 +42,7 @@ impl EtcdClient {
     }
 
     /// Writes keys, and later replaces or deletes them. Returns the number of acknowledged writes. `is_ordered` says that
-    /// no clock jumps and no switch excludes a member, so that the later write must win.
+    /// no clock jumps and no switch excludes a member, so that the later write must win unless a node lags.
     pub(super) async fn write(self, mut task: Task, is_ordered: bool) -> Result<usize, String> {
         let (mut written, mut earlier) = (0, VecDeque::<(Instant, String)>::new());
         while task.pause(200).await {
@@ -52,7 +52,9 @@ impl EtcdClient {
                 None => (task.new_key(PREFIX), Some("first")),
             };
             let outcome = match self.change(&key, value, &mut task).await {
-                Outcome::Done if again.is_some() && !is_ordered => Outcome::Unknown,
+                Outcome::Done if again.is_some() && (!is_ordered || task.lone_start.has_happened()) => {
+                    Outcome::Unknown
+                }
                 outcome => outcome,
             };
             task.model.note(&key, value, outcome);

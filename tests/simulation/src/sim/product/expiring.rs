@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use super::{ProductPlan, RECOVERY, Task, model::Outcome};
+use super::{LoneStart, ProductPlan, RECOVERY, Task, model::Outcome};
 
 /// A lifetime that outlasts the run.
 pub(super) const LONG: Duration = Duration::from_secs(100 * 3600);
@@ -36,7 +36,7 @@ pub(super) struct Precision {
 impl Precision {
     pub(super) fn of(plan: &ProductPlan) -> Precision {
         let drift_ppm = plan.drift_ppm.iter().map(|ppm| ppm.abs()).max().unwrap_or(0);
-        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, lag: plan.longest_lag() }
+        Precision { error: CORRECTION + drift_ppm as f64 / 1e6, lag: plan.base.work }
     }
 
     /// Returns the longest real time that two nodes may take for this one.
@@ -60,7 +60,7 @@ pub(super) async fn to_their_ends(
         let (key, lifetime) = (task.new_key("timed"), Duration::from_millis(task.rng.random_range(2000..7000)));
         let lifetime = if values.is_empty() { FIRST } else { lifetime };
         task.model.note(&key, None, Outcome::Done);
-        values.spawn(follow(namespace.clone(), key, lifetime, precision));
+        values.spawn(follow(namespace.clone(), key, lifetime, precision, task.lone_start.clone()));
     }
     while let Some(value) = values.join_next().await {
         ended += usize::from(value.map_err(|error| format!("a client ended badly: {error}"))??);
@@ -69,7 +69,13 @@ pub(super) async fn to_their_ends(
 }
 
 /// Writes a value, and checks that it is there for its lifetime and not much longer. Returns whether it was written.
-async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision: Precision) -> Result<bool, String> {
+async fn follow(
+    namespace: Namespace,
+    key: String,
+    lifetime: Duration,
+    precision: Precision,
+    lone_start: LoneStart,
+) -> Result<bool, String> {
     let called = Instant::now();
     let Ok(stamp) = namespace.put_for(key.clone(), "x", lifetime).await else { return Ok(false) };
     let value = format!("{key} in {} was written for {lifetime:?} with {stamp}", namespace.name());
@@ -83,7 +89,10 @@ async fn follow(namespace: Namespace, key: String, lifetime: Duration, precision
         sleep(Duration::from_millis(700)).await;
     }
 
-    sleep_until(written + precision.longest(lifetime) + precision.lag).await;
+    sleep_until(written + precision.longest(lifetime)).await;
+    if lone_start.has_happened() {
+        sleep(precision.lag).await;
+    }
     let mut serves_since = Instant::now();
     while written.elapsed() < lifetime + RECOVERY {
         let asked = Instant::now();

@@ -75,6 +75,7 @@ pub use self::{
 use super::{
     Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, text, until,
     ways::{Promises, Ways, Workload},
+    world::LoneStart,
 };
 
 /// The longest duration of a switch after all faults have healed, in simulated time.
@@ -157,6 +158,7 @@ struct Task {
     stop: Arc<AtomicBool>,
     model: Model,
     refusals: Refusals,
+    lone_start: LoneStart,
     keys: u32,
 }
 
@@ -182,7 +184,14 @@ impl Task {
 impl Run<'_> {
     fn task(&mut self, space: usize) -> Task {
         let (rng, stop) = (ChaCha8Rng::from_rng(&mut self.rng), self.clients.stop.clone());
-        Task { rng, stop, model: self.models[space].clone(), refusals: Refusals::of(self.plan, space), keys: 0 }
+        Task {
+            rng,
+            stop,
+            model: self.models[space].clone(),
+            refusals: Refusals::of(self.plan, space),
+            lone_start: self.world.lone_start.clone(),
+            keys: 0,
+        }
     }
 
     fn spawn(&mut self, feature: Feature, work: impl Future<Output = Result<usize, String>> + Send + 'static) {
@@ -281,7 +290,7 @@ impl Run<'_> {
         if plan.has(Feature::Etcd) {
             let name = self.open(first + 2, space).await?.name().clone();
             let client = EtcdClient::new(self.world.etcd(), name, &format!("client-{}", first + 2));
-            let is_ordered = plan.wrong_clocks() == 0 && !plan.has_late_writes() && !plan.may_start_alone();
+            let is_ordered = plan.wrong_clocks() == 0 && !plan.has_late_writes();
             let work = client.clone().write(self.task(at), is_ordered);
             self.spawn(Feature::Etcd, work);
             if plan.is_calm() && !plan.has_late_writes() || plan.stays(at, Mode::Strong) {
@@ -458,8 +467,9 @@ impl Run<'_> {
         for import in &self.clients.imports {
             until(async || import.judge().await).await?;
         }
+        let lag = if self.world.lone_start.has_happened() { self.plan.base.work } else { Duration::ZERO };
         for clients in &self.clients.typed {
-            self.events.add(Feature::Typed, clients.judge().await?);
+            self.events.add(Feature::Typed, clients.judge(lag).await?);
         }
         for watcher in self.clients.watchers.drain(..) {
             self.events.add(Feature::Watches, watcher.finish(Instant::now() + RECOVERY).await?);

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_proto::Mode;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{
+    Rng, SeedableRng,
+    seq::{IndexedRandom, IteratorRandom},
+};
 use rand_chacha::ChaCha8Rng;
 
 use super::Feature;
@@ -130,6 +133,26 @@ impl ProductPlan {
         plan.in_mode(Mode::Eventual)
     }
 
+    /// Draws a plan with any features, in which one or two nodes restart while they are cut off, and reconnect during the run.
+    #[must_use]
+    pub fn site_outage(seed: u64) -> ProductPlan {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x517e);
+        let mut features = Feature::draw(&mut rng);
+        features.extend([Feature::Lifetimes, Feature::Faults]);
+        let mut plan = ProductPlan::with(seed, features);
+        plan.base.work = plan.base.work.max(Duration::from_secs(14));
+
+        let size = rng.random_range(1..=(plan.base.nodes as usize - 1) / 2);
+        let side = (1..=plan.base.nodes).choose_multiple(&mut rng, size);
+        let mut millis = |range| Duration::from_millis(rng.random_range(range));
+        let at = millis(1000..3000);
+        for node in side.clone() {
+            plan.base.faults.push((at + millis(0..500), Fault::Crash { node, down: millis(1500..4000) }));
+        }
+        plan.base.faults.push((at, Fault::Partition { side, one_way: false, heal: millis(6500..10_000) }));
+        plan
+    }
+
     /// Returns a plan with only transactions in one strong namespace, for these machines, clients and faults.
     #[must_use]
     pub fn strong(base: Plan) -> ProductPlan {
@@ -193,37 +216,6 @@ impl ProductPlan {
             _ => &[],
         });
         BTreeSet::from_iter(nodes).len()
-    }
-
-    /// Returns whether a node may start while it reaches no majority. Its time then lags until it reaches one.
-    pub(super) fn may_start_alone(&self) -> bool {
-        let faults = self.base.faults.iter();
-        let mut starts = faults.clone().filter_map(|(at, fault)| match fault {
-            Fault::Crash { down, .. }
-            | Fault::Stop { down, .. }
-            | Fault::WrongStart { down, .. }
-            | Fault::Blackout { down }
-            | Fault::FailingDisk { heal: down, .. } => Some(*at + *down),
-            _ => None,
-        });
-        let absences = faults.filter_map(|(at, fault)| match fault {
-            Fault::Partition { heal, .. }
-            | Fault::Storm { heal }
-            | Fault::CutLeader { heal }
-            | Fault::Pause { heal, .. }
-            | Fault::Crash { down: heal, .. }
-            | Fault::Stop { down: heal, .. }
-            | Fault::WrongStart { down: heal, .. }
-            | Fault::Blackout { down: heal }
-            | Fault::FailingDisk { heal, .. } => Some(*at..*at + *heal),
-            _ => None,
-        });
-        starts.any(|start| absences.clone().any(|absence| absence.contains(&start)))
-    }
-
-    /// Returns how far the time of a node may be behind.
-    pub(super) fn longest_lag(&self) -> Duration {
-        if self.may_start_alone() { self.base.work } else { Duration::ZERO }
     }
 
     /// Returns whether the run uses a feature.

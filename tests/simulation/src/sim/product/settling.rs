@@ -107,7 +107,7 @@ pub(super) async fn judge(world: &mut World, plan: &ProductPlan, space: &Switche
         })
         .await?;
     }
-    if !plan.has_late_writes() && plan.wrong_clocks() <= 1 && !plan.may_start_alone() {
+    if !plan.has_late_writes() && plan.wrong_clocks() <= 1 && !world.lone_start.has_happened() {
         space.chronicle().journal().newer_wins(APART_US).map_err(told)?;
     }
     space.chronicle().judge(&space.epochs()).map_err(told)

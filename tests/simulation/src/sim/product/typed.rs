@@ -59,7 +59,7 @@ impl Clients {
         let watch = namespace.watch(KeyRange::prefix(PREFIX)).with_types().with_present().restarting().page(40);
         // Typed values need a feature level that the cluster reaches after a moment.
         let changes = until(async || watch.clone().start().await.map_err(|error| error.to_string())).await?;
-        let ledger = Arc::new(Mutex::new(Ledger::with_lag(run.plan.longest_lag().as_millis() as u64)));
+        let ledger = Arc::<Mutex<Ledger>>::default();
         let copy = Arc::<Mutex<Copy>>::default();
         let mut workers = Vec::new();
         for (number, member) in (first + 1..).zip(space.members().iter().map(Some).chain([None])) {
@@ -81,8 +81,10 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks the elements and the watcher. Returns the number of additions whose fate was certain.
-    pub(super) async fn judge(&self) -> Result<usize, String> {
+    /// Checks the elements and the watcher. Returns the number of additions whose fate was certain. The time of a node may
+    /// have been behind by `lag`.
+    pub(super) async fn judge(&self, lag: Duration) -> Result<usize, String> {
+        self.ledger.lock().allow_lag(lag.as_millis() as u64);
         let items = until(async || self.settled().await).await?;
         let Checked { kept, removed, ended } = self.ledger.lock().judge(&items)?;
         let elements: BTreeMap<Element, Bytes> = items.into_iter().map(|item| (item.element, item.value)).collect();

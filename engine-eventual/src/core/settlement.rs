@@ -1,0 +1,74 @@
+//! Settlements: how the final deadline of a [provisional](super::provisional) value reaches the other members (rule 14).
+//!
+//! A settled value keeps its stamp, so it replaces no other write. It travels in a [marker](crate::marker), whose key names that stamp.
+//! If several members settle a value, they write the same key, and the latest marker decides on all replicas:
+//!
+//! ```text
+//!   node 2   k@5, provisional ── marker@20: k@5 ends at 80 ── gets marker@21 ── k@5 ends at 81
+//!   node 3   k@5, provisional ── marker@21: k@5 ends at 81 ── gets marker@20 ── k@5 ends at 81
+//! ```
+//!
+//! No settlement is early, so the earliest one is the best. A member that would get a much later deadline answers with its own.
+
+use bytes::Bytes;
+use duet_proto::{Record, planted_bug};
+use duet_typed::{Fault, Rows};
+
+use super::{Step, registers::end_ms};
+use crate::{Frontier, marker, rows::CopyState};
+
+/// A member accepts a deadline that is this much later than its own. Otherwise two members would answer for nearly every value.
+const TOLERATED_MS: u64 = 500;
+
+impl Step<'_> {
+    /// Merges the record in a marker of this epoch. `is_latest` says that the replica has no later marker for it.
+    ///
+    /// Returns whether the frontier may cover the marker now.
+    pub(super) fn merge_settled(
+        &mut self,
+        key: &Bytes,
+        settled: Record,
+        mut is_latest: bool,
+        sender: &Frontier,
+    ) -> Result<bool, Fault> {
+        planted_bug!(self.state.config, LastSettlementWins, is_latest = true);
+        let stamp = settled.stamp;
+        let is_covered = self.state.meta.frontier.includes(stamp);
+        let stored = self.rows().get(key)?;
+        let own = match &stored {
+            Some(stored) if stored.stamp == stamp => stored.clone(),
+            // The value has ended here, and its tombstone is forgotten.
+            None if is_covered => Record::tombstone(stamp),
+            Some(_) if is_covered => return Ok(true),
+            _ => return self.merge_record(key, settled, stamp, sender),
+        };
+        if !is_latest || own == settled {
+            return Ok(true);
+        }
+
+        let meta = &self.state.meta;
+        let is_member = meta.copy_state == CopyState::Whole && meta.members.nodes.contains(&self.state.config.node);
+        let has_ended =
+            |record: &Record| !record.body.is_provisional() && end_ms(key, record) <= meta.frontier.last().millis();
+        let is_better = match own.live() {
+            None => !has_ended(&settled),
+            Some(_) => {
+                has_ended(&own) && !has_ended(&settled)
+                    || end_ms(key, &own).saturating_add(TOLERATED_MS) < end_ms(key, &settled)
+            }
+        };
+        if is_better && is_member {
+            return Ok(self.plan_rows(vec![(marker::key(key, stamp), marker::pack(&own))]));
+        }
+        if stored.is_some() || !has_ended(&settled) {
+            let now_ms = self.cx.clock.now_ms();
+            self.registers.settle(&mut self.state.meta, key, stored.as_ref(), settled, now_ms);
+        }
+        Ok(true)
+    }
+
+    /// Returns whether a marker has decided the deadline of a stored record. Another copy of the record must not change it.
+    pub(super) fn is_settled(&self, key: &Bytes, record: &Record) -> Result<bool, Fault> {
+        Ok(record.stamp.epoch == self.state.epoch && self.rows().get(&marker::key(key, record.stamp))?.is_some())
+    }
+}
