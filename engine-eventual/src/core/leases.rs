@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow};
-use duet_store::{Family, ReadError, StoreError, Update, layout};
+use duet_store::{ReadError, StoreError, Update};
 
 use super::{
     Step,
+    provisional::expiring_keys,
     write::{Value, Writer},
 };
 
@@ -111,9 +112,8 @@ impl Leased {
     fn keys_of(&mut self, step: &Step<'_>, id: LeaseId) -> Result<BTreeSet<Bytes>, StoreError> {
         if self.keys.is_none() {
             let mut leased = Keys::new();
-            let (from, to) = layout::prefix_range(layout::expiry_prefix(step.state.namespace));
-            for row in step.cx.view.scan(Family::Namespace, &from, Some(&to))? {
-                let (_, key) = layout::split_expiry_key(&row?.0)?;
+            for key in expiring_keys(step.cx.view, step.state.namespace)? {
+                let key = key?;
                 match step.registers.get(&key) {
                     Ok(Some(record)) => {
                         let lease = lease(Some(&record.body));

@@ -11,6 +11,8 @@
 //!
 //! A replica counts from the moment at which it has stored the value, and only while it runs. So its deadline can be late, but never early.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use duet_proto::{
     Body, Level, NamespaceId, Record, StampWindow, TypedAction, frame, next_key, planted_bug, receipt::is_receipt,
@@ -151,7 +153,7 @@ impl ProvisionalValues {
 /// Makes a body provisional if the replica gives it a TTL by an unconfirmed time.
 pub(super) fn mark(step: &Step<'_>, key: &[u8], body: Body) -> Body {
     let clock = step.cx.clock;
-    let Some(deadline_ms) = body.deadline().filter(|_| clock.standing() == Standing::Silent) else { return body };
+    let Some(deadline_ms) = body.deadline().filter(|_| clock.standing() != Standing::Confirmed) else { return body };
     // The note of a removal repeats an earlier TTL.
     if is_receipt(key) || row::is_life(key) && row::Life::of(Some(&body)).removed.is_some() {
         return body;
@@ -167,7 +169,7 @@ pub(super) fn mark(step: &Step<'_>, key: &[u8], body: Body) -> Body {
 /// Gives the receipt of an addition a margin while the time is unconfirmed. It is small, so a late end costs less than a settlement.
 pub(super) fn with_margin(step: &Step<'_>, mut action: TypedAction) -> TypedAction {
     if let TypedAction::AddOnce { keep_ms, .. } = &mut action
-        && step.cx.clock.standing() == Standing::Silent
+        && step.cx.clock.standing() != Standing::Confirmed
     {
         *keep_ms = keep_ms.saturating_add(RECEIPT_MARGIN_MS);
     }
@@ -177,6 +179,21 @@ pub(super) fn with_margin(step: &Step<'_>, mut action: TypedAction) -> TypedActi
 /// Returns the time of the replica's next stamp.
 pub(super) fn time_ms(step: &Step<'_>) -> u64 {
     step.cx.clock.now_ms().max(step.state.stamps.last().millis())
+}
+
+/// Returns each key that has a value with a deadline, final or provisional, and some that had one.
+pub(super) fn expiring_keys(
+    view: &dyn View,
+    namespace: NamespaceId,
+) -> Result<impl Iterator<Item = Result<Bytes, StoreError>>, StoreError> {
+    let rows = view.scan(Family::Namespace, &layout::provisional_prefix(namespace), Some(&end(namespace)))?;
+    let provisional: BTreeSet<Bytes> =
+        rows.map(|row| Ok(ProvisionalRow::decode(&row?.0)?.key)).collect::<Result<_, StoreError>>()?;
+    let listed = provisional.clone();
+
+    let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
+    let keys = view.scan(Family::Namespace, &from, Some(&to))?.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1));
+    Ok(keys.filter(move |key| !matches!(key, Ok(key) if listed.contains(key))).chain(provisional.into_iter().map(Ok)))
 }
 
 fn may_settle(state: &State) -> bool {

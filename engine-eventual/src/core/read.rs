@@ -7,7 +7,7 @@ use duet_proto::{
     Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, LeaseId, LeaseInfo, Meta as AnswerMeta,
     Mode, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
-use duet_store::{Family, Overlay, ReadError, StoreError, View, layout, read_record, scan_page};
+use duet_store::{Overlay, ReadError, StoreError, View, read_record, scan_page};
 use duet_typed::{Fault, Observed, Rows, Stored};
 
 use super::{
@@ -145,10 +145,9 @@ impl Reader {
         damaged: &mut Option<Bytes>,
     ) -> Result<Outcome, Error> {
         let broken = |error: StoreError| error.at(self.node);
-        let (from, to) = layout::prefix_range(layout::expiry_prefix(self.id.namespace));
         let mut values = Vec::new();
-        for row in view.scan(Family::Namespace, &from, Some(&to)).map_err(broken)? {
-            let (_, key) = row.and_then(|(row, _)| layout::split_expiry_key(&row)).map_err(broken)?;
+        for key in super::provisional::expiring_keys(view, self.id.namespace).map_err(broken)? {
+            let key = key.map_err(broken)?;
             let record =
                 read_record(view, self.id.namespace, &key).map_err(|e| self.unreadable(&key, &e, damaged))?;
             let expiry = record.and_then(|record| record.body.attributes().expiry);

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_engine_eventual::{Clock, Config, Input, Ticket};
-use duet_proto::{Action, Element, Lifetime, Mutation, NodeId, Op, Record, Stamp, TypedAction, row};
+use duet_engine_eventual::{Clock, Config};
+use duet_proto::{
+    Action, Element, LeaseChange, LeaseId, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp, TypedAction, row,
+};
+use duet_store::Standing;
 use rand::{Rng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -136,10 +139,8 @@ impl Outages {
             ]),
             _ => batch(vec![Action::Put { key, value, lifetime: Lifetime::Millis(ttl_ms) }]),
         };
-        let ticket = Ticket(world.tickets);
-        let deadline_ms = world.now + 400;
         if world.nodes[&id].replica.is_some() {
-            world.give(id.0, Input::Write { ticket, op, token: None, options: Default::default(), deadline_ms });
+            world.send(id.0, op);
         }
     }
 
@@ -231,6 +232,33 @@ fn no_ttl_ends_early_and_all_members_get_the_same_deadline() {
     let values: usize = seeds().map(run).sum();
     println!("provisional values: {values}");
     assert!(values > 0 || seeds().count() < 8);
+}
+
+#[test]
+fn a_lease_finds_its_provisional_values() {
+    let mut world = World::scripted(3, 1, plain);
+    world.settles = true;
+    world.unchecked = true;
+    world.link(3, 1, false);
+    world.link(3, 2, false);
+    world.crash(NodeId(3));
+    world.nodes.get_mut(&NodeId(3)).unwrap().passed_ms = START_MS;
+    world.now += 60_000;
+    world.until(|world| world.nodes[&NodeId(3)].clock.standing() == Standing::Silent);
+
+    let id = LeaseId(7);
+    let lifetime = Lifetime::Renewable { lease: id, ttl_ms: LONG_MS };
+    world.send(3, Op::Batch { actions: vec![Action::Put { key: "leased".into(), value: "v".into(), lifetime }] });
+    world.rounds(20);
+    let written = world.holds(3, "leased").unwrap();
+    assert!(written.body.is_provisional());
+
+    let listed = world.replica(3).read(&*world.nodes[&NodeId(3)].durable, &Op::Leases { id: Some(id) }, None);
+    assert!(matches!(listed.unwrap().outcome, Outcome::Leases { leases, .. } if leases.len() == 1));
+
+    world.send(3, Op::Lease { id, change: LeaseChange::Renew });
+    world.rounds(20);
+    assert!(world.holds(3, "leased").unwrap().body.deadline() > written.body.deadline());
 }
 
 #[cfg(debug_assertions)]

@@ -61,18 +61,15 @@ impl World {
 
     /// Sends a write of a client without a session.
     pub(crate) fn write(&mut self, id: u32, mutation: Mutation) {
+        self.send(id, Op::Write { mutation });
+    }
+
+    /// The same for any kind of write.
+    pub(crate) fn send(&mut self, id: u32, op: Op) {
         self.tickets += 1;
-        let (ticket, deadline_ms) = (Ticket(self.tickets), self.now + 400);
-        self.give(
-            id,
-            Input::Write {
-                ticket,
-                op: Op::Write { mutation },
-                token: None,
-                options: Default::default(),
-                deadline_ms,
-            },
-        );
+        let ticket = Ticket(self.tickets);
+        let deadline_ms = self.now + 400;
+        self.give(id, Input::Write { ticket, op, token: None, options: Default::default(), deadline_ms });
     }
 
     pub(crate) fn give(&mut self, id: u32, input: Input) {
