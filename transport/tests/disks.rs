@@ -85,3 +85,27 @@ async fn peers_pass_on_what_they_know_of_disks() {
     soon("the restored node knows", restored.peers().behind()).await;
     assert!(refuses(&one), "{} refuses it", address(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_position_of_a_later_start_says_nothing_about_one_that_has_ended() {
+    let mut world = World::new(3);
+    let one = world.node(1);
+    introduce(&one, 3);
+    let node = start(&mut world, 0, 100);
+    until("node 3 is connected", || one.peers().connected() == [NodeId(3)]).await;
+    kill(&world, node);
+    until("node 3 is gone", || one.peers().connected().is_empty()).await;
+
+    // Node 3 runs again for a while, but only node 2 sees that.
+    world.net.partition(&[ip(1)], &[ip(2), ip(3)]);
+    let two = world.node(2);
+    introduce(&two, 3);
+    let node = start(&mut world, 100, 50);
+    until("node 3 is back", || two.peers().connected() == [NodeId(3)]).await;
+    tokio::time::sleep(PAUSE).await;
+    kill(&world, node);
+
+    world.net.heal();
+    until("node 2 has told its positions", || one.peers().connected() == [NodeId(2)]).await;
+    assert!(!refuses(&one));
+}

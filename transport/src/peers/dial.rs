@@ -262,7 +262,8 @@ impl Inner {
             return Err(Refusal::Stopping);
         }
         let mut state = self.state();
-        let others = state.peers.iter().filter(|(other, _)| **other != node);
+        // A process without a link may have ended, and a later one has synced more.
+        let others = state.peers.iter().filter(|(other, peer)| **other != node && !peer.links.is_empty());
         let starts = others.filter_map(|(other, peer)| Some((*other, peer.start?)));
         let starts: Vec<_> = starts.chain([(node, start)]).collect();
         for (other, start) in starts {
