@@ -101,13 +101,12 @@ impl Watcher<'_> {
                 *last = stamp.max(*last);
                 continue;
             }
-            let settled =
-                marker::version(&written).filter(|version| version.epoch == id.epoch && self.knows(*version));
+            let settled = marker::version(&written).filter(|version| version.epoch == id.epoch);
             let key = subject.unwrap_or(written);
             match settled {
-                // A settlement changes a plain value only if it ends it.
-                Some(version) if row::is_plain(&key) => {
-                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis() })
+                // A settlement changes a known value only if it ends it.
+                Some(version) if self.knows(version) => {
+                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis() });
                 }
                 _ => unknown.push((stamp, key)),
             }
@@ -182,7 +181,8 @@ impl Candidate {
     fn update(self, record: Record) -> Option<Update> {
         let Candidate { key, stamp, is_end, .. } = self;
         if is_end {
-            let has_ended = row::is_life(&key) || record == Record::tombstone(stamp);
+            let goes_on = record.stamp == stamp && record.body.deadline().is_some();
+            let has_ended = row::is_life(&key) && !goes_on || record == Record::tombstone(stamp);
             return has_ended.then_some(Update { key, stamp, old: None, new: None, expired: true });
         }
         let new = Some(record.body).filter(|body| body.value().is_some());
@@ -194,8 +194,8 @@ impl Candidate {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Epoch, NamespaceId};
-    use duet_store::memory::MemoryStore;
+    use duet_proto::{Body, Epoch, NamespaceId};
+    use duet_store::{Batch, Family, Store, layout, memory::MemoryStore};
 
     use super::*;
 
@@ -211,5 +211,26 @@ mod tests {
         let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new()).unwrap();
         let deleted = Update { key: "k".into(), stamp: stamp(2, 7), old: None, new: None, expired: false };
         assert_eq!(missed, Missed::All(vec![deleted]));
+    }
+
+    #[test]
+    fn a_settlement_is_news_only_if_it_has_ended_its_value() {
+        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+        let stamp = |hlc| Stamp { epoch: id.epoch, hlc: Hlc(hlc), node: NodeId(1) };
+        let frontier = |hlc| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc(hlc))] };
+        let watcher = Watcher { known: &frontier(5), goal: &frontier(9), range: &KeyRange::all(), bytes: 1000 };
+
+        for key in [Bytes::from("plain"), row::life_key(b"set")] {
+            let settled = Record { stamp: stamp(5), body: Body::Value("v".into()).ending_at(&key, 1000) };
+            for (record, events) in [(settled.clone(), 0), (settled.ended(&key), 1)] {
+                let store = MemoryStore::new();
+                let mut batch = Batch::new();
+                batch.put(Family::Data, layout::data_key(id.namespace, &key), record.encode(&key));
+                store.write(batch).unwrap();
+
+                let missed = watcher.page(&*store, id, [(stamp(8), marker::key(&key, stamp(5)))], Vec::new());
+                assert!(matches!(missed, Ok(Missed::All(updates)) if updates.len() == events), "{record:?}");
+            }
+        }
     }
 }
