@@ -305,9 +305,9 @@ impl Record {
     /// Returns the TTL with which the record of a key was written, if its deadline is provisional.
     #[must_use]
     pub fn provisional_ttl_ms(&self, key: &[u8]) -> Option<u64> {
-        let Body::Provisional(_, attributes) = &self.body else { return None };
+        let deadline_ms = self.body.deadline().filter(|_| self.body.is_provisional())?;
         let (version, ..) = self.rank(key);
-        Some(attributes.expiry?.deadline()?.saturating_sub(version.hlc.millis()))
+        Some(deadline_ms.saturating_sub(version.hlc.millis()))
     }
 
     /// Returns the record of a key with a final deadline. If that was provisional, its whole TTL begins at `time_ms`.

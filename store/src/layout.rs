@@ -277,7 +277,8 @@ pub fn provisional_prefix(namespace: NamespaceId) -> Bytes {
 
 const UPTIME: u8 = 0x27;
 
-/// In `namespace`: returns the key of the time with which a replica measures the TTLs of that list. It stands still while the node is down.
+/// In `namespace`: returns the key of the time with which a replica measures the TTLs of that list.
+/// The time stands still while the node is down.
 #[must_use]
 pub fn uptime_key(namespace: NamespaceId) -> Bytes {
     namespace_key(namespace, UPTIME, &[])

@@ -42,6 +42,7 @@ mod disk;
 pub mod disk_space;
 mod drivers;
 mod error;
+mod expiring;
 mod feed;
 mod identity;
 pub mod intake;
@@ -70,6 +71,7 @@ pub use copies::{Copies, Remaining};
 pub use disk::{DiskFull, DiskGuard, only_deletes};
 pub use drivers::Drivers;
 pub use error::StoreError;
+pub use expiring::{expiring_keys, provisional_keys};
 pub use feed::{Commit, End, Feed, Feeds, Gap, Part, Prepared, Update, Wait};
 pub use identity::{
     Founders, NodeIdentity, Start, check_refusal, founders_batch, founding_batch, generation_batch, level_batch,

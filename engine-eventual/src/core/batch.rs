@@ -108,7 +108,7 @@ pub(super) fn run(
                 })
             }
             Action::Typed(action) => {
-                let action = super::provisional::with_margin(writer.step, action);
+                let action = super::unconfirmed::with_margin(writer.step, action);
                 writer.edit(window, |editor| editor.run(&action))?.map(|(written, result)| {
                     stamp = written.unwrap_or(stamp);
                     result

@@ -17,7 +17,7 @@ use duet_proto::{HlcState, planted_bug};
 use duet_store::{ReadError, StoreError, Table, layout};
 
 use super::Step;
-use crate::rows::{CopyState, Meta};
+use crate::rows::Meta;
 
 /// Returns whether values may have ended by the time of a frontier that are not deleted yet.
 pub(super) fn are_left(table: &Table, meta: &Meta) -> bool {
@@ -63,9 +63,7 @@ fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Resul
 fn reach_deadline(step: &mut Step<'_>, next: u64) {
     let now_ms = step.cx.clock.now_ms();
     let node = step.state.config.node;
-    let able = step.state.meta.copy_state == CopyState::Whole
-        && step.state.meta.members.nodes.contains(&node)
-        && !step.is_fenced();
+    let able = step.state.is_full_member() && !step.is_fenced();
     if next > now_ms || next <= step.state.meta.frontier.last().millis() || !able {
         return;
     }

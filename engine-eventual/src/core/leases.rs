@@ -9,11 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow};
-use duet_store::{ReadError, StoreError, Update};
+use duet_store::{ReadError, StoreError, Update, expiring_keys};
 
 use super::{
     Step,
-    provisional::expiring_keys,
     write::{Value, Writer},
 };
 

@@ -16,7 +16,7 @@
 //! | `compare.rs` | `Comparisons`: finds the records in which equal replicas differ |
 //! | `departed.rs` | `Departed`: adopts the records of former members |
 //! | `forget.rs` | `Tombstones`, `IndexRows`: removes the rows that no member needs |
-//! | `provisional.rs`, `settlement.rs` | `ProvisionalValues`: gives final deadlines to the values that were written without the time of the cluster |
+//! | `provisional.rs`, `settlement.rs` | `ProvisionalValues`: corrects the TTLs that `unconfirmed.rs` has given |
 //! | `sweep.rs` | `Sweeper`: removes the rows of typed values that no reader needs |
 //! | `converge.rs` | `Convergence`: makes the members equal at the end of the epoch |
 
@@ -53,6 +53,7 @@ mod status;
 mod step;
 mod sweep;
 mod typed;
+mod unconfirmed;
 mod write;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -242,7 +243,6 @@ pub struct Replica {
     table: Option<Table>,
     written: LatestStamps,
     in_flight: bool,
-    has_stepped: bool,
     /// The time of the first step since the node's start. A new replica has 0, because it has
     /// missed nothing.
     begun_ms: Option<u64>,
@@ -301,7 +301,9 @@ impl Replica {
         }
         let written =
             LatestStamps { typed: if table.may_have_types() { all.clone() } else { Frontier::default() }, all };
-        Ok(Some(Replica { table: Some(table), written, ..Replica::from_meta(config, namespace, epoch, meta) }))
+        let mut replica = Replica::from_meta(config, namespace, epoch, meta);
+        replica.roles.provisional = ProvisionalValues::open(&table, view)?;
+        Ok(Some(Replica { table: Some(table), written, ..replica }))
     }
 
     fn from_meta(config: Config, namespace: NamespaceId, epoch: Epoch, meta: Meta) -> Replica {
@@ -314,7 +316,6 @@ impl Replica {
             table: None,
             written: LatestStamps::default(),
             in_flight: false,
-            has_stepped: false,
             begun_ms: None,
             converged: None,
         }
@@ -336,9 +337,6 @@ impl Replica {
             Some(table) => table,
             none => none.insert(Table::open(cx.view, state.namespace, &state.meta.summary)?),
         };
-        if !std::mem::replace(&mut self.has_stepped, true) {
-            self.roles.provisional = ProvisionalValues::open(table, cx)?;
-        }
         duet_proto::planted_bug!(state.config, StaleKeyLists, table.plant_stale_key_lists());
         cx.view.warm(state.namespace, &mut inputs.iter().flat_map(Input::written_keys));
         let ended_late = expire::are_left(table, &state.meta);

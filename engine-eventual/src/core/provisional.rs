@@ -9,23 +9,19 @@
 //!   it still does not            it settles in the same way, just before the TTL is over
 //! ```
 //!
-//! A replica counts from the moment at which it has stored the value, and only while it runs. So its deadline can be late, but never early.
-
-use std::collections::BTreeSet;
+//! A replica counts from the moment at which it has stored the value, and only while it runs.
+//! So its deadline can be late, but never early.
 
 use bytes::Bytes;
-use duet_proto::{
-    Body, Level, NamespaceId, Record, StampWindow, TypedAction, frame, next_key, planted_bug, receipt::is_receipt,
-    row,
-};
+use duet_proto::{NamespaceId, Record, StampWindow, frame, next_key};
 use duet_store::{Family, ReadError, Standing, StoreError, Table, View, layout, layout::ProvisionalRow};
 
 use super::{
-    Cx, State, Step,
+    State, Step,
     registers::Unlisted,
     write::{Writer, admit},
 };
-use crate::{marker, rows::CopyState};
+use crate::marker;
 
 /// Without the time of the cluster, a value is settled this long before its end. The other members then have its deadline in time.
 const LEAD_MS: u64 = 250;
@@ -33,28 +29,27 @@ const LEAD_MS: u64 = 250;
 const SAVE_MS: u64 = 2000;
 /// A step settles values with the size of this many chunks.
 const CHUNKS_PER_STEP: usize = 16;
-/// The downtime for which a receipt has room.
-const RECEIPT_MARGIN_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// The list of a replica's provisional values, in the order of their ends.
 #[derive(Debug, Default)]
 pub(super) struct ProvisionalValues {
     /// The first row, unless the list is empty.
     first: Option<ProvisionalRow>,
-    /// The uptime on the disk, and the [steady time](Cx::now_ms) at which it was saved or read.
+    /// The uptime on the disk.
     saved_ms: u64,
-    saved_at_ms: u64,
+    /// The [steady time](super::Cx::now_ms) at which it was saved, or that of the first step.
+    saved_at_ms: Option<u64>,
     /// Whether more values are due than the last step has settled.
     pub(super) has_backlog: bool,
 }
 
 impl ProvisionalValues {
     /// Reads the list. The uptime continues from its value on the disk.
-    pub(super) fn open(table: &Table, cx: &Cx<'_>) -> Result<ProvisionalValues, StoreError> {
+    pub(super) fn open(table: &Table, view: &dyn View) -> Result<ProvisionalValues, StoreError> {
         let namespace = table.namespace();
-        let first = first_from(table, cx.view, &layout::provisional_prefix(namespace))?;
-        let saved_ms = if first.is_some() { read_uptime(cx.view, namespace)? } else { 0 };
-        Ok(ProvisionalValues { first, saved_ms, saved_at_ms: cx.now_ms, has_backlog: false })
+        let first = first_from(table, view, &layout::provisional_prefix(namespace))?;
+        let saved_ms = if first.is_some() { read_uptime(view, namespace)? } else { 0 };
+        Ok(ProvisionalValues { first, saved_ms, saved_at_ms: None, has_backlog: false })
     }
 
     /// Returns whether the replica has values that it will have to settle.
@@ -91,9 +86,7 @@ impl ProvisionalValues {
         let mut from = first.encode(namespace);
         let mut bytes = 0;
         let mut can_write = true;
-        for stored in
-            writer.step.registers.table.rows(writer.step.cx.view, &from, &end(namespace), config.forget_rows)?
-        {
+        for stored in rows_from(writer.step.registers.table, writer.step.cx.view, &from, config.forget_rows)? {
             let row = ProvisionalRow::decode(&stored)?;
             if bytes >= most_bytes || !self.is_due(writer.step, &row) {
                 break;
@@ -113,6 +106,7 @@ impl ProvisionalValues {
     }
 
     fn list_stored(&mut self, step: &mut Step<'_>) {
+        self.saved_at_ms.get_or_insert(step.cx.now_ms);
         let namespace = step.state.namespace;
         let uptime_ms = self.uptime_ms(step);
         let was_empty = self.first.is_none();
@@ -128,7 +122,7 @@ impl ProvisionalValues {
             let key = layout::uptime_key(namespace);
             step.registers.batch.put(Family::Namespace, key.clone(), layout::guard(&key, &frame::encode(&uptime_ms)));
             self.saved_ms = uptime_ms;
-            self.saved_at_ms = step.cx.now_ms;
+            self.saved_at_ms = Some(step.cx.now_ms);
         }
     }
 
@@ -146,34 +140,8 @@ impl ProvisionalValues {
 
     /// Returns a time that advances while the replica runs, and continues after a restart.
     fn uptime_ms(&self, step: &Step<'_>) -> u64 {
-        self.saved_ms + (step.cx.now_ms - self.saved_at_ms)
+        self.saved_ms + self.saved_at_ms.map_or(0, |at_ms| step.cx.now_ms - at_ms)
     }
-}
-
-/// Makes a body provisional if the replica gives it a TTL by an unconfirmed time.
-pub(super) fn mark(step: &Step<'_>, key: &[u8], body: Body) -> Body {
-    let clock = step.cx.clock;
-    let Some(deadline_ms) = body.deadline().filter(|_| clock.standing() != Standing::Confirmed) else { return body };
-    // The note of a removal repeats an earlier TTL.
-    if is_receipt(key) || row::is_life(key) && row::Life::of(Some(&body)).removed.is_some() {
-        return body;
-    }
-    planted_bug!(step.state.config, LaggingDeadlines, return body);
-    if step.level() >= Level::TAGGED {
-        return body.provisional();
-    }
-    // Earlier builds cannot read provisional values. They give TTLs by the wall clock.
-    body.ending_at(key, deadline_ms.saturating_add(clock.latest_ms().saturating_sub(clock.now_ms())))
-}
-
-/// Gives the receipt of an addition a margin while the time is unconfirmed. It is small, so a late end costs less than a settlement.
-pub(super) fn with_margin(step: &Step<'_>, mut action: TypedAction) -> TypedAction {
-    if let TypedAction::AddOnce { keep_ms, .. } = &mut action
-        && step.cx.clock.standing() != Standing::Confirmed
-    {
-        *keep_ms = keep_ms.saturating_add(RECEIPT_MARGIN_MS);
-    }
-    action
 }
 
 /// Returns the time of the replica's next stamp.
@@ -181,24 +149,8 @@ pub(super) fn time_ms(step: &Step<'_>) -> u64 {
     step.cx.clock.now_ms().max(step.state.stamps.last().millis())
 }
 
-/// Returns each key that has a value with a deadline, final or provisional, and some that had one.
-pub(super) fn expiring_keys(
-    view: &dyn View,
-    namespace: NamespaceId,
-) -> Result<impl Iterator<Item = Result<Bytes, StoreError>>, StoreError> {
-    let rows = view.scan(Family::Namespace, &layout::provisional_prefix(namespace), Some(&end(namespace)))?;
-    let provisional: BTreeSet<Bytes> =
-        rows.map(|row| Ok(ProvisionalRow::decode(&row?.0)?.key)).collect::<Result<_, StoreError>>()?;
-    let listed = provisional.clone();
-
-    let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
-    let keys = view.scan(Family::Namespace, &from, Some(&to))?.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1));
-    Ok(keys.filter(move |key| !matches!(key, Ok(key) if listed.contains(key))).chain(provisional.into_iter().map(Ok)))
-}
-
 fn may_settle(state: &State) -> bool {
-    let meta = &state.meta;
-    meta.fence.is_none() && meta.copy_state == CopyState::Whole && meta.members.nodes.contains(&state.config.node)
+    state.is_full_member() && state.meta.fence.is_none()
 }
 
 /// Settles the value of a row, unless it was replaced or settled since. Returns its size, or `None` if the replica cannot write now.
@@ -236,11 +188,12 @@ fn settle(writer: &mut Writer<'_, '_>, row: &ProvisionalRow, rest_ms: u64) -> Re
 }
 
 fn first_from(table: &Table, view: &dyn View, from: &Bytes) -> Result<Option<ProvisionalRow>, StoreError> {
-    table.rows(view, from, &end(table.namespace()), 1)?.first().map(ProvisionalRow::decode).transpose()
+    rows_from(table, view, from, 1)?.first().map(ProvisionalRow::decode).transpose()
 }
 
-fn end(namespace: NamespaceId) -> Bytes {
-    layout::after_prefix(&layout::provisional_prefix(namespace))
+fn rows_from(table: &Table, view: &dyn View, from: &Bytes, most: usize) -> Result<Vec<Bytes>, StoreError> {
+    let (_, end) = layout::prefix_range(layout::provisional_prefix(table.namespace()));
+    table.rows(view, from, &end, most)
 }
 
 fn read_uptime(view: &dyn View, namespace: NamespaceId) -> Result<u64, StoreError> {

@@ -7,7 +7,7 @@ use duet_proto::{
     Action, ActionResult, Answer, BatchResult, BatchWork, EpochId, Error, LeaseId, LeaseInfo, Meta as AnswerMeta,
     Mode, NodeId, Op, Outcome, Record, Resource, Stamp, Token, limits,
 };
-use duet_store::{Overlay, ReadError, StoreError, View, read_record, scan_page};
+use duet_store::{Overlay, ReadError, StoreError, View, expiring_keys, read_record, scan_page};
 use duet_typed::{Fault, Observed, Rows, Stored};
 
 use super::{
@@ -146,7 +146,7 @@ impl Reader {
     ) -> Result<Outcome, Error> {
         let broken = |error: StoreError| error.at(self.node);
         let mut values = Vec::new();
-        for key in super::provisional::expiring_keys(view, self.id.namespace).map_err(broken)? {
+        for key in expiring_keys(view, self.id.namespace).map_err(broken)? {
             let key = key.map_err(broken)?;
             let record =
                 read_record(view, self.id.namespace, &key).map_err(|e| self.unreadable(&key, &e, damaged))?;

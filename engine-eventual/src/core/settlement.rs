@@ -15,7 +15,7 @@ use duet_proto::{Record, planted_bug};
 use duet_typed::{Fault, Rows};
 
 use super::{Step, registers::end_ms};
-use crate::{Frontier, marker, rows::CopyState};
+use crate::{Frontier, marker};
 
 /// A member accepts a deadline that is this much later than its own. Otherwise two members would answer for nearly every value.
 const TOLERATED_MS: u64 = 500;
@@ -46,18 +46,11 @@ impl Step<'_> {
             return Ok(true);
         }
 
-        let meta = &self.state.meta;
-        let is_member = meta.copy_state == CopyState::Whole && meta.members.nodes.contains(&self.state.config.node);
-        let has_ended =
-            |record: &Record| !record.body.is_provisional() && end_ms(key, record) <= meta.frontier.last().millis();
-        let is_better = match own.live() {
-            None => !has_ended(&settled),
-            Some(_) => {
-                has_ended(&own) && !has_ended(&settled)
-                    || end_ms(key, &own).saturating_add(TOLERATED_MS) < end_ms(key, &settled)
-            }
-        };
-        if is_better && is_member {
+        let frontier_ms = self.state.meta.frontier.last().millis();
+        let has_ended = |record: &Record| end_ms(key, record) <= frontier_ms;
+        let is_better = has_ended(&own) && !has_ended(&settled)
+            || own.live().is_some() && end_ms(key, &own).saturating_add(TOLERATED_MS) < end_ms(key, &settled);
+        if is_better && self.state.is_full_member() {
             return Ok(self.plan_rows(vec![(marker::key(key, stamp), marker::pack(&own))]));
         }
         if stored.is_some() || !has_ended(&settled) {

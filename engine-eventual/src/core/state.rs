@@ -61,6 +61,11 @@ impl State {
         (self.namespace, self.epoch)
     }
 
+    /// Returns whether the replica is among the members, and has its first copy. Only such a replica writes.
+    pub(super) fn is_full_member(&self) -> bool {
+        self.meta.copy_state == CopyState::Whole && self.meta.members.nodes.contains(&self.config.node)
+    }
+
     /// Returns a new unique id for a session or walk.
     pub(super) fn next_nonce(&mut self) -> Nonce {
         self.nonces += 1;

@@ -17,9 +17,9 @@ use super::{
     late::{self, LateWrites},
     leases::{self, Leased},
     peers::Peer,
-    provisional,
     slowdown::Slowdown,
     typed::Clearing,
+    unconfirmed,
 };
 use crate::{
     core::registers::Merge,
@@ -328,7 +328,7 @@ impl<'w, 's> Writer<'w, 's> {
         }
         self.step.state.stamps = stamps;
         let stamp = Stamp { epoch: self.step.state.epoch, hlc, node };
-        let body = provisional::mark(self.step, &key, body(hlc));
+        let body = unconfirmed::mark(self.step, &key, body(hlc));
         // Only the push of a marker contains its subject.
         let stored = if marker::version(&key).is_some() { Body::Tombstone } else { body.clone() };
         let record = duet_proto::Record { stamp, body: stored };

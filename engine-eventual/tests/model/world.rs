@@ -146,8 +146,7 @@ pub(crate) struct Write {
 impl Write {
     /// Returns whether the key has no value after this write at a time.
     pub(crate) fn deletes(&self, time_ms: u64) -> bool {
-        let deadline = self.body.attributes().expiry.and_then(|expiry| expiry.deadline());
-        self.body == Body::Tombstone || deadline.is_some_and(|deadline_ms| deadline_ms <= time_ms)
+        self.body == Body::Tombstone || self.body.deadline().is_some_and(|deadline_ms| deadline_ms <= time_ms)
     }
 }
 

@@ -92,9 +92,7 @@ impl Image {
         view: &'a dyn View,
         namespace: NamespaceId,
     ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>> + 'a, StoreError> {
-        let (from, to) = layout::prefix_range(layout::expiry_prefix(namespace));
-        let with_deadline = view.scan(Family::Namespace, &from, Some(&to))?;
-        let with_deadline = with_deadline.map(|row| Ok(layout::split_expiry_key(&row?.0)?.1));
+        let with_deadline = duet_store::expiring_keys(view, namespace)?;
 
         let from = leased_key(namespace, LeaseId(0), &[]);
         let to = layout::after_prefix(&leased_key(namespace, LeaseId(u64::MAX), &[]));
