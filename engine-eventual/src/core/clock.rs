@@ -12,8 +12,8 @@ pub trait Clock {
     fn standing(&self) -> Standing;
     /// Returns whether the time has passed for certain, although it may be behind.
     fn has_passed(&self) -> bool;
-    /// Returns the best guess of the present time: the wall clock, if an unconfirmed time is behind it.
-    fn latest_ms(&self) -> u64;
+    /// Returns the time of the node's wall clock, which may be wrong.
+    fn wall_ms(&self) -> u64;
     /// Returns how far a stamp may be ahead of this node's time, in milliseconds.
     fn reach_ms(&self) -> u64;
     /// Notes the time that a message of a peer carried. Builds that do not compare clocks tell it
@@ -34,8 +34,8 @@ impl Clock for NodeClock {
         self.passed_ms().is_some()
     }
 
-    fn latest_ms(&self) -> u64 {
-        NodeClock::latest_ms(self)
+    fn wall_ms(&self) -> u64 {
+        NodeClock::wall_ms(self)
     }
 
     fn reach_ms(&self) -> u64 {

@@ -144,7 +144,7 @@ impl<'w, 's> Writer<'w, 's> {
         let since = window.since.filter(|_| copies <= 1);
         let window = StampWindow { after: window.after.max(seen), since, ..window };
         let earlier = self.own.unpushed.len();
-        let outcome = match admit(self.step) {
+        let outcome = match admit(self.step).and_then(|()| unconfirmed::check_ttls(self.step, &op)) {
             Ok(()) if options.compares_locally => batch::run_if(self, op.actions(), window)?,
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),

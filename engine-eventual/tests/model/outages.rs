@@ -1,11 +1,15 @@
 //! Sites that restart while they are cut off, and give TTLs by a time that lags (rule 14).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use duet_engine_eventual::{Clock, Config};
 use duet_proto::{
-    Action, Element, LeaseChange, LeaseId, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp, TypedAction, row,
+    Action, Element, LeaseChange, LeaseId, Level, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp,
+    TypedAction, row,
 };
 use duet_store::Standing;
 use rand::{Rng, seq::IteratorRandom};
@@ -234,9 +238,9 @@ fn no_ttl_ends_early_and_all_members_get_the_same_deadline() {
     assert!(values > 0 || seeds().count() < 8);
 }
 
-#[test]
-fn a_lease_finds_its_provisional_values() {
-    let mut world = World::scripted(3, 1, plain);
+/// Returns a world whose node 3 has restarted alone, after a minute.
+fn with_lone_start(configure: fn(&mut Config)) -> World {
+    let mut world = World::scripted(3, 1, configure);
     world.settles = true;
     world.unchecked = true;
     world.link(3, 1, false);
@@ -245,7 +249,31 @@ fn a_lease_finds_its_provisional_values() {
     world.nodes.get_mut(&NodeId(3)).unwrap().passed_ms = START_MS;
     world.now += 60_000;
     world.until(|world| world.nodes[&NodeId(3)].clock.standing() == Standing::Silent);
+    world
+}
 
+#[test]
+fn below_level_5_a_ttl_counts_from_the_wall_clock_unless_the_disk_contradicts_it() {
+    let mut world = with_lone_start(|config| config.level = Arc::new(Level::DISASTERS.0.into()));
+    let put = |world: &mut World, key: &'static str, lifetime| {
+        world.send(3, Op::Batch { actions: vec![Action::Put { key: key.into(), value: "v".into(), lifetime }] });
+        world.rounds(20);
+        world.holds(3, key)
+    };
+
+    let end_ms = START_MS + world.now + LONG_MS;
+    let written = put(&mut world, "right clock", Lifetime::Millis(LONG_MS)).unwrap();
+    assert!(written.deadline().is_some_and(|deadline_ms| deadline_ms.abs_diff(end_ms) < TOLERATED_MS));
+
+    // The clock falls behind the time at which the node has stopped.
+    world.jump(3, -120_000);
+    assert_eq!(put(&mut world, "slow clock", Lifetime::Millis(LONG_MS)), None);
+    assert!(put(&mut world, "no TTL", Lifetime::Unlimited).is_some());
+}
+
+#[test]
+fn a_lease_finds_its_provisional_values() {
+    let mut world = with_lone_start(plain);
     let id = LeaseId(7);
     let lifetime = Lifetime::Renewable { lease: id, ttl_ms: LONG_MS };
     world.send(3, Op::Batch { actions: vec![Action::Put { key: "leased".into(), value: "v".into(), lifetime }] });

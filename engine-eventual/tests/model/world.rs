@@ -99,8 +99,8 @@ impl Clock for SimClock {
         self.time.borrow().has_passed()
     }
 
-    fn latest_ms(&self) -> u64 {
-        self.now_ms().max(self.wall_ms.get())
+    fn wall_ms(&self) -> u64 {
+        self.wall_ms.get()
     }
 
     fn reach_ms(&self) -> u64 {
