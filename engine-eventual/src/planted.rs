@@ -78,6 +78,8 @@ pub enum Planted {
     OnlyWritersSettle,
     /// Takes the deadline of each settlement that arrives, also of an earlier one (rule 14).
     LastSettlementWins,
+    /// Repairs a settled value with a peer's copy, whatever deadline that has (rule 14).
+    RepairsWithAnyDeadline,
     /// Leaves the members before it has settled its provisional values (rule 14).
     LeavesBeforeSettling,
     /// Shows changes to watchers before the sync.

@@ -319,6 +319,20 @@ impl Record {
         }
     }
 
+    /// Returns whether two records of a key are the same write with a TTL, whatever their deadlines are and whether they have ended.
+    #[must_use]
+    pub fn differs_only_in_end(&self, key: &[u8], other: &Record) -> bool {
+        if self.stamp != other.stamp {
+            return false;
+        }
+        if is_life(key) {
+            let rest = |record: &Record| Some(Life { deadline_ms: None, ..Life::stored(&record.body)? });
+            return rest(self).zip(rest(other)).is_none_or(|(one, other)| one == other);
+        }
+        let has_ttl = self.body.deadline().is_some() || other.body.deadline().is_some();
+        has_ttl && self.live().zip(other.live()).is_none_or(|(one, other)| one == other)
+    }
+
     /// Returns the rank of the record of a key. A plain record ranks by its stamp. A removal ranks right above the
     /// version that it removes, so a later addition wins even if its stamp is below that of the removal.
     #[must_use]
@@ -398,6 +412,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn two_lifetimes_with_one_stamp_may_differ_only_in_their_deadlines() {
+        let key = life_key(b"set");
+        let record = |life: Life| Record { stamp: Stamp::default(), body: life.body() };
+        let written = Life { deadline_ms: Some(5000), born: Some(Hlc(7)), is_provisional: true, ..Life::default() };
+        let provisional = record(written.clone());
+        let settled = provisional.clone().with_final_deadline(&key, 9000);
+
+        assert!(provisional.differs_only_in_end(&key, &settled));
+        assert!(provisional.differs_only_in_end(&key, &settled.ended(&key)));
+        assert!(!provisional.differs_only_in_end(&key, &record(Life { cut: Hlc(3), ..written })));
+    }
     use crate::limits;
 
     fn texts() -> impl Strategy<Value = Bytes> {

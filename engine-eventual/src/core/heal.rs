@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_proto::{Hlc, Record, Stamp};
+use duet_proto::{Hlc, Record, Stamp, row};
 use duet_store::{Family, ReadError, StoreError, layout};
+use duet_typed::Fault;
 
 use super::{Step, recount::Recount};
 use crate::{Frontier, core::registers::Merge, message::Message};
@@ -93,13 +94,20 @@ impl Heal {
             let held = |claimed| frontier.covers(claimed) && lost.is_none_or(|lost| frontier.includes(*lost));
             later || step.state.damage.keys.get(key).is_some_and(held)
         });
-        if found.is_empty() {
-            return Ok(());
-        }
-        // One answer may not have space for all records.
-        self.ask_ms = step.cx.now_ms;
         let mut recount = false;
-        for (key, record) in found {
+        for (key, copy) in found {
+            let record = match copy.map(|copy| step.settle_copy(&key, copy, frontier)) {
+                None => None,
+                Some(Ok(Some(record))) => Some(record),
+                Some(Ok(None)) => continue,
+                Some(Err(Fault::Damaged(marker, _))) => {
+                    step.damaged(&marker);
+                    continue;
+                }
+                Some(Err(fault)) => return Err(fault.into()),
+            };
+            // One answer may not have space for all records.
+            self.ask_ms = step.cx.now_ms;
             step.state.damage.keys.remove(&key);
             recount |= !self.restore(step, &key, record, listed.remove(&key).unwrap_or_default())?;
         }
@@ -148,7 +156,10 @@ impl Heal {
         step.restored = true;
         // The index has no row for a record of an earlier epoch, or for one that every member has.
         let of_all = |record: &Record| listed.is_empty() && !indexed(&record);
-        let same = record.as_ref().is_some_and(|record| listed == [record.stamp] || of_all(record));
+        let is_same_write = |record: &Record| listed == [record.stamp] || of_all(record);
+        // With the same stamp, only one of the two may have ended, and lifetimes may have different deadlines.
+        let has_no_end = |record: &Record| record.live().is_some() && record.body.deadline().is_none();
+        let same = !row::is_life(key) && record.as_ref().is_some_and(|it| is_same_write(it) && has_no_end(it));
         for stamp in listed {
             // It is unknown whether the record was a tombstone, so its row in the list is removed
             // if it exists.

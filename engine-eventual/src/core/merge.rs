@@ -101,7 +101,7 @@ impl Step<'_> {
         }
         let old = self.rows().get(key)?;
         if let Some(old) = old.as_ref().filter(|old| old.stamp == new.stamp && old.body != new.body)
-            && self.is_settled(key, old)?
+            && self.settled_by(key, old)?.is_some()
         {
             return Ok(true);
         }

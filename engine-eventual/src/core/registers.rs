@@ -108,7 +108,7 @@ impl<'a> Registers<'a> {
             return Merge::Won;
         };
         let new = self.as_of(meta, key, new);
-        if differ_only_in_end(key, &old, &new) {
+        if old.differs_only_in_end(key, &new) {
             // Another replica has ended or settled this value. Here, only the frontier or a marker does that.
             let end = |record: &Record| (end_ms(key, record), record.deadline().is_some());
             if end(&new) > end(&old) {
@@ -247,13 +247,6 @@ impl<'a> Registers<'a> {
     fn index_key(&self, stamp: Stamp) -> Bytes {
         layout::origin_key(self.namespace, stamp.epoch, stamp.node, stamp.hlc)
     }
-}
-
-/// Returns whether two records are the same write of a value with a TTL, whatever their deadlines are and whether they have ended.
-fn differ_only_in_end(key: &[u8], one: &Record, other: &Record) -> bool {
-    let has_ttl = || one.body.deadline().is_some() || other.body.deadline().is_some();
-    let has_same_value = || one.live().zip(other.live()).is_none_or(|(one, other)| one == other);
-    one.stamp == other.stamp && (row::is_life(key) || has_ttl() && has_same_value())
 }
 
 /// Returns when a value with a TTL ends or has ended. That is 0 if its record no longer says it, and never for a provisional value.

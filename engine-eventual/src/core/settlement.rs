@@ -11,10 +11,10 @@
 //! No settlement is early, so the earliest one is the best. A member that would get a much later deadline answers with its own.
 
 use bytes::Bytes;
-use duet_proto::{Record, planted_bug};
+use duet_proto::{Record, Stamp, planted_bug};
 use duet_typed::{Fault, Rows};
 
-use super::{Step, registers::end_ms};
+use super::{Step, provisional, registers::end_ms};
 use crate::{Frontier, marker};
 
 /// A member accepts a deadline that is this much later than its own. Otherwise two members would answer for nearly every value.
@@ -60,8 +60,32 @@ impl Step<'_> {
         Ok(true)
     }
 
-    /// Returns whether a marker has decided the deadline of a stored record. Another copy of the record must not change it.
-    pub(super) fn is_settled(&self, key: &Bytes, record: &Record) -> Result<bool, Fault> {
-        Ok(record.stamp.epoch == self.state.epoch && self.rows().get(&marker::key(key, record.stamp))?.is_some())
+    /// Returns the stamp of the marker that has decided the deadline of a record. Another copy of the record must not change it.
+    pub(super) fn settled_by(&self, key: &Bytes, record: &Record) -> Result<Option<Stamp>, Fault> {
+        if record.stamp.epoch != self.state.epoch {
+            return Ok(None);
+        }
+        Ok(self.rows().get(&marker::key(key, record.stamp))?.map(|marker| marker.stamp))
+    }
+
+    /// Returns the record with which a peer's copy repairs a damaged one, or `None` if the repair must wait.
+    ///
+    /// The damage has taken the settled deadline with it, and the peer may have another one. So a new marker decides for all members.
+    pub(super) fn settle_copy(
+        &mut self,
+        key: &Bytes,
+        copy: Record,
+        sender: &Frontier,
+    ) -> Result<Option<Record>, Fault> {
+        planted_bug!(self.state.config, RepairsWithAnyDeadline, return Ok(Some(copy)));
+        let Some(marker) = self.settled_by(key, &copy)?.filter(|_| self.registers.get(key).is_err()) else {
+            return Ok(Some(copy));
+        };
+        if !self.state.is_full_member() {
+            return Ok(sender.includes(marker).then_some(copy));
+        }
+        // This time is not before that of the marker, so the deadline is not early.
+        let settled = copy.with_final_deadline(key, provisional::time_ms(self));
+        Ok(self.plan_rows(vec![(marker::key(key, settled.stamp), marker::pack(&settled))]).then_some(settled))
     }
 }

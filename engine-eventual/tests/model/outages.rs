@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -11,7 +12,7 @@ use duet_proto::{
     Action, Element, LeaseChange, LeaseId, Level, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp,
     TypedAction, row,
 };
-use duet_store::Standing;
+use duet_store::{Standing, layout};
 use rand::{Rng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -20,7 +21,7 @@ use crate::{
     faults::Plan,
     plain,
     seeded::seeds,
-    world::{START_MS, Violation, World},
+    world::{NAMESPACE, START_MS, Violation, World},
 };
 
 const LONG_MS: u64 = 3_600_000;
@@ -36,7 +37,7 @@ struct Outages {
 }
 
 fn draw(rng: &mut ChaCha8Rng) -> Plan {
-    let plans = [Plan::draw, Plan::draw, Plan::restless, Plan::switching];
+    let plans = [Plan::draw, Plan::draw, Plan::restless, Plan::switching, Plan::decaying];
     Plan { nodes: 5, heirs: false, wipes: 0.0, ..plans[rng.random_range(0..plans.len())](rng) }
 }
 
@@ -110,6 +111,9 @@ impl Outages {
             if !self.world.calm && self.world.chance(0.2) {
                 self.write();
             }
+            if !self.world.calm && self.world.plan.damages > 0.0 {
+                self.decay();
+            }
             self.world.round()?;
             for node in self.world.nodes.values_mut().filter(|node| node.replica.is_some()) {
                 if node.clock.has_passed() {
@@ -148,12 +152,30 @@ impl Outages {
         }
     }
 
+    /// Damages a value on one node, while another node has it with another deadline.
+    fn decay(&mut self) {
+        let world = &mut self.world;
+        let [victim, other] = [world.pick(), world.pick()];
+        let held = |id| records(&*world.nodes[&id].durable);
+        let is_idle = world.nodes[&victim].in_flight.is_none() && world.nodes[&victim].replica.is_some();
+        if !is_idle || world.nodes.keys().any(|id| held(*id).is_none()) {
+            return world.scrub();
+        }
+        let (own, theirs) = (held(victim).unwrap(), held(other).unwrap());
+        let differs = |(key, record): &(&Bytes, &Record)| {
+            theirs.get(*key).is_some_and(|theirs| theirs.stamp == record.stamp && theirs.body != record.body)
+        };
+        if let Some((key, _)) = own.iter().filter(differs).choose(&mut world.rng) {
+            world.damage(victim, &layout::data_key(NAMESPACE, key));
+        }
+    }
+
     /// Notes the new provisional values, and checks that no node has ended one early.
     fn check_ends(&mut self) -> Result<(), Violation> {
         let now_ms = START_MS + self.world.now;
         for (id, node) in &self.world.nodes {
             let Some(replica) = &node.replica else { continue };
-            for (key, record) in records(&*node.durable).unwrap() {
+            for (key, record) in records(&*node.durable).unwrap_or_default() {
                 if let Some(ttl_ms) = record.provisional_ttl_ms(&key) {
                     self.ends.entry((key.clone(), record.rank(&key).0)).or_insert(now_ms + ttl_ms);
                 }
@@ -238,23 +260,60 @@ fn no_ttl_ends_early_and_all_members_get_the_same_deadline() {
     assert!(values > 0 || seeds().count() < 8);
 }
 
-/// Returns a world whose node 3 has restarted alone, after a minute.
-fn with_lone_start(configure: fn(&mut Config)) -> World {
-    let mut world = World::scripted(3, 1, configure);
+/// Returns a world whose last nodes have restarted without a majority, after a minute.
+fn with_restarted_site(site: RangeInclusive<u32>, configure: fn(&mut Config)) -> World {
+    let mut world = World::scripted(*site.end(), 1, configure);
     world.settles = true;
     world.unchecked = true;
-    world.link(3, 1, false);
-    world.link(3, 2, false);
-    world.crash(NodeId(3));
-    world.nodes.get_mut(&NodeId(3)).unwrap().passed_ms = START_MS;
+    for inside in site.clone() {
+        (1..*site.start()).for_each(|outside| world.link(inside, outside, false));
+        world.crash(NodeId(inside));
+        world.nodes.get_mut(&NodeId(inside)).unwrap().passed_ms = START_MS;
+    }
     world.now += 60_000;
-    world.until(|world| world.nodes[&NodeId(3)].clock.standing() == Standing::Silent);
+    world.until(|world| site.clone().all(|id| world.nodes[&NodeId(id)].clock.standing() == Standing::Silent));
     world
+}
+
+/// Lets two members settle a value with different deadlines. A member with the later marker then repairs it from one with the earlier.
+fn repair_settled_value(configure: fn(&mut Config)) -> Result<(), Violation> {
+    let mut world = with_restarted_site(4..=5, configure);
+    let lifetime = Lifetime::Millis(LONG_MS);
+    world.send(4, Op::Batch { actions: vec![Action::Put { key: "k".into(), value: "v".into(), lifetime }] });
+    world.until(|world| world.holds(5, "k").is_some());
+
+    // Node 4 is down for a while, so its deadline is later. Each of the two reconnects to another member.
+    world.crash(NodeId(4));
+    world.nodes.get_mut(&NodeId(4)).unwrap().up_at += 5000;
+    for (one, other) in [(4, 5), (1, 2), (1, 3), (2, 3)] {
+        world.link(one, other, false);
+    }
+    for (inside, outside) in [(4, 1), (5, 2)] {
+        world.link(inside, outside, true);
+        world.until(|world| world.holds(outside, "k").is_some_and(|record| record.deadline().is_some()));
+        world.rounds(50);
+    }
+    assert_ne!(world.holds(1, "k"), world.holds(2, "k"));
+
+    world.link(5, 2, false);
+    world.plan.damages = 1.0;
+    world.damage(NodeId(2), &layout::data_key(NAMESPACE, b"k"));
+    world.scrub();
+    world.link(1, 2, true);
+    world.until(|world| records(&*world.nodes[&NodeId(2)].durable).is_some());
+
+    world.cut.clear();
+    world.settle(20_000)
+}
+
+#[test]
+fn a_repair_leaves_all_members_with_one_deadline() {
+    repair_settled_value(plain).unwrap();
 }
 
 #[test]
 fn below_level_5_a_ttl_counts_from_the_wall_clock_unless_the_disk_contradicts_it() {
-    let mut world = with_lone_start(|config| config.level = Arc::new(Level::DISASTERS.0.into()));
+    let mut world = with_restarted_site(3..=3, |config| config.level = Arc::new(Level::DISASTERS.0.into()));
     let put = |world: &mut World, key: &'static str, lifetime| {
         world.send(3, Op::Batch { actions: vec![Action::Put { key: key.into(), value: "v".into(), lifetime }] });
         world.rounds(20);
@@ -273,7 +332,7 @@ fn below_level_5_a_ttl_counts_from_the_wall_clock_unless_the_disk_contradicts_it
 
 #[test]
 fn a_lease_finds_its_provisional_values() {
-    let mut world = with_lone_start(plain);
+    let mut world = with_restarted_site(3..=3, plain);
     let id = LeaseId(7);
     let lifetime = Lifetime::Renewable { lease: id, ttl_ms: LONG_MS };
     world.send(3, Op::Batch { actions: vec![Action::Put { key: "leased".into(), value: "v".into(), lifetime }] });
@@ -304,6 +363,12 @@ mod planted {
     #[test]
     fn finds_a_value_that_only_its_writer_settles() {
         hunt(|config| config.planted = Some(Planted::OnlyWritersSettle), "provisional");
+    }
+
+    #[test]
+    fn finds_a_repair_that_takes_any_deadline() {
+        let violation = repair_settled_value(|config| config.planted = Some(Planted::RepairsWithAnyDeadline));
+        assert!(violation.is_err_and(|violation| violation.contains("differ")));
     }
 
     #[test]
