@@ -1,8 +1,8 @@
 //! The stored state of a replica, for snapshots and recoveries.
 
 use bytes::Bytes;
-use duet_proto::{EpochId, Hlc, NamespaceId, NodeId, Record, Stamp, Summary};
-use duet_store::{Family, ReadError, StoreError, View, layout, read_record};
+use duet_proto::{EpochId, Hlc, NamespaceId, NodeId, Record, Stamp, Summary, row};
+use duet_store::{Family, ReadError, StoreError, View, layout, provisional_keys, read_record};
 
 use crate::{
     Frontier,
@@ -17,7 +17,8 @@ pub struct Image {
     pub frontier: Frontier,
     /// A stamp that is as late as all of these, and as those of earlier epochs.
     pub last: Stamp,
-    /// The summary of the records, unless it must be computed again, or some deadlines are provisional.
+    /// The summary of the records, unless it must be computed again, or a lifetime is provisional. The digest covers
+    /// the deadline of a lifetime, and a program of 0.3.0 gets another one.
     pub summary: Option<Summary>,
 }
 
@@ -28,8 +29,8 @@ impl Image {
     /// If the store cannot be read.
     pub fn read(view: &dyn View, id: EpochId) -> Result<Option<Image>, StoreError> {
         let meta = Meta::read(view, id.namespace, id.epoch)?.filter(|meta| meta.copy_state == CopyState::Whole);
-        let (from, to) = layout::prefix_range(layout::provisional_prefix(id.namespace));
-        let is_final = view.scan(Family::Namespace, &from, Some(&to))?.next().is_none();
+        let mut listed = provisional_keys(view, id.namespace)?;
+        let is_final = listed.find(|key| key.as_ref().map_or(true, |key| row::is_life(key))).transpose()?.is_none();
         Ok(meta.map(|meta| Image {
             last: Stamp { epoch: id.epoch, hlc: meta.frontier.last().max(meta.begin.hlc), node: NodeId(0) },
             summary: (is_final && !meta.miscounted).then_some(meta.summary),

@@ -15,7 +15,7 @@ use std::{
 use duet_engine_strong::Offload;
 use duet_proto::{Build, CertificateEnd};
 use duet_store::{
-    Committer, Store, StoreError, SystemClock, WallClock, check_refusal,
+    Committer, Store, StoreError, SystemClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
 use duet_transport::{CertificateAuthority, Part, PkiError, Revoked, Tls, TlsError, Udp, enrolment::Presented};
@@ -334,7 +334,7 @@ pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
     fs::metadata(&current)
         .map_err(|error| format!("there is no store in `data_dir`: {}: {error}", current.display()))?;
     let store = open_store(config, &store_options(config))?;
-    Ok(duet_router::save_disk(&store.snapshot(), SystemClock.now_ms(), io::stdout().lock())?)
+    Ok(duet_router::save_disk(&store.snapshot(), io::stdout().lock())?)
 }
 
 /// The parts of a node that SIGHUP can change.

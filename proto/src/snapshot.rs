@@ -39,7 +39,7 @@ tagged! {
     pub struct Supplement {
         /// The protected namespaces.
         optional 1 => protected: Vec<NamespaceName>,
-        /// Whether blocks may contain [`Row::Answer`].
+        /// Whether blocks may contain [`Row::Answer`], and provisional deadlines.
         mandatory 2 => has_answers: bool,
         /// The namespaces that defer writes.
         optional 3 => deferred: Vec<NamespaceName>,
@@ -184,6 +184,14 @@ pub enum Row {
     Answer(Box<SavedAnswer>),
 }
 
+impl Row {
+    /// Returns whether this is a record with a provisional deadline. Only format 2 has them, and a restore must make them final.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        matches!(self, Row::Record(_, record) if record.body.is_provisional())
+    }
+}
+
 /// The answer that a strong namespace repeats if a write is sent again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedAnswer {
@@ -287,7 +295,7 @@ pub enum SnapshotRequest {
     End(NamespaceId),
     /// Returns the supplement of the header. From protocol 5 on.
     Supplement,
-    /// Like `Read`, and the last blocks have the answers. From protocol 5 on.
+    /// Like `Read`, but provisional deadlines stay so, and the last blocks have the answers. From protocol 5 on.
     ReadWithAnswers(Bytes),
 }
 

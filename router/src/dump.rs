@@ -34,11 +34,11 @@ pub enum DiskError {
 }
 
 /// Writes a snapshot of all replicas of a stopped node, with the ends of their logs and with their late writes. Its
-/// time is that of the last write on the disk. Provisional TTLs begin again at `wall_ms`.
+/// time is that of the last write on the disk.
 ///
 /// # Errors
 /// [`DiskError`].
-pub fn save_disk(store: &Arc<dyn Snapshot>, wall_ms: u64, out: impl Write) -> Result<(), DiskError> {
+pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskError> {
     let identity = read_identity(&**store)?.ok_or(DiskError::Blank)?;
     let catalog = strong::Image::applied(&**store, CATALOG, false)?.ok_or(DiskError::Blank)?;
     let mut view = View::default();
@@ -63,7 +63,7 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, wall_ms: u64, out: impl Write) -> Re
     let mut damaged = Vec::new();
     for name in &header.namespaces {
         let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms: header.time_ms };
-        if !replica.save(&mut writer, wall_ms)? {
+        if !replica.save(&mut writer)? {
             damaged.push(name.to_string());
         }
     }
@@ -82,9 +82,8 @@ struct StoredReplica<'a> {
 
 impl StoredReplica<'_> {
     /// Writes all that can be read. Returns whether nothing is damaged.
-    fn save(&self, writer: &mut Writer<impl Write>, wall_ms: u64) -> Result<bool, DiskError> {
+    fn save(&self, writer: &mut Writer<impl Write>) -> Result<bool, DiskError> {
         let Some((export, is_intact)) = self.newest()? else { return Ok(true) };
-        let export = export.at(wall_ms);
         if self.write(&export, writer)? {
             return Ok(is_intact);
         }

@@ -12,7 +12,7 @@ use duet_proto::{
     snapshot::{AnswerPosition, Header, Row, SavedAnswer, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
 use duet_snapshot::block;
-use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
+use duet_store::{Overlay, Snapshot, StoreError, provisional_keys, read_record, records};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -36,8 +36,6 @@ pub(crate) struct Export {
     unwritten: Overlay,
     unwritten_answers: Vec<SavedAnswer>,
     content: Content,
-    /// The time at which the TTLs of provisional values begin again. No block has such a value.
-    time_ms: u64,
 }
 
 /// The rows in the blocks of an export.
@@ -80,7 +78,6 @@ impl Export {
             unwritten,
             unwritten_answers,
             content: Content::Exact,
-            time_ms: 0,
         }
     }
 
@@ -105,13 +102,7 @@ impl Export {
             unwritten: Overlay::new(),
             unwritten_answers: Vec::new(),
             content: Content::Exact,
-            time_ms: last.hlc.millis(),
         }
-    }
-
-    /// Sets the present time, which may be later than the last write.
-    pub(crate) fn at(self, now_ms: u64) -> Export {
-        Export { time_ms: self.time_ms.max(now_ms), ..self }
     }
 
     /// Returns a complete replica of either mode, with the end of its log and with the node's late writes.
@@ -189,6 +180,12 @@ impl Export {
             self.timeline.gaps.clear();
         }
         self
+    }
+
+    /// Returns whether some records may have provisional deadlines.
+    pub(crate) fn may_have_provisional(&self) -> Result<bool, StoreError> {
+        let is_copy = matches!(self.content, Content::OfFallback(_));
+        Ok(is_copy || provisional_keys(&*self.store, self.id.namespace)?.next().is_some())
     }
 
     /// Returns the state and the settings. The replica on `source` has all writes of the members in `covers`.
@@ -293,10 +290,7 @@ impl Export {
         let stored = stored.transpose()?.into_iter().flatten();
         let stored = stored.filter(move |found| is_exact || !matches!(found, Ok((_, Err(_)))));
         let stored = stored.map(move |found| match found? {
-            (key, Ok(record)) => {
-                let record = record.with_final_deadline(&key, self.time_ms);
-                Ok(Row::Record(key, if is_exact { record } else { self.with_deadline(record) }))
-            }
+            (key, Ok(record)) => Ok(Row::Record(key, if is_exact { record } else { self.with_deadline(record) })),
             (key, Err(error)) => {
                 Err(StoreError::corrupt(format!("the record of key {} is damaged: {error}", key.escape_ascii())))
             }

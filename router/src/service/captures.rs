@@ -14,9 +14,10 @@ use bytes::Bytes;
 use duet_engine_eventual::Frontier;
 use duet_engine_strong::machine::image::Image;
 use duet_proto::{
-    Boot, Consistency, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit, Token,
-    frame, planted_bug, snapshot::Capture,
+    Boot, Consistency, DataRequest, Digest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit,
+    Token, frame, planted_bug, snapshot::Capture,
 };
+use duet_snapshot::block;
 use duet_store::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -163,7 +164,6 @@ fn capture(
     export: Export,
     covers: Vec<NodeId>,
 ) -> Capture {
-    let export = export.at(router.clock.latest_ms());
     Capture {
         saved: export.describe(view, (name, record), router.config.me, covers, router.clock.now_ms()),
         digest: export.digest.filter(|_| !router.has_planted(crate::Planted::SnapshotsOfManyMoments)),
@@ -185,7 +185,17 @@ pub(super) async fn read(
         router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
     planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
     planted_bug!(router, AnswersNotSaved, with_answers = false);
-    let (block, next) = storage::off_thread(router, move |_| export.block(&from, with_answers)).await?;
+    let latest_ms = router.clock.latest_ms();
+    let reading = storage::off_thread(router, move |_| {
+        let (mut block, next) = export.block(&from, with_answers)?;
+        // Programs of 0.3.0 cannot read provisional deadlines. They get those of the wall clock, as from their own nodes.
+        if !with_answers && export.may_have_provisional()? {
+            block = block::with_final_deadlines(&block, latest_ms, &mut Digest::default())
+                .map_err(|error| StoreError::Io { what: format!("cannot encode a block: {error}") })?;
+        }
+        Ok((block, next))
+    });
+    let (block, next) = reading.await?;
     if next.is_none() {
         router.replicas.captures.open.lock().remove(&number);
     }

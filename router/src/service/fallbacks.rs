@@ -64,7 +64,7 @@ pub(super) async fn keep_records(
     record: &NamespaceRecord,
     export: Export,
 ) -> Result<(), EngineError> {
-    let (copy, export) = export.at(router.clock.latest_ms()).for_fallback(name);
+    let (copy, export) = export.for_fallback(name);
     let id = copy.id;
     let present = Fallback::read(&*export.store, id.namespace)?;
     // A group can outlast the next epoch, which has taken its records over.

@@ -8,7 +8,7 @@ use duet_engine_strong::{
     GroupSpec,
     machine::{Machine, image},
 };
-use duet_proto::{EpochId, Error, Mode, NamespaceId, NamespaceName, Stamp, Summary, frame};
+use duet_proto::{EpochId, Error, Mode, NamespaceId, NamespaceName, Stamp, Summary, frame, snapshot::Row};
 use duet_store::{Batch, Family, StoreError, layout};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -61,6 +61,9 @@ pub(super) async fn load(
         let loading = storage::off_thread(router, move |strong| {
             let rows = duet_snapshot::block::decode(&block)
                 .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
+            if rows.iter().any(Row::is_provisional) {
+                return Err(StoreError::corrupt("a block has TTLs without an expiry time"));
+            }
             let mut batch = image::load(&**strong.store(), id, &mut progress.summary, rows, began_ms, bars_leases)?;
             batch.put(
                 Family::Node,

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use duet_proto::{Record, limits, portion::Portion, snapshot::Row};
+use duet_proto::{Digest, Record, limits, portion::Portion, snapshot::Row};
 
 use crate::{Fault, ensure};
 
@@ -69,20 +69,41 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     Ok(rows)
 }
 
-/// Returns a block that nodes below feature level 5 can read. A block without answers keeps its bytes.
+/// Returns a block without its answers, which need feature level 5. A block without answers keeps its bytes.
 ///
 /// # Errors
 /// If it is malformed.
 pub fn without_answers(block: &Bytes) -> io::Result<Bytes> {
-    let rows = decode(block).map_err(|fault| io::Error::other(fault.to_string()))?;
+    let rows = decode(block).map_err(io::Error::other)?;
     let is_answer = |row: &Row| matches!(row, Row::Answer(_));
     if !rows.iter().any(is_answer) {
         return Ok(block.clone());
     }
-    let mut builder = Builder::default();
-    for row in rows.iter().filter(|row| !is_answer(row)) {
-        builder.push(row)?;
+    encode(rows.iter().filter(|row| !is_answer(row)))
+}
+
+/// Returns a block in which the TTLs of provisional values begin at `time_ms`. Adds the change of its digest to `difference`.
+///
+/// # Errors
+/// If it is malformed.
+pub fn with_final_deadlines(block: &Bytes, time_ms: u64, difference: &mut Digest) -> io::Result<Bytes> {
+    let mut rows = decode(block).map_err(io::Error::other)?;
+    if !rows.iter().any(Row::is_provisional) {
+        return Ok(block.clone());
     }
+    for row in &mut rows {
+        if let Row::Record(key, record) = row {
+            let settled = record.clone().with_final_deadline(key, time_ms);
+            difference.replace(key, Some(record), Some(&settled));
+            *record = settled;
+        }
+    }
+    encode(rows.iter())
+}
+
+fn encode<'a>(mut rows: impl Iterator<Item = &'a Row>) -> io::Result<Bytes> {
+    let mut builder = Builder::default();
+    rows.try_for_each(|row| builder.push(row))?;
     builder.finish()
 }
 

@@ -16,6 +16,8 @@ pub(crate) struct Checker {
     /// The namespaces that may still follow.
     expected: BTreeSet<NamespaceName>,
     open: Option<OpenNamespace>,
+    /// Whether the last block has a provisional deadline.
+    pub(crate) has_provisional: bool,
 }
 
 #[derive(Debug)]
@@ -28,7 +30,7 @@ struct OpenNamespace {
 
 impl Checker {
     pub(crate) fn new(header: &Header) -> Checker {
-        Checker { expected: header.namespaces.iter().cloned().collect(), open: None }
+        Checker { expected: header.namespaces.iter().cloned().collect(), open: None, has_provisional: false }
     }
 
     /// Returns the totals of the open namespace so far.
@@ -56,7 +58,9 @@ impl Checker {
             }
             (Frame::Block(block), Some(open)) => {
                 open.contents.blocks += 1;
-                block::decode(block)?.into_iter().try_for_each(|row| open.add(row))?;
+                let rows = block::decode(block)?;
+                self.has_provisional = rows.iter().any(Row::is_provisional);
+                rows.into_iter().try_for_each(|row| open.add(row))?;
             }
             (Frame::End(contents), Some(open)) => {
                 ensure(

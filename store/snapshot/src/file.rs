@@ -4,12 +4,12 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use duet_proto::{
-    frame, limits,
+    Digest, frame, limits,
     snapshot::{Contents, Header, SavedNamespace, Supplement},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Error, Fault, check::Checker, ensure};
+use crate::{Error, Fault, block, check::Checker, ensure};
 
 const MAGIC: &[u8] = b"DUETSNAP";
 /// The formats without and with a supplement. Release 0.3.0 reads the first one, so a file has that if it can.
@@ -99,6 +99,8 @@ pub struct Reader<R> {
     input: Input<R>,
     supplement: Supplement,
     checker: Checker,
+    /// The change that final deadlines have made to the digest of the open namespace.
+    difference: Digest,
 }
 
 #[derive(Debug)]
@@ -125,7 +127,8 @@ impl<R: Read> Reader<R> {
             other => return Err(Error::Version(other)),
         };
         supplement.unknown.check("field").map_err(|_| Error::Version(SUPPLEMENTED))?;
-        Ok((Reader { input, supplement, checker: Checker::new(&header) }, header))
+        let checker = Checker::new(&header);
+        Ok((Reader { input, supplement, checker, difference: Digest::EMPTY }, header))
     }
 
     /// Reads and checks the next frame.
@@ -140,6 +143,26 @@ impl<R: Read> Reader<R> {
             .check(&frame)
             .and(ensure(!continues, "other data follows its end"))
             .map_err(|fault| Error::Damaged(offset, fault))?;
+        Ok(frame)
+    }
+
+    /// Reads the next frame of an open namespace for a restore at `time_ms`. The TTLs of provisional values begin then.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub fn read_for_restore(&mut self, time_ms: u64) -> Result<Frame, Error> {
+        let mut frame = self.read()?;
+        match &mut frame {
+            Frame::Block(block) if self.checker.has_provisional => {
+                *block = block::with_final_deadlines(block, time_ms, &mut self.difference)?;
+            }
+            Frame::Block(_) => {}
+            Frame::End(contents) => {
+                let digest = &mut contents.summary.digest;
+                digest.0 = digest.0.wrapping_add(std::mem::take(&mut self.difference).0);
+            }
+            Frame::Begin(_) | Frame::Abandon | Frame::Finish => self.difference = Digest::EMPTY,
+        }
         Ok(frame)
     }
 

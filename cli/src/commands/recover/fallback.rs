@@ -58,7 +58,9 @@ impl Fallbacks {
 
     /// Reads all records, and changes nothing.
     pub(super) async fn inspect(mut self) -> Result<Outdated, Failure> {
-        while self.next_value().await?.is_some() {}
+        while self.next_value().await?.is_some() {
+            self.contents.summary.keys += 1;
+        }
         Ok(self.outdated())
     }
 
@@ -72,7 +74,7 @@ impl Fallbacks {
         let members = Vec::from_iter(survey.holders(entry).map(|(node, _)| node));
         let reservation = Reservation::begin(client, 1, Hlc::default(), 0).await?;
         let restored = async {
-            self.load(client, reservation.first, &members).await?;
+            self.load(client, &reservation, &members).await?;
             let publication = self.publication(reservation.first, entry, members);
             ask(&patient(client), None, SnapshotRequest::Publish(publication.into())).await?;
             Ok(self.outdated())
@@ -82,12 +84,13 @@ impl Fallbacks {
         restored
     }
 
-    async fn load(&mut self, client: &Client, id: NamespaceId, members: &[NodeId]) -> Result<(), Failure> {
+    async fn load(&mut self, client: &Client, reservation: &Reservation, members: &[NodeId]) -> Result<(), Failure> {
         let admin = patient(client);
+        let id = reservation.first;
         loop {
             let mut builder = block::Builder::default();
             while !builder.is_full()
-                && let Some(row) = self.next_row().await?
+                && let Some(row) = self.next_row(reservation.began_ms()).await?
             {
                 builder.push(&row)?;
             }
@@ -116,9 +119,11 @@ impl Fallbacks {
         }
     }
 
-    /// Returns the next record, and after the last one the answers of the newest copy.
-    async fn next_row(&mut self) -> Result<Option<Row>, Failure> {
+    /// Returns the next record, and after the last one the answers of the newest copy. Provisional TTLs begin at `time_ms`.
+    async fn next_row(&mut self, time_ms: u64) -> Result<Option<Row>, Failure> {
         if let Some((key, record)) = self.next_value().await? {
+            let record = record.with_final_deadline(&key, time_ms);
+            self.contents.summary.replace(&key, None, Some(&record));
             return Ok(Some(Row::Record(key, record)));
         }
         let newest = self.sources.iter_mut().find(|source| source.capture.saved.source == self.newest.source);
@@ -135,9 +140,9 @@ impl Fallbacks {
             let first = queues.iter().filter_map(|queue| queue.front()).map(|(key, _)| key).min().cloned();
             let rivals =
                 queues.into_iter().filter_map(|queue| queue.pop_front_if(|(key, _)| Some(&*key) == first.as_ref()));
-            let Some((key, record)) = rivals.max_by_key(|(key, record)| record.rank(key)) else { return Ok(None) };
+            let best = rivals.max_by_key(|(key, record)| (record.rank(key), !record.body.is_provisional()));
+            let Some((key, record)) = best else { return Ok(None) };
             if record.live().is_some() {
-                self.contents.summary.replace(&key, None, Some(&record));
                 return Ok(Some((key, record)));
             }
         }

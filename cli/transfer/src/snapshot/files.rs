@@ -48,6 +48,11 @@ impl Input {
         self.reader.read().map_err(failed(&self.path))
     }
 
+    /// The same within a namespace that is restored at `time_ms`.
+    pub(super) fn read_for_restore(&mut self, time_ms: u64) -> Result<Frame, Failure> {
+        self.reader.read_for_restore(time_ms).map_err(failed(&self.path))
+    }
+
     /// Reads up to the beginning of the next namespace. Returns `None` if the file has ended, and is whole.
     pub fn next_namespace(&mut self) -> Result<Option<SavedNamespace>, Failure> {
         loop {

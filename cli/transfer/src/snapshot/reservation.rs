@@ -44,6 +44,11 @@ impl Reservation {
         Ok(Reservation { admin: client.admin(), first, further, renewal })
     }
 
+    /// Returns the time at which the restore has begun, or a later one. The cluster makes the ids of its own time.
+    pub fn began_ms(&self) -> u64 {
+        self.first.0
+    }
+
     /// Returns a free id after the first one.
     pub(super) fn take_further(&mut self) -> Option<NamespaceId> {
         self.further.next().map(NamespaceId)

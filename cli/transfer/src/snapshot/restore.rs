@@ -231,7 +231,8 @@ impl Restorer<'_> {
         members: &[NodeId],
         input: &mut Input,
     ) -> Result<Option<Contents>, Failure> {
-        let mut frame = input.read()?;
+        let began_ms = self.reservations.last().ok_or_else(unexpected)?.began_ms();
+        let mut frame = input.read_for_restore(began_ms)?;
         let mut number = 0;
         while let Frame::Block(mut block) = frame {
             if self.drops_answers {
@@ -245,7 +246,7 @@ impl Restorer<'_> {
                 let load = SnapshotRequest::Load { id, number, block: block.clone() };
                 sending.spawn(async move { ask(&admin, Some(node), load).await.err().map(|error| (node, error)) });
             }
-            frame = input.read()?;
+            frame = input.read_for_restore(began_ms)?;
             number += 1;
             for (node, error) in sending.join_all().await.into_iter().flatten() {
                 say(format!("continuing without node {node}: {error}"));

@@ -155,7 +155,7 @@ pub fn run_damaged_dump(seed: u64) -> Result<(), Finding> {
         check(disk.damage(Family::Data, &layout::data_key(eventual.id, b"key 5")), "a record is missing")?;
 
         let file = tempfile::NamedTempFile::new().map_err(text)?;
-        let dumped = duet_router::save_disk(&disk.snapshot(), 0, file.as_file()).map_err(text);
+        let dumped = duet_router::save_disk(&disk.snapshot(), file.as_file()).map_err(text);
         let says_so = dumped.as_ref().is_err_and(|error| error.ends_with("restored-strong, to-eventual, to-strong"));
         check(says_so, &format!("the dump of a damaged disk ends with {dumped:?}"))?;
 
