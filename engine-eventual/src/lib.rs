@@ -80,7 +80,7 @@ pub use gossip::{GossipConfig, MachineGossip, NodeGossip, ReplicaGossip};
 pub use handle::{EventualReplicaError, EventualReplicaInfo, EventualReplicaSpec, Handle, Metrics, Standing};
 pub use members::{Change, Members};
 pub use message::{Envelope, Message, MessageError};
-pub use missed::{Missed, Watcher};
+pub use missed::{Missed, PageEnd, Watcher};
 pub use planted::Planted;
 
 pub use self::core::{

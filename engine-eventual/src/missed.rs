@@ -1,7 +1,7 @@
 //! The changes that a watcher has missed, if it has no position in this member's feed.
 //!
 //! The keys come from the feed's list of writes, or else from the index. Each key is returned with its present record. Pages
-//! follow the times of the writes, so the end of a page is a frontier, with which any member can continue.
+//! follow the times of the writes, so the end of a page is a frontier, with which other members can continue.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -36,11 +36,22 @@ pub enum Missed {
     /// With these, it has reached its goal.
     All(Vec<Update>),
     /// With these, it knows the writes up to a frontier, and more follow.
-    Page(Vec<Update>, Token),
+    Page(Vec<Update>, PageEnd),
     /// Too many of them are beyond this member's own frontier, where no page can end.
     Later,
     /// This member no longer knows all of them.
     Gone,
+}
+
+/// The position of a watcher between two pages.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PageEnd {
+    /// The watcher knows the writes up to here, unless a later write has replaced them.
+    pub reached: Token,
+    /// The writes of the next pages. They may hide earlier ones, so another member must have them before it continues.
+    pub remaining: Frontier,
+    /// Whether the next pages have an end whose deadline is unknown. Another member may list it before `reached`, and so cannot continue.
+    pub has_inexact_end: bool,
 }
 
 /// A key that may have changed.
@@ -50,6 +61,8 @@ struct Candidate {
     stamp: Stamp,
     /// Whether the value with this stamp may have ended. Otherwise it was written.
     is_end: bool,
+    /// Whether all members list the change with this time.
+    is_exact: bool,
 }
 
 /// Returns the writes beyond a frontier, unless the index has lost one, or they are too many. No record is beyond `written`.
@@ -106,7 +119,7 @@ impl Watcher<'_> {
             match settled {
                 // A settlement changes a known value only if it ends it.
                 Some(version) if self.knows(version) => {
-                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis() });
+                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis(), is_exact: false });
                 }
                 _ => unknown.push((stamp, key)),
             }
@@ -118,11 +131,11 @@ impl Watcher<'_> {
         let mut updates = Vec::new();
         let mut size = 0;
         let mut reached = None;
-        for candidate in candidates {
-            let is_beyond = self.is_beyond_goal(&candidate);
+        for (at, candidate) in candidates.iter().enumerate() {
+            let is_beyond = self.is_beyond_goal(candidate);
             match reached {
                 Some(time) if size >= self.bytes && (is_beyond || time < candidate.time) => {
-                    return Ok(Missed::Page(updates, self.up_to(time)));
+                    return Ok(Missed::Page(updates, self.page_end(time, &candidates[at..])));
                 }
                 None if size > limits::TXN_BYTES => return Ok(Missed::Later),
                 _ if !is_beyond => reached = Some(candidate.time),
@@ -153,22 +166,37 @@ impl Watcher<'_> {
         }
     }
 
-    /// Returns the frontier after all candidates up to a time.
-    fn up_to(&self, time: Hlc) -> Token {
+    /// Returns the position after all candidates up to a time, and before the `rest`.
+    fn page_end(&self, time: Hlc, rest: &[Candidate]) -> PageEnd {
         let reached = |&(node, goal): &(NodeId, Hlc)| (node, self.known.time_of(node).max(time).min(goal));
-        Token { epoch: self.goal.epoch, seen: self.goal.seen.iter().map(reached).collect() }
+        let mut remaining = Frontier::default();
+        for write in rest.iter().filter(|candidate| !candidate.is_end) {
+            remaining.raise(write.stamp.node, write.stamp.hlc);
+        }
+        PageEnd {
+            reached: Token { epoch: self.goal.epoch, seen: self.goal.seen.iter().map(reached).collect() },
+            remaining,
+            has_inexact_end: rest.iter().any(|candidate| !candidate.is_exact),
+        }
     }
 }
 
 impl Candidate {
     /// Returns one candidate for each key: its last write, which also shows an end, or else its last end.
     fn list(writes: Vec<(Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
-        let writes = writes.into_iter().map(|(stamp, key)| Candidate { time: stamp.hlc, key, stamp, is_end: false });
-        let ends = ends.into_iter().map(|End { key, stamp, time_ms }| Candidate {
+        let writes = writes.into_iter().map(|(stamp, key)| Candidate {
+            time: stamp.hlc,
+            key,
+            stamp,
+            is_end: false,
+            is_exact: true,
+        });
+        let ends = ends.into_iter().map(|End { key, stamp, time_ms, is_exact }| Candidate {
             time: Hlc::from_millis(time_ms),
             key,
             stamp,
             is_end: true,
+            is_exact,
         });
 
         let mut candidates = Vec::from_iter(writes.chain(ends));
@@ -178,9 +206,10 @@ impl Candidate {
     }
 
     /// Returns the change for a watcher, given the present record of the key.
-    fn update(self, record: Record) -> Option<Update> {
-        let Candidate { key, stamp, is_end, .. } = self;
-        if is_end {
+    fn update(&self, record: Record) -> Option<Update> {
+        let key = self.key.clone();
+        let stamp = self.stamp;
+        if self.is_end {
             let goes_on = record.stamp == stamp && record.body.deadline().is_some();
             let has_ended = row::is_life(&key) && !goes_on || record == Record::tombstone(stamp);
             return has_ended.then_some(Update { key, stamp, old: None, new: None, expired: true });
@@ -211,6 +240,23 @@ mod tests {
         let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new()).unwrap();
         let deleted = Update { key: "k".into(), stamp: stamp(2, 7), old: None, new: None, expired: false };
         assert_eq!(missed, Missed::All(vec![deleted]));
+    }
+
+    #[test]
+    fn a_page_names_what_another_member_needs_to_continue() {
+        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+        let stamp = |time_ms| Stamp { epoch: id.epoch, hlc: Hlc::from_millis(time_ms), node: NodeId(1) };
+        let frontier = |time_ms| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc::from_millis(time_ms))] };
+        let watcher = Watcher { known: &frontier(10), goal: &frontier(90), range: &KeyRange::all(), bytes: 1 };
+
+        for is_exact in [true, false] {
+            let writes = [(stamp(20), "twice".into()), (stamp(30), "once".into()), (stamp(40), "twice".into())];
+            let ends = vec![End { key: "ended".into(), stamp: stamp(5), time_ms: 50, is_exact }];
+            let Ok(Missed::Page(_, end)) = watcher.page(&*MemoryStore::new(), id, writes, ends) else { panic!() };
+
+            let remaining = Frontier::from_iter(frontier(40).seen);
+            assert_eq!(end, PageEnd { reached: frontier(30), remaining, has_inexact_end: !is_exact });
+        }
     }
 
     #[test]

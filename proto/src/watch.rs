@@ -95,6 +95,11 @@ pub struct LocalPlace {
     pub sequence: u64,
 }
 
+impl LocalPlace {
+    /// The sequence of a watcher that has no place in the feed yet, but that only this node can continue.
+    pub const BOUND: u64 = u64::MAX;
+}
+
 /// The answer to a request for changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchPage {

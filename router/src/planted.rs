@@ -42,6 +42,8 @@ pub enum Planted {
     EndsUnnoticed,
     /// Gives a watcher from another member only the first page of its missed changes.
     OnePageOfMissed,
+    /// Lets another member continue such a page, although it may list an end before the frontier of the page.
+    PagesPassEnds,
     /// Lets an eventual watch wait for writes that were given up with their member.
     AwaitsLostWrites,
     /// Serves a session that has seen such writes as if nothing had happened.

@@ -179,10 +179,10 @@ struct FeedState {
     /// The position before the first commit in the list, and the one after the last.
     from: Option<WatchPosition>,
     place: Option<WatchPosition>,
-    /// The number of the last commit of each key in an eventual epoch, among those up to `indexed`. Only
+    /// The last change of each key in an eventual epoch, among the commits up to `indexed`. Only
     /// readers extend it, so it costs nothing without watchers.
     /// Each epoch has its own: the strong epoch between two of them begins with the last changes of the first.
-    latest: BTreeMap<Epoch, HashMap<Box<[u8]>, u64>>,
+    latest: BTreeMap<Epoch, HashMap<Box<[u8]>, LatestChange>>,
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
@@ -194,6 +194,13 @@ struct FeedState {
     dismissal: Option<(u64, WatchPosition)>,
     /// The feed of the start before, until the replica is opened.
     saved: Option<Box<SavedFeed>>,
+}
+
+/// The last change of a key.
+#[derive(Clone, Copy)]
+struct LatestChange {
+    commit: u64,
+    stamp: Stamp,
 }
 
 /// Changes that [`Feed::prepare`] has copied, and their size. The default has none.
@@ -212,6 +219,8 @@ struct FeedCommit {
 pub struct Part {
     /// The changes of keys in the range.
     pub commits: Vec<Commit>,
+    /// The versions of the later changes for which some were left out.
+    pub replacing: Vec<Stamp>,
     /// The number of the last commit that was looked at.
     pub next: u64,
     /// The position after it.
@@ -286,6 +295,10 @@ impl Feed {
     /// Notes that the feed lacks the writes up to `held`, and the ends up to a time.
     pub fn note_unknown_steps(&self, held: Token, time_ms: u64) {
         let mut state = self.lock();
+        // Later writes may have replaced the values of an earlier epoch, and the strong epoch in between lists none.
+        if held.epoch > state.writes.epoch() {
+            state.ends = Ends::default();
+        }
         state.writes = Writes::after(held);
         state.ends.forget(time_ms);
     }
@@ -446,11 +459,11 @@ impl Feed {
     pub fn read(&self, known: u64, range: &KeyRange, bytes: usize) -> Result<Part, Gap> {
         let mut state = self.lock();
         let place = state.place.clone().ok_or(Gap)?;
-        let skip = (known + 1).checked_sub(state.first).ok_or(Gap)? as usize;
+        let skip = known.saturating_add(1).checked_sub(state.first).ok_or(Gap)? as usize;
         if known > state.end() {
             return Err(Gap);
         }
-        let mut part = Part { commits: Vec::new(), next: known, place, end: true };
+        let mut part = Part { commits: Vec::new(), replacing: Vec::new(), next: known, place, end: true };
         let mut size = 0;
         let mut looked = 0;
         let mut found = Vec::new();
@@ -465,11 +478,15 @@ impl Feed {
             let latest = state.latest.get(&commit.place.epoch());
             for update in commit.updates.iter() {
                 looked += 1;
-                if range.contains(&row::owner(update.key))
-                    && latest.and_then(|latest| latest.get(update.key)).is_none_or(|latest| *latest <= part.next)
-                {
-                    size += UPDATE_BYTES + update.key.len() + update.rest.len();
-                    updates.push(commit.updates.unpacker(&update));
+                if !range.contains(&row::owner(update.key)) {
+                    continue;
+                }
+                match latest.and_then(|latest| latest.get(update.key)) {
+                    Some(latest) if latest.commit > part.next => part.replacing.push(latest.stamp),
+                    _ => {
+                        size += UPDATE_BYTES + update.key.len() + update.rest.len();
+                        updates.push(commit.updates.unpacker(&update));
+                    }
                 }
             }
             if !updates.is_empty() {
@@ -539,10 +556,10 @@ impl FeedState {
         let from = self.first.max(self.indexed + 1);
         for (commit, number) in self.commits.range((from - self.first) as usize..).zip(from..) {
             if matches!(commit.place, WatchPosition::Frontier(_)) {
-                self.latest
-                    .entry(commit.place.epoch())
-                    .or_default()
-                    .extend(commit.updates.iter().map(|update| (update.key.into(), number)));
+                let latest = self.latest.entry(commit.place.epoch()).or_default();
+                for update in commit.updates.iter() {
+                    latest.insert(update.key.into(), LatestChange { commit: number, stamp: update.stamp() });
+                }
             }
         }
         self.indexed = self.end();
@@ -554,7 +571,7 @@ impl FeedState {
         self.latest.retain(|of, _| *of >= epoch);
         if let Some(latest) = self.latest.get_mut(&epoch).filter(|_| self.first <= self.indexed) {
             for update in commit.updates.iter() {
-                if latest.get(update.key) == Some(&self.first) {
+                if latest.get(update.key).is_some_and(|latest| latest.commit == self.first) {
                     latest.remove(update.key);
                 }
             }
@@ -675,12 +692,28 @@ mod tests {
         feed.publish(place(), vec![update("a")]);
         let part = feed.read(0, &KeyRange::all(), usize::MAX).unwrap();
         assert_eq!(keys(&part), ["b", "a"]);
+        let first = feed.read(0, &KeyRange::all(), 1).unwrap();
+        assert_eq!(keys(&first), ["b"]);
+        assert_eq!(first.replacing, [update("a").stamp], "a page passes the first change of a");
         feed.publish(place(), vec![update("b")]);
         assert_eq!(keys(&feed.read(0, &KeyRange::all(), usize::MAX).unwrap()), ["a", "b"], "also after a read");
         feed.room.store(0, Relaxed);
         feed.publish(place(), vec![update("b"), update("c")]);
         assert_eq!(feed.read(3, &KeyRange::key("b"), usize::MAX).unwrap().commits[0].updates, [update("b")]);
         assert_eq!(feed.lock().latest.values().flatten().count(), 2, "keys leave with their commits");
+    }
+
+    #[test]
+    fn an_eventual_epoch_lists_no_end_of_an_earlier_one() {
+        let feed = feed();
+        let start = |epoch| Token { epoch: Epoch(epoch), seen: Vec::new() };
+        let end = End { key: "a".into(), stamp: Stamp::default(), time_ms: 5, is_exact: true };
+        feed.note_unknown_steps(start(2), 0);
+        feed.note_step(&[], std::slice::from_ref(&end));
+        assert_eq!(feed.ends_after(&start(2), &KeyRange::all()), Some(vec![end]));
+
+        feed.note_unknown_steps(start(4), 0);
+        assert_eq!(feed.ends_after(&start(4), &KeyRange::all()), Some(Vec::new()));
     }
 
     #[test]

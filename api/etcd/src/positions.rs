@@ -80,8 +80,10 @@ impl Positions {
 
 /// Returns whether a position certainly has no more changes than another one.
 fn is_before(one: &WatchCursor, other: &WatchCursor) -> bool {
-    let place =
-        |cursor: &WatchCursor| cursor.local.map(|LocalPlace { node, boot, sequence }| ((node, boot), sequence));
+    let place = |cursor: &WatchCursor| {
+        let LocalPlace { node, boot, sequence } = cursor.local?;
+        (sequence != LocalPlace::BOUND).then_some(((node, boot), sequence))
+    };
     match (place(one), place(other)) {
         (Some((one_node, one)), Some((other_node, other))) => one_node == other_node && one <= other,
         _ => false,

@@ -147,7 +147,7 @@ impl<'a> Registers<'a> {
     /// Replaces a value by the record of its end.
     pub(crate) fn end(&mut self, meta: &mut Meta, key: &Bytes, old: &Record, end: Option<Record>, time_ms: u64) {
         self.replace(meta, key, Some(old), end);
-        self.note_end(key, old.stamp, time_ms);
+        self.note_end(End { key: key.clone(), stamp: old.stamp, time_ms, is_exact: old.deadline() == Some(time_ms) });
         if let Some(update) = self.updates.last_mut().filter(|_| !row::is_reserved(key)) {
             update.expired = true;
         }
@@ -159,7 +159,7 @@ impl<'a> Registers<'a> {
     fn as_of(&mut self, meta: &Meta, key: &Bytes, record: Record) -> Record {
         match record.deadline() {
             Some(deadline_ms) if deadline_ms <= meta.frontier.last().millis() => {
-                self.note_end(key, record.stamp, deadline_ms);
+                self.note_end(End { key: key.clone(), stamp: record.stamp, time_ms: deadline_ms, is_exact: true });
                 record.ended(key)
             }
             _ => record,
@@ -171,10 +171,10 @@ impl<'a> Registers<'a> {
         row::is_plain(key) && matches!(self.get(key), Ok(Some(own)) if own.stamp > stamp)
     }
 
-    /// Notes that a value may have ended at a time.
-    pub(crate) fn note_end(&mut self, key: &Bytes, stamp: Stamp, time_ms: u64) {
-        if row::is_plain(key) || row::is_life(key) {
-            self.ends.push(End { key: key.clone(), stamp, time_ms });
+    /// Notes that a value may have ended.
+    pub(crate) fn note_end(&mut self, end: End) {
+        if row::is_plain(&end.key) || row::is_life(&end.key) {
+            self.ends.push(end);
         }
     }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_proto::{NodeId, Record, Stamp, origin, planted_bug};
-use duet_store::{Remaining, StoreError};
+use duet_store::{End, Remaining, StoreError};
 
 use super::{
     Step,
@@ -303,7 +303,8 @@ impl Sessions {
             // The sender may have ended a value that this replica never had. The end no longer has its deadline.
             let may_be_end = !step.state.meta.frontier.includes(stamp) && record == record.ended(&key);
             if may_be_end && !step.registers.is_outdated(&key, stamp) {
-                step.registers.note_end(&key, stamp, chunk.frontier.last().millis().max(step.cx.clock.now_ms()));
+                let time_ms = chunk.frontier.last().millis().max(step.cx.clock.now_ms());
+                step.registers.note_end(End { key: key.clone(), stamp, time_ms, is_exact: false });
             }
             merged &= step.merge(&key, record, &chunk.frontier)?;
             if let Some(pull) = &mut self.pull {

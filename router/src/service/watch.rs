@@ -114,6 +114,10 @@ impl Run<'_> {
             let position = part.next;
             known = Some(position);
             let events = self.events(part.commits, &mut cursor, deadline).await?;
+            // Another member may have the changes that these have replaced, but would not return them.
+            for stamp in part.replacing.iter().filter(|stamp| stamp.epoch == part.place.epoch()) {
+                note(&mut cursor.seen, stamp.node, stamp.hlc);
+            }
             self.advance(&mut cursor, known, part.place, &events);
             if !events.is_empty() || (part.end && Instant::now() >= until) {
                 return Ok(WatchPage { events, next: cursor });
@@ -231,6 +235,9 @@ impl Run<'_> {
             && self.feed.read(local.sequence, &self.watch.range, 0).is_ok()
         {
             return Ok(Resumed::At(Some(local.sequence)));
+        }
+        if cursor.local.as_ref().is_some_and(|local| local.sequence == LocalPlace::BOUND && !here(&local)) {
+            return Err(compacted("only the node that has answered before knows which expiries the watcher lacks"));
         }
         self.end()?;
         if cursor.place.epoch() > record.epoch && !record.extension.recoveries.is_empty() {

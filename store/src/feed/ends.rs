@@ -21,6 +21,8 @@ pub struct End {
     pub stamp: Stamp,
     /// The deadline, or a later time, in milliseconds since 1970.
     pub time_ms: u64,
+    /// Whether that is the deadline for certain. Otherwise another member may list the end with an earlier time.
+    pub is_exact: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -96,7 +98,7 @@ mod tests {
     use super::*;
 
     fn end(key: &'static str, hlc: u64) -> End {
-        End { key: key.into(), stamp: Stamp { hlc: Hlc(hlc), ..Stamp::default() }, time_ms: hlc }
+        End { key: key.into(), stamp: Stamp { hlc: Hlc(hlc), ..Stamp::default() }, time_ms: hlc, is_exact: true }
     }
 
     #[test]

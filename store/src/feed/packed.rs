@@ -5,6 +5,7 @@
 //! small commits of a large feed share blocks.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use duet_proto::Stamp;
 
 use super::Update;
 
@@ -23,6 +24,12 @@ pub(super) struct Packed(Bytes);
 pub(super) struct PackedUpdate<'a> {
     pub(super) key: &'a [u8],
     pub(super) rest: &'a [u8],
+}
+
+impl PackedUpdate<'_> {
+    pub(super) fn stamp(&self) -> Stamp {
+        postcard::from_bytes(self.rest).expect("this process has packed it")
+    }
 }
 
 /// The unused rest of the latest block.
@@ -83,7 +90,7 @@ impl Packed {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Body, Stamp};
+    use duet_proto::Body;
 
     use super::*;
 

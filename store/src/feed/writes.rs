@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes};
-use duet_proto::{Stamp, Token};
+use duet_proto::{Epoch, Stamp, Token};
 use serde::{Deserialize, Serialize};
 
 /// The largest size at which a block is closed.
@@ -38,6 +38,10 @@ impl Writes {
     /// Begins after the writes that a replica already has.
     pub(super) fn after(held: Token) -> Writes {
         Writes { forgotten: held, ..Writes::default() }
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.forgotten.epoch
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -90,7 +94,7 @@ fn take_write(block: &mut Bytes) -> Option<(Stamp, Bytes)> {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Epoch, Hlc, NodeId};
+    use duet_proto::{Hlc, NodeId};
     use proptest::prelude::*;
 
     use super::*;

@@ -1,11 +1,13 @@
 //! The continuation of an eventual watch that has no position in this member's feed.
 
-use duet_engine_eventual::{Missed, Watcher};
-use duet_proto::{Consistency, EpochId, Error, Token, WatchCursor, WatchPage, WatchPosition, planted_bug, row};
+use duet_engine_eventual::{Missed, PageEnd, Watcher};
+use duet_proto::{
+    Consistency, EpochId, Error, LocalPlace, Token, WatchCursor, WatchPage, WatchPosition, planted_bug, row,
+};
 use duet_store::Commit;
 use tokio::time::Instant;
 
-use super::{Resumed, Run, compacted};
+use super::{Resumed, Run, compacted, note};
 
 impl Run<'_> {
     /// Returns the changes after the frontier of a cursor, or its position in the feed if there are none.
@@ -25,12 +27,18 @@ impl Run<'_> {
         let id = EpochId { namespace: self.record.id, epoch: self.record.epoch };
         let watcher = Watcher { known, goal: &goal, range, bytes: self.bytes() };
         let missed = self.router.eventual.missed(id, &self.feed, watcher, ends);
+        let mut next = cursor.clone();
+        let mut is_bound = false;
         let (mut updates, local, reached) = match missed.map_err(|error| error.at(self.router.config.me))? {
             Missed::All(updates) => (updates, Some(end), goal),
             Missed::Page(updates, _) if self.router.has_planted(crate::Planted::OnePageOfMissed) => {
                 (updates, Some(end), goal)
             }
-            Missed::Page(updates, reached) => (updates, None, reached),
+            Missed::Page(updates, PageEnd { reached, remaining, has_inexact_end }) => {
+                remaining.iter().for_each(|(node, hlc)| note(&mut next.seen, node, hlc));
+                is_bound = has_inexact_end && !self.router.has_planted(crate::Planted::PagesPassEnds);
+                (updates, None, reached)
+            }
             Missed::Later => return Err(self.unavailable("it is still fetching writes from other members")),
             Missed::Gone => return Err(self.gone()),
         };
@@ -43,12 +51,11 @@ impl Run<'_> {
         }
 
         let place = WatchPosition::Frontier(reached);
-        let mut next = cursor.clone();
         let events = self.events(vec![Commit { place: place.clone(), updates }], &mut next, deadline).await?;
         if events.is_empty() && local.is_some() {
             return Ok(Resumed::At(local));
         }
-        self.advance(&mut next, local, place, &events);
+        self.advance(&mut next, local.or(is_bound.then_some(LocalPlace::BOUND)), place, &events);
         Ok(Resumed::With(WatchPage { events, next }))
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_client::{ClientError, Event, KeyChange, KeyRange, Namespace, NewNamespace, WatchCursor};
+use duet_client::{ClientError, Error, Event, KeyChange, KeyRange, Namespace, NewNamespace, WatchCursor};
 use duet_proto::NodeId;
 use duet_transport::sim::Link;
 use tokio::time::{sleep, timeout};
@@ -44,6 +44,47 @@ pub fn run_missed_end(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         match changes_after(&other, &cursor).await {
             Ok(changes) if changes.iter().any(|change| change.key == "service") => {}
             other => return Err(format!("the watcher has missed the end of a value: {other:?}")),
+        }
+        world.stop();
+        Ok(())
+    })
+}
+
+/// Lets a watcher read one page from a member that has got a value only after its end, and continue at the first member.
+///
+/// # Errors
+/// If the watcher keeps the value, or cannot stay with the member of the page.
+pub fn run_paged_end(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let (_, up) = world.create("up", NewNamespace::eventual()).await?;
+        let up = up.timeout(RECOVERY).session(false);
+        let [first, late] = [1, 2].map(|node| up.on(NodeId(node)));
+        let mut changes = until(async || first.watch(KeyRange::all()).start().await.map_err(text)).await?;
+
+        // The value begins and ends while a member is cut off.
+        world.cut(&[2], false, true);
+        until(async || first.put_for("service", "here", LIFETIME).await.map_err(text)).await?;
+        changes.next().await.transpose().map_err(text)?;
+        let cursor = changes.cursor().ok_or("the watcher has no cursor")?;
+        drop(changes);
+        sleep(2 * LIFETIME).await;
+        first.put("later", "").await.map_err(text)?;
+        sleep(LIFETIME).await;
+        world.heal().await?;
+        until(async || check(late.get("later").await.map_err(text)?.is_some(), "a member lacks a write")).await?;
+
+        let mut changes = late.watch(KeyRange::all()).after(cursor).page(1).start().await.map_err(text)?;
+        changes.next().await.transpose().map_err(text)?;
+        let cursor = changes.cursor().ok_or("the watcher has no cursor")?;
+        drop(changes);
+
+        for (member, may_refuse) in [(first, true), (late, false)] {
+            match changes_after(&member, &cursor).await {
+                Ok(changes) if changes.iter().any(|change| change.key == "service") => {}
+                Err(ClientError::Cluster(Error::Compacted { .. })) if may_refuse => {}
+                other => return Err(format!("the watcher has missed the end of a value: {other:?}")),
+            }
         }
         world.stop();
         Ok(())

@@ -71,6 +71,7 @@ planted! {
     a_revision_from_before_a_switch: resumed_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
     a_revision_of_a_deleted_namespace: reused_name, Router::RevisionsAgain, ["missed changes"];
     an_end_that_the_index_does_not_list: missed_end, Router::EndsUnnoticed, ["missed the end"];
+    a_page_that_passes_an_end: paged_end, Router::PagesPassEnds, ["missed the end"];
     a_delete_with_an_earlier_version: forgotten_delete, Eventual::KnownWritesIgnored, ["has gone back"];
     a_watch_that_waits_for_a_lost_write: lost_write, Router::AwaitsLostWrites, ["knows a lost write"];
     a_session_that_is_not_told_of_a_lost_write: lost_write, Router::SilentRewind, ["has read a lost write"];

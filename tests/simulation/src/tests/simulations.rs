@@ -100,6 +100,7 @@ simulations! {
     copied_node, first 1, all 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
     clocks_set_right, first 1, all 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
     missed_end, first 1, all 8: |seed, bug| sim::run_missed_end(seed, bug).map(scripted), [];
+    paged_end, first 1, all 4: |seed, bug| sim::run_paged_end(seed, bug).map(scripted), [];
     forgotten_delete, first 2, all 8: |seed, bug| sim::run_forgotten_delete(seed, bug).map(scripted), [];
     lost_write, first 1, all 6: |seed, bug| sim::run_lost_write(seed, bug).map(scripted), [];
     late_delete, first 1, all 8: |seed, bug| sim::run_late_delete(seed, bug).map(scripted), [];
