@@ -18,6 +18,8 @@ pub enum WayInBug {
     RestoresOpen,
     /// Reads the records of a backup from a member that may be behind.
     BackupsReadLocally,
+    /// Reads a backup from a member that has missed a switch.
+    BackupsOfAnyEpoch,
     /// Saves a snapshot from any node that answers, and calls it complete.
     SavesFromAnyNode,
     /// Reads settings, changes them in the client, and writes them back.

@@ -259,6 +259,10 @@ async fn export_records(
     current: Option<NodeId>,
 ) -> Result<(Exported, bool), Failure> {
     let namespace = open(client, &info.name, export.local)?;
+    if !export.local && !WayInBug::BackupsOfAnyEpoch.is_planted() {
+        // A member that is cut off may still serve an eventual epoch that has ended.
+        namespace.routing().learn(info);
+    }
     if info.mode == Mode::Strong && !export.local || WayInBug::BackupsReadLocally.is_planted() {
         return Ok((export_file(namespace, export).await?, false));
     }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Age, Answer, Epoch, Error, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceName, NodeId, Op, Query,
-    RequestOptions, Response, Token, TraceParent, WriteId, content,
+    Age, Answer, Epoch, Error, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId,
+    Op, Query, RequestOptions, Response, Token, TraceParent, WriteId, content,
     deferred::{OutboxPage, OutboxRequest},
 };
 use parking_lot::Mutex;
@@ -188,6 +188,11 @@ impl NamespaceHandle {
             self.cluster.refresh(deadline).await;
         }
         Ok(known())
+    }
+
+    /// Learns an entry of the catalog. From then on, no answer of an earlier epoch counts.
+    pub fn learn(&self, info: &NamespaceInfo) {
+        self.state.with(|state| state.learn_entry(info));
     }
 
     /// Returns the mode, unless the client does not know the namespace yet.

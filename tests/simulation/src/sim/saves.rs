@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use duet_client::NewNamespace;
-use duet_proto::{NodeId, Role, portion::Shrunk};
+use duet_proto::{Epoch, Mode, NodeId, Role, portion::Shrunk};
 use tokio::time::sleep;
 
 use super::{
@@ -92,6 +92,35 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
         check(both.len() == 2 && both[0] == found[0], &format!("two incomplete saves have left {both:?}"))?;
         let file = kept.join(&both[1]).display().to_string();
         duet(&operator, &["snapshot", "restore", &file, "busy", "--as"], "busy-3", None).await?;
+        run.finish().await
+    })
+}
+
+/// Backs up a namespace that has become strong without a member. The command has last heard from that member.
+///
+/// # Errors
+/// If the backup lacks a strong write.
+pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let lonely = 1 + seed as u32 % 3;
+    let other = NodeId(1 + lonely % 3);
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        run.create("shop", NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
+        sleep(Duration::from_secs(1)).await;
+        let operator = run.world.client(3, Role::Admin).await?;
+        operator.namespace("shop").map_err(text)?.on(NodeId(lonely)).get("newer").await.map_err(text)?;
+
+        run.world.cut(&[lonely], false, true);
+        until(async || run.admin.switch_mode("shop", Mode::Strong, Vec::new()).await.map_err(text)).await?;
+        let shop = run.client.namespace("shop").map_err(text)?.on(other);
+        until(async || check(shop.put("newer", "v").await.map_err(text)?.epoch > Epoch::FIRST, "no switch")).await?;
+
+        let backup = folder.path().join("backup");
+        duet(&operator, &["backup"], &backup, None).await?;
+        let records = fs::read_to_string(backup.join("shop.jsonl")).map_err(text)?;
+        check(records.contains("newer"), "a backup lacks a strong write")?;
+        run.world.cut(&[lonely], false, false);
         run.finish().await
     })
 }

@@ -146,6 +146,7 @@ planted! {
     a_patch_that_runs_in_the_client: settings, WayIn::PatchesInTheClient, ["an acknowledged setting is lost"];
     a_forwarder_that_drops_options: settings, WayIn::ForwardsWithoutOptions, ["an option is dropped"];
     a_report_without_problems: sick_disk, WayIn::ReportsNoProblems, ["beside a sick disk"];
+    a_backup_of_an_epoch_that_has_ended: backup_after_switch, WayIn::BackupsOfAnyEpoch, ["lacks a strong write"];
     a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_name_that_counts_as_an_identity: earlier_cluster, Router::NameIsIdentity, ["two clusters meet"];
     a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
