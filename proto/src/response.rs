@@ -145,6 +145,8 @@ tagged! {
         optional 9 => stages: Option<Box<crate::StageTimes>>,
         /// Whether the session must keep its tokens of earlier epochs, because they name writes that were given up.
         optional 10 => keeps_tokens: bool,
+        /// Whether the replica has TTLs that were given without the time of the cluster. Their deadlines may be too early.
+        optional 11 => has_provisional: bool,
     }
 }
 

@@ -106,6 +106,8 @@ pub enum Planted {
     RestoredLeasesRenewed,
     /// Saves a snapshot without the answers to writes with an idempotency key.
     AnswersNotSaved,
+    /// Gives the provisional values in a snapshot deadlines by the wall clock.
+    SavesWallDeadlines,
     /// Gives out the locks of a deleted or replaced namespace at once.
     EarlierLocksForgotten,
     /// Drops the writes that a cut-off replica has taken after a restore has replaced it.

@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use super::{
     continuity::revision,
-    export::{Exported, export_file},
+    export::{Exported, early_expiries, export_file},
     snapshot::{current_among, current_node, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
@@ -88,6 +88,9 @@ pub(super) struct BackedUpNamespace {
     /// Whether it may lack acknowledged writes, because too few of its eventual replicas answered.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) incomplete: bool,
+    /// Whether some expiry times may be too early, because a node gave them without the time of the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) early_expiries: bool,
 }
 
 /// Runs the command.
@@ -148,8 +151,12 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&args.dir.join(LIST), &text)?;
-    if let Some(doubt) = list.doubt() {
-        return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", args.dir.display())));
+    match list.doubt() {
+        Some(doubt) if args.local => say(format!("warning: {doubt}")),
+        Some(doubt) => {
+            return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", args.dir.display())));
+        }
+        None => {}
     }
     printer.answer(&list, || list.render())
 }
@@ -248,6 +255,7 @@ async fn keep(
         leader_zone: placement.leader_zone,
         revision,
         incomplete,
+        early_expiries: done.has_early_expiries,
     })
 }
 
@@ -351,8 +359,10 @@ impl List {
     /// Names the namespaces that may lack acknowledged writes.
     pub(super) fn doubt(&self) -> Option<String> {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
-        (!names.is_empty())
-            .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)))
+        let lacks_writes = (!names.is_empty())
+            .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)));
+        let early = self.namespaces.iter().find(|kept| kept.early_expiries).map(|kept| early_expiries(&kept.name));
+        lacks_writes.into_iter().chain(early).reduce(|first, second| format!("{first}; {second}"))
     }
 
     pub(super) fn render(&self) -> String {

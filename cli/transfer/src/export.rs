@@ -13,6 +13,7 @@ use duet_cli_common::{
     output::{Printer, counted, say, size},
 };
 use duet_client::{Client, Element, Namespace};
+use duet_proto::NamespaceName;
 use duet_report::text::{Text, escape, shorten, unescape};
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
@@ -108,6 +109,9 @@ pub(crate) struct Exported {
     pub(crate) records: u64,
     /// Values with a lease, which are left out.
     pub(crate) leased: u64,
+    /// Whether some expiry times in the file may be too early.
+    #[serde(skip)]
+    pub(crate) has_early_expiries: bool,
     bytes: u64,
     seconds: f64,
 }
@@ -118,12 +122,23 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
         Err(failure) if failure.code == READER_LEFT => return Ok(()),
         done => done?,
     };
+    if done.has_early_expiries {
+        return Err(Failure::incomplete(format!("all records are written, but {}", early_expiries(&args.namespace))));
+    }
     let text = format!("{} ({}) in {:.1} s", counted(done.records, "record"), size(done.bytes), done.seconds);
     if args.file == Path::new("-") {
         say(text);
         return Ok(());
     }
     printer.answer(&done, || text)
+}
+
+/// Explains [`Exported::has_early_expiries`].
+pub(crate) fn early_expiries(name: &NamespaceName) -> String {
+    format!(
+        "some expiry times of {name} may be too early, because a node gave them without the time of the cluster; \
+         repeat this when the node has reconnected, or keep the TTLs with: duet snapshot save FILE --local"
+    )
 }
 
 /// Exports to a file, with progress on standard error.
@@ -162,6 +177,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
     let started = Instant::now();
     let mut done = Exported::default();
     let mut formulas = 0;
+    let mut has_expiries = false;
     let bar = bar(None);
     let mut next = records.next().await?;
     // Opening the file empties it, so first the cluster must have answered: a mistyped namespace
@@ -188,6 +204,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
             format == ExportFormat::Csv
                 && [record.name.key(), &record.value].into_iter().any(|cell| is_formula(cell)),
         );
+        has_expiries |= format == ExportFormat::Jsonl && record.expires_ms.is_some();
         let record = format.record(record).map_err(|mut failure| {
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
@@ -209,6 +226,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
         file.sync_all().map_err(about(&args.file))?;
     }
     bar.finish_and_clear();
+    done.has_early_expiries = has_expiries && records.has_provisional;
     done.leased = records.leased;
     if done.leased > 0 {
         say(format!(

@@ -88,6 +88,8 @@ pub(super) struct Records {
     notice: Option<String>,
     /// The number of values that were left out because they have a lease.
     pub(super) leased: u64,
+    /// Whether some expiry times may be too early, because they were given without the time of the cluster.
+    pub(super) has_provisional: bool,
 }
 
 impl Records {
@@ -112,6 +114,7 @@ impl Records {
             ends: true,
             notice: None,
             leased: 0,
+            has_provisional: false,
         }
     }
 
@@ -216,6 +219,7 @@ impl Records {
             self.notice =
                 Some(crossing(self.namespace.name(), &Crossed { last, epoch: meta.epoch, mode: meta.mode }));
         }
+        self.has_provisional |= meta.has_provisional;
         self.before = last.map(|last| (meta.epoch, last));
         self.rest = more.and_then(|last| range.after(&last));
         self.leased += page.iter().filter(|record| record.is_none()).count() as u64;

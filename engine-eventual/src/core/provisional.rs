@@ -52,6 +52,10 @@ impl ProvisionalValues {
         Ok(ProvisionalValues { first, saved_ms, saved_at_ms: None, has_backlog: false })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_none()
+    }
+
     /// Returns whether the replica has values that it will have to settle.
     pub(super) fn are_open(&self, state: &State) -> bool {
         self.first.is_some() && may_settle(state)

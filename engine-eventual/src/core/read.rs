@@ -31,6 +31,7 @@ pub(crate) struct Reader {
     /// For each origin, the time of its latest record.
     pub(crate) written: Frontier,
     markers: Frontier,
+    has_provisional: bool,
     /// Whether a planted bug leaves stamps out of tokens.
     forgets_stamps: bool,
 }
@@ -49,6 +50,7 @@ impl Replica {
             fenced: self.state.synced.fence.is_some(),
             written: self.written.all.clone(),
             markers: self.state.markers.clone(),
+            has_provisional: !self.roles.provisional.is_empty(),
             forgets_stamps: self.state.config.has_planted(Planted::TokenWithoutStamps),
         }
     }
@@ -61,6 +63,7 @@ impl Replica {
         reader.frontier.copy(&self.state.synced.frontier);
         reader.written.join(&self.written.all);
         reader.markers.join(&self.state.markers);
+        reader.has_provisional = !self.roles.provisional.is_empty();
         reader.fenced = self.state.synced.fence.is_some();
     }
 
@@ -133,7 +136,13 @@ impl Reader {
             Op::Leases { id } => self.list_leases(view, *id, damaged)?,
             _ => return Err(Error::InvalidRequest { why: "a write was sent as a read".into() }),
         };
-        let meta = AnswerMeta { epoch, mode: Mode::Eventual, token: Some(seen), ..AnswerMeta::default() };
+        let meta = AnswerMeta {
+            epoch,
+            mode: Mode::Eventual,
+            token: Some(seen),
+            has_provisional: self.has_provisional,
+            ..AnswerMeta::default()
+        };
         Ok(Answer { outcome, meta })
     }
 

@@ -185,11 +185,12 @@ pub(super) async fn read(
         router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
     planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
     planted_bug!(router, AnswersNotSaved, with_answers = false);
+    // Programs of 0.3.0 cannot read provisional deadlines. They get those of the wall clock, as from their own nodes.
+    let fixes_deadlines = !with_answers || router.has_planted(crate::Planted::SavesWallDeadlines);
     let latest_ms = router.clock.latest_ms();
     let reading = storage::off_thread(router, move |_| {
         let (mut block, next) = export.block(&from, with_answers)?;
-        // Programs of 0.3.0 cannot read provisional deadlines. They get those of the wall clock, as from their own nodes.
-        if !with_answers && export.may_have_provisional()? {
+        if fixes_deadlines && export.may_have_provisional()? {
             block = block::with_final_deadlines(&block, latest_ms, &mut Digest::default())
                 .map_err(|error| StoreError::Io { what: format!("cannot encode a block: {error}") })?;
         }

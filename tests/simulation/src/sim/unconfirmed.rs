@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use duet_client::{Event, KeyRange, Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId};
+use duet_proto::{Mode, NodeId, Role, portion::Shrunk};
 use futures::{TryStreamExt, future::try_join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{
-    Bug, Finding, RECOVERY,
+    Bug, Finding, RECOVERY, duet,
     placement::{Run, check},
     simulate, text, until,
 };
@@ -106,6 +106,56 @@ pub fn run_unconfirmed_ttls(seed: u64, planted: Option<Bug>) -> Result<(), Findi
         for member in &staying {
             check(count(member).await? == 0 && !has_visitor(member).await?, "a value outlasts its TTL")?;
         }
+        run.finish().await
+    })
+}
+
+/// Saves a snapshot at a node that has restarted alone with a slow clock, and restores it later.
+///
+/// # Errors
+/// If a restored value ends early or stays, or an export hides that its expiry times lag.
+pub fn run_unconfirmed_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let _small = Shrunk::by(seed);
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let operator = run.world.client(3, Role::Admin).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        let [snapshot, export] = ["site.duet", "site.jsonl"].map(|name| folder.path().join(name));
+        run.create("passes", NewNamespace { members: vec![NodeId(3)], ..NewNamespace::eventual() }).await?;
+        sleep(Duration::from_secs(2)).await;
+
+        // The node loses its link, its power and its clock.
+        run.world.cut(&[3], false, true);
+        run.world.crash(3);
+        sleep(DOWNTIME).await;
+        run.world.boot(3).await?;
+        run.world.set_clock(3, -2 * DOWNTIME.as_millis() as i64);
+        sleep(Duration::from_secs(5)).await;
+
+        let writer = run.client.namespace("passes").map_err(text)?.timeout(RECOVERY).on(NodeId(3));
+        let keys = (0..BATCH_KEYS).map(|key| format!("pass/{key}"));
+        keys.fold(writer.batch(), |batch, key| batch.put_for(key, "valid", TTL)).run().await.map_err(text)?;
+        if seed.is_multiple_of(2) {
+            writer.set("visitors").add("ada").await.map_err(text)?;
+            writer.expire("visitors", TTL).await.map_err(text)?;
+        }
+        duet(&operator, &["snapshot", "save", "--local"], &snapshot, None).await?;
+        let exported = duet(&operator, &["export", "passes"], &export, None).await;
+        let says_so = exported.as_ref().is_err_and(|error| error.contains("may be too early"));
+        check(says_so, &format!("an export with lagging expiry times ends with {exported:?}"))?;
+
+        run.world.heal().await?;
+        until(async || duet(&operator, &["export", "passes"], &export, None).await).await?;
+        let file = snapshot.display().to_string();
+        let began = Instant::now();
+        duet(&operator, &["snapshot", "restore", &file, "passes", "--as"], "restored", None).await?;
+        let restored = run.client.namespace("restored").map_err(text)?.timeout(RECOVERY);
+
+        sleep_until(began + TTL * 9 / 10).await;
+        check(count(&restored).await? == BATCH_KEYS, "restored values have ended early")?;
+        check(has_visitor(&restored).await? == seed.is_multiple_of(2), "a restored set has ended early")?;
+        sleep(TTL / 5).await;
+        check(count(&restored).await? == 0 && !has_visitor(&restored).await?, "a restored value outlasts its TTL")?;
         run.finish().await
     })
 }

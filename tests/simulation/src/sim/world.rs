@@ -642,6 +642,13 @@ impl World {
         }
     }
 
+    /// Sets the wall clock of a node to the simulated time plus this number of milliseconds.
+    pub(super) fn set_clock(&self, node: u32, ahead_ms: i64) {
+        if let Some(machine) = self.machines.get(&node) {
+            machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+        }
+    }
+
     /// Sets all wall clocks to the simulated time plus this number of milliseconds. From now on,
     /// their rate is right.
     pub fn set_clocks(&self, ahead_ms: i64) {

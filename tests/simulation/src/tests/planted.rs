@@ -41,6 +41,7 @@ planted! {
     strong_values_that_end_by_a_wall_clock: strong_lifetimes, Eventual::FollowJumps, ["was written for"];
     eventual_values_that_end_by_a_wall_clock: eventual_lifetimes, Eventual::FollowJumps, ["was written for"];
     a_deadline_by_a_time_that_lags: unconfirmed_ttls, Eventual::LaggingDeadlines, ["ended early"];
+    a_snapshot_with_deadlines_of_the_wall_clock: unconfirmed_snapshot, Router::SavesWallDeadlines, ["ended early"];
     a_value_that_only_its_writer_settles: unconfirmed_ttls, Eventual::OnlyWritersSettle, ["outlasts"];
     a_member_that_leaves_before_it_settles: unconfirmed_ttls, Eventual::LeavesBeforeSettling, ["outlasts"];
     an_abandoned_write_that_is_stamped_late: abandoned_write, Eventual::StampTooLate, ["an abandoned write"];
