@@ -117,11 +117,9 @@ impl Watcher<'_> {
             let settled = marker::version(&written).filter(|version| version.epoch == id.epoch);
             let key = subject.unwrap_or(written);
             match settled {
-                // A settlement changes a known value only if it ends it.
-                Some(version) if self.knows(version) => {
-                    ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis(), is_exact: false });
-                }
-                _ => unknown.push((stamp, key)),
+                // A settlement changes a value only if it ends it. The write of the value is listed by itself.
+                Some(version) => ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis(), is_exact: false }),
+                None => unknown.push((stamp, key)),
             }
         }
 
@@ -257,6 +255,19 @@ mod tests {
             let remaining = Frontier::from_iter(frontier(40).seen);
             assert_eq!(end, PageEnd { reached: frontier(30), remaining, has_inexact_end: !is_exact });
         }
+    }
+
+    #[test]
+    fn a_settlement_does_not_hide_its_write() {
+        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+        let stamp = |time_ms| Stamp { epoch: id.epoch, hlc: Hlc::from_millis(time_ms), node: NodeId(1) };
+        let frontier = |time_ms| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc::from_millis(time_ms))] };
+        let watcher = Watcher { known: &frontier(10), goal: &frontier(90), range: &KeyRange::all(), bytes: 1 };
+
+        let settlement = marker::key(b"settled", stamp(20));
+        let writes = [(stamp(20), "settled".into()), (stamp(30), "other".into()), (stamp(40), settlement)];
+        let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new());
+        assert!(matches!(&missed, Ok(Missed::Page(updates, _)) if updates[0].key == "settled"), "{missed:?}");
     }
 
     #[test]
