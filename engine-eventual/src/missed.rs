@@ -3,7 +3,10 @@
 //! The keys come from the feed's list of writes, or else from the index. Each key is returned with its present record. Pages
 //! follow the times of the writes, so the end of a page is a frontier, with which other members can continue.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use bytes::Bytes;
 use duet_proto::{EpochId, Hlc, KeyRange, NodeId, Record, Stamp, Token, limits, row};
@@ -61,6 +64,8 @@ struct Candidate {
     stamp: Stamp,
     /// Whether the value with this stamp may have ended. Otherwise it was written.
     is_end: bool,
+    /// The node whose write or settlement has this time. `None` for an end in the feed's list.
+    origin: Option<NodeId>,
     /// Whether all members list the change with this time.
     is_exact: bool,
 }
@@ -100,9 +105,10 @@ impl Watcher<'_> {
         view: &dyn View,
         id: EpochId,
         writes: impl IntoIterator<Item = (Stamp, Bytes)>,
-        mut ends: Vec<End>,
+        ends: Vec<End>,
     ) -> Result<Missed, StoreError> {
-        let mut unknown = Vec::new();
+        let ended = BTreeSet::from_iter(ends.iter().map(|end| end.stamp));
+        let mut candidates = Vec::from_iter(ends.into_iter().map(Candidate::end));
         let mut last_known = BTreeMap::<Bytes, Stamp>::new();
         for (stamp, written) in writes {
             let subject = marker::subject(&written);
@@ -115,15 +121,14 @@ impl Watcher<'_> {
                 continue;
             }
             let settled = marker::version(&written).filter(|version| version.epoch == id.epoch);
-            let key = subject.unwrap_or(written);
-            match settled {
-                // A settlement changes a value only if it ends it. The write of the value is listed by itself.
-                Some(version) => ends.push(End { key, stamp: version, time_ms: stamp.hlc.millis(), is_exact: false }),
-                None => unknown.push((stamp, key)),
-            }
+            let write = Candidate::write(subject.unwrap_or(written), stamp);
+            // A settlement changes a value only if it ends it. The write of the value is listed by itself.
+            candidates.push(Candidate { stamp: settled.unwrap_or(stamp), is_end: settled.is_some(), ..write });
         }
 
-        let mut candidates = Candidate::list(unknown, ends);
+        // One candidate remains for each key: its last write, which also shows an end, or else its last end.
+        candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
+        candidates.dedup_by(|next, kept| next.key == kept.key);
         candidates.sort_by_key(|candidate| (self.is_beyond_goal(candidate), candidate.time));
 
         let mut updates = Vec::new();
@@ -147,7 +152,12 @@ impl Watcher<'_> {
             };
             size += EVENT_BYTES + candidate.key.len() + record.as_ref().map_or(0, |record| record.body.size());
             // All members had the tombstone, so it was forgotten. It may be of a later write, which the watcher knows.
-            let last = last_known.get(&candidate.key).map_or(candidate.stamp, |known| candidate.stamp.max(*known));
+            let known = last_known.get(&candidate.key);
+            if record.is_none() && known.is_none() && candidate.is_end && !ended.contains(&candidate.stamp) {
+                // Such a write may also have come before a settlement, and then is not listed.
+                return Ok(Missed::Gone);
+            }
+            let last = known.map_or(candidate.stamp, |known| candidate.stamp.max(*known));
             updates.extend(candidate.update(record.unwrap_or_else(|| Record::tombstone(last))));
         }
         Ok(Missed::All(updates))
@@ -158,9 +168,9 @@ impl Watcher<'_> {
     }
 
     fn is_beyond_goal(&self, candidate: &Candidate) -> bool {
-        match candidate.is_end {
-            true => self.goal.seen.iter().all(|(_, hlc)| *hlc < candidate.time),
-            false => self.goal.time_of(candidate.stamp.node) < candidate.time,
+        match candidate.origin {
+            Some(origin) => self.goal.time_of(origin) < candidate.time,
+            None => self.goal.seen.iter().all(|(_, hlc)| *hlc < candidate.time),
         }
     }
 
@@ -168,8 +178,8 @@ impl Watcher<'_> {
     fn page_end(&self, time: Hlc, rest: &[Candidate]) -> PageEnd {
         let reached = |&(node, goal): &(NodeId, Hlc)| (node, self.known.time_of(node).max(time).min(goal));
         let mut remaining = Frontier::default();
-        for write in rest.iter().filter(|candidate| !candidate.is_end) {
-            remaining.raise(write.stamp.node, write.stamp.hlc);
+        for (origin, time) in rest.iter().filter_map(|candidate| Some((candidate.origin?, candidate.time))) {
+            remaining.raise(origin, time);
         }
         PageEnd {
             reached: Token { epoch: self.goal.epoch, seen: self.goal.seen.iter().map(reached).collect() },
@@ -180,27 +190,12 @@ impl Watcher<'_> {
 }
 
 impl Candidate {
-    /// Returns one candidate for each key: its last write, which also shows an end, or else its last end.
-    fn list(writes: Vec<(Stamp, Bytes)>, ends: Vec<End>) -> Vec<Candidate> {
-        let writes = writes.into_iter().map(|(stamp, key)| Candidate {
-            time: stamp.hlc,
-            key,
-            stamp,
-            is_end: false,
-            is_exact: true,
-        });
-        let ends = ends.into_iter().map(|End { key, stamp, time_ms, is_exact }| Candidate {
-            time: Hlc::from_millis(time_ms),
-            key,
-            stamp,
-            is_end: true,
-            is_exact,
-        });
+    fn write(key: Bytes, stamp: Stamp) -> Candidate {
+        Candidate { time: stamp.hlc, key, stamp, is_end: false, origin: Some(stamp.node), is_exact: true }
+    }
 
-        let mut candidates = Vec::from_iter(writes.chain(ends));
-        candidates.sort_by_key(|it| (it.key.clone(), it.is_end, Reverse((it.stamp, it.time))));
-        candidates.dedup_by(|next, kept| next.key == kept.key);
-        candidates
+    fn end(End { key, stamp, time_ms, is_exact }: End) -> Candidate {
+        Candidate { time: Hlc::from_millis(time_ms), key, stamp, is_end: true, origin: None, is_exact }
     }
 
     /// Returns the change for a watcher, given the present record of the key.
@@ -226,68 +221,91 @@ mod tests {
 
     use super::*;
 
+    const ID: EpochId = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
+
+    /// Returns a stamp of node 1.
+    fn stamp(time_ms: u64) -> Stamp {
+        Stamp { epoch: ID.epoch, hlc: Hlc::from_millis(time_ms), node: NodeId(1) }
+    }
+
+    fn up_to(stamp: Stamp) -> Token {
+        Token { epoch: ID.epoch, seen: vec![(stamp.node, stamp.hlc)] }
+    }
+
+    /// Returns the smallest page for a watcher that knows the writes up to the time 10.
+    fn first_page(records: &[(Bytes, Record)], writes: &[(Stamp, Bytes)], ends: &[End]) -> Missed {
+        let store = MemoryStore::new();
+        let mut batch = Batch::new();
+        for (key, record) in records {
+            batch.put(Family::Data, layout::data_key(ID.namespace, key), record.encode(key));
+        }
+        store.write(batch).unwrap();
+
+        let watcher =
+            Watcher { known: &up_to(stamp(10)), goal: &up_to(stamp(90)), range: &KeyRange::all(), bytes: 1 };
+        watcher.page(&*store, ID, writes.to_vec(), ends.to_vec()).unwrap()
+    }
+
     #[test]
     fn a_forgotten_tombstone_has_the_version_of_the_last_write() {
-        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
-        let stamp = |node, hlc| Stamp { epoch: id.epoch, hlc: Hlc(hlc), node: NodeId(node) };
-        let frontier = |first| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc(first)), (NodeId(2), Hlc(9))] };
+        let stamp = |node, hlc| Stamp { epoch: ID.epoch, hlc: Hlc(hlc), node: NodeId(node) };
+        let frontier = |first| Token { epoch: ID.epoch, seen: vec![(NodeId(1), Hlc(first)), (NodeId(2), Hlc(9))] };
         let watcher = Watcher { known: &frontier(0), goal: &frontier(9), range: &KeyRange::all(), bytes: 1000 };
 
         // The watcher knows the delete of node 2, but not the earlier put of node 1.
         let writes = [(stamp(1, 5), "k".into()), (stamp(2, 7), "k".into()), (stamp(2, 8), "known".into())];
-        let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new()).unwrap();
+        let missed = watcher.page(&*MemoryStore::new(), ID, writes, Vec::new()).unwrap();
         let deleted = Update { key: "k".into(), stamp: stamp(2, 7), old: None, new: None, expired: false };
         assert_eq!(missed, Missed::All(vec![deleted]));
     }
 
     #[test]
     fn a_page_names_what_another_member_needs_to_continue() {
-        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
-        let stamp = |time_ms| Stamp { epoch: id.epoch, hlc: Hlc::from_millis(time_ms), node: NodeId(1) };
-        let frontier = |time_ms| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc::from_millis(time_ms))] };
-        let watcher = Watcher { known: &frontier(10), goal: &frontier(90), range: &KeyRange::all(), bytes: 1 };
-
+        let writes = [(stamp(20), "twice".into()), (stamp(30), "once".into()), (stamp(40), "twice".into())];
         for is_exact in [true, false] {
-            let writes = [(stamp(20), "twice".into()), (stamp(30), "once".into()), (stamp(40), "twice".into())];
-            let ends = vec![End { key: "ended".into(), stamp: stamp(5), time_ms: 50, is_exact }];
-            let Ok(Missed::Page(_, end)) = watcher.page(&*MemoryStore::new(), id, writes, ends) else { panic!() };
+            let end = End { key: "ended".into(), stamp: stamp(5), time_ms: 50, is_exact };
+            let Missed::Page(_, end) = first_page(&[], &writes, &[end]) else { panic!("it is the only page") };
 
-            let remaining = Frontier::from_iter(frontier(40).seen);
-            assert_eq!(end, PageEnd { reached: frontier(30), remaining, has_inexact_end: !is_exact });
+            let remaining = Frontier::from_iter(up_to(stamp(40)).seen);
+            assert_eq!(end, PageEnd { reached: up_to(stamp(30)), remaining, has_inexact_end: !is_exact });
         }
     }
 
     #[test]
     fn a_settlement_does_not_hide_its_write() {
-        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
-        let stamp = |time_ms| Stamp { epoch: id.epoch, hlc: Hlc::from_millis(time_ms), node: NodeId(1) };
-        let frontier = |time_ms| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc::from_millis(time_ms))] };
-        let watcher = Watcher { known: &frontier(10), goal: &frontier(90), range: &KeyRange::all(), bytes: 1 };
-
         let settlement = marker::key(b"settled", stamp(20));
         let writes = [(stamp(20), "settled".into()), (stamp(30), "other".into()), (stamp(40), settlement)];
-        let missed = watcher.page(&*MemoryStore::new(), id, writes, Vec::new());
-        assert!(matches!(&missed, Ok(Missed::Page(updates, _)) if updates[0].key == "settled"), "{missed:?}");
+        let missed = first_page(&[], &writes, &[]);
+        assert!(matches!(&missed, Missed::Page(updates, _) if updates[0].key == "settled"), "{missed:?}");
+    }
+
+    #[test]
+    fn a_page_passes_a_settlement_within_a_millisecond() {
+        let settled = Stamp { hlc: stamp(10).hlc.next(), ..stamp(10) };
+        let writes = [(settled, marker::key(b"k", stamp(5))), (stamp(20), "later".into())];
+        let missed = first_page(&[("k".into(), Record::tombstone(stamp(5)))], &writes, &[]);
+        assert!(matches!(&missed, Missed::Page(_, end) if end.reached == up_to(settled)), "{missed:?}");
     }
 
     #[test]
     fn a_settlement_is_news_only_if_it_has_ended_its_value() {
-        let id = EpochId { namespace: NamespaceId(1), epoch: Epoch(1) };
-        let stamp = |hlc| Stamp { epoch: id.epoch, hlc: Hlc(hlc), node: NodeId(1) };
-        let frontier = |hlc| Token { epoch: id.epoch, seen: vec![(NodeId(1), Hlc(hlc))] };
-        let watcher = Watcher { known: &frontier(5), goal: &frontier(9), range: &KeyRange::all(), bytes: 1000 };
-
         for key in [Bytes::from("plain"), row::life_key(b"set")] {
             let settled = Record { stamp: stamp(5), body: Body::Value("v".into()).ending_at(&key, 1000) };
+            let writes = [(stamp(20), marker::key(&key, stamp(5)))];
             for (record, events) in [(settled.clone(), 0), (settled.ended(&key), 1)] {
-                let store = MemoryStore::new();
-                let mut batch = Batch::new();
-                batch.put(Family::Data, layout::data_key(id.namespace, &key), record.encode(&key));
-                store.write(batch).unwrap();
-
-                let missed = watcher.page(&*store, id, [(stamp(8), marker::key(&key, stamp(5)))], Vec::new());
-                assert!(matches!(missed, Ok(Missed::All(updates)) if updates.len() == events), "{record:?}");
+                let missed = first_page(&[(key.clone(), record)], &writes, &[]);
+                assert!(matches!(&missed, Missed::All(updates) if updates.len() == events), "{missed:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_forgotten_tombstone_gets_the_version_of_a_settled_value_only_if_that_has_ended() {
+        let writes = [(stamp(20), marker::key(b"k", stamp(5)))];
+        assert_eq!(first_page(&[], &writes, &[]), Missed::Gone);
+
+        let end = End { key: "k".into(), stamp: stamp(5), time_ms: 15, is_exact: true };
+        let ended = Update { key: "k".into(), stamp: stamp(5), old: None, new: None, expired: true };
+        assert_eq!(first_page(&[], &writes, &[end]), Missed::All(vec![ended]));
     }
 }
