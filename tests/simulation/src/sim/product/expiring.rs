@@ -89,7 +89,8 @@ async fn follow(
         sleep(Duration::from_millis(700)).await;
     }
 
-    sleep_until(written + precision.longest(lifetime)).await;
+    let end = written + precision.longest(lifetime);
+    sleep_until(end).await;
     if lone_start.has_happened() {
         sleep(precision.lag).await;
     }
@@ -103,7 +104,9 @@ async fn follow(
         }
         // This write needs a quorum and the time of the cluster, as an expiry does.
         let probe = namespace.put_for("timed/probe", "", Duration::from_millis(1)).await;
-        if found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
+        // The world does not look at the nodes while one of them stops, so it may learn of a lone start late.
+        let may_lag = lone_start.has_happened() && asked < end + precision.lag;
+        if may_lag || found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
             serves_since = Instant::now();
         } else if asked > serves_since + LATE {
             break;
