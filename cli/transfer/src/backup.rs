@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use super::{
     continuity::revision,
-    export::{Exported, early_expiries, export_file},
+    export::{Exported, KEEP_TTLS, early_expiries, export_file},
     snapshot::{current_among, current_node, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
@@ -151,7 +151,8 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&args.dir.join(LIST), &text)?;
-    match list.doubt() {
+    let advice = list.namespaces.iter().any(|kept| kept.early_expiries).then(|| format!("; {KEEP_TTLS}"));
+    match list.doubt().map(|doubt| doubt + &advice.unwrap_or_default()) {
         Some(doubt) if args.local => say(format!("warning: {doubt}")),
         Some(doubt) => {
             return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", args.dir.display())));
@@ -361,7 +362,8 @@ impl List {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
         let lacks_writes = (!names.is_empty())
             .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)));
-        let early = self.namespaces.iter().find(|kept| kept.early_expiries).map(|kept| early_expiries(&kept.name));
+        let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.early_expiries).map(|kept| &kept.name));
+        let early = (!names.is_empty()).then(|| early_expiries(&names));
         lacks_writes.into_iter().chain(early).reduce(|first, second| format!("{first}; {second}"))
     }
 

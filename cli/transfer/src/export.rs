@@ -14,7 +14,7 @@ use duet_cli_common::{
 };
 use duet_client::{Client, Element, Namespace};
 use duet_proto::NamespaceName;
-use duet_report::text::{Text, escape, shorten, unescape};
+use duet_report::text::{Text, escape, shorten, some_of, unescape};
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -102,6 +102,10 @@ fn is_gzip(path: &Path) -> bool {
 /// The code with which an export ends if the reader of standard output has seen enough, as `head` does.
 const READER_LEFT: &str = "reader_left";
 
+/// The advice for a file with [`early_expiries`].
+pub(crate) const KEEP_TTLS: &str =
+    "write a new file when that node has reconnected, or keep the TTLs with: duet snapshot save FILE --local";
+
 /// The result of an export.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Exported {
@@ -123,7 +127,8 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
         done => done?,
     };
     if done.has_early_expiries {
-        return Err(Failure::incomplete(format!("all records are written, but {}", early_expiries(&args.namespace))));
+        let doubt = early_expiries(&[&args.namespace]);
+        return Err(Failure::incomplete(format!("all records are written, but {doubt}; {KEEP_TTLS}")));
     }
     let text = format!("{} ({}) in {:.1} s", counted(done.records, "record"), size(done.bytes), done.seconds);
     if args.file == Path::new("-") {
@@ -134,11 +139,9 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
 }
 
 /// Explains [`Exported::has_early_expiries`].
-pub(crate) fn early_expiries(name: &NamespaceName) -> String {
-    format!(
-        "some expiry times of {name} may be too early, because a node gave them without the time of the cluster; \
-         repeat this when the node has reconnected, or keep the TTLs with: duet snapshot save FILE --local"
-    )
+pub(crate) fn early_expiries(names: &[&NamespaceName]) -> String {
+    let names = some_of(names);
+    format!("some expiry times of {names} may be too early, because a node gave them without the time of the cluster")
 }
 
 /// Exports to a file, with progress on standard error.
@@ -177,7 +180,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
     let started = Instant::now();
     let mut done = Exported::default();
     let mut formulas = 0;
-    let mut has_expiries = false;
+    let mut expiring = 0;
     let bar = bar(None);
     let mut next = records.next().await?;
     // Opening the file empties it, so first the cluster must have answered: a mistyped namespace
@@ -204,7 +207,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
             format == ExportFormat::Csv
                 && [record.name.key(), &record.value].into_iter().any(|cell| is_formula(cell)),
         );
-        has_expiries |= format == ExportFormat::Jsonl && record.expires_ms.is_some();
+        expiring += u64::from(record.expires_ms.is_some());
         let record = format.record(record).map_err(|mut failure| {
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
@@ -226,7 +229,11 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
         file.sync_all().map_err(about(&args.file))?;
     }
     bar.finish_and_clear();
-    done.has_early_expiries = has_expiries && records.has_provisional;
+    if format == ExportFormat::Jsonl {
+        done.has_early_expiries = records.has_provisional && (expiring > 0 || args.resume);
+    } else if expiring > 0 {
+        say(format!("warning: the file lacks the TTL of {}; a .jsonl file keeps it", counted(expiring, "value")));
+    }
     done.leased = records.leased;
     if done.leased > 0 {
         say(format!(

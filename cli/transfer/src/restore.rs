@@ -34,9 +34,6 @@ struct Restorer<'a> {
 /// Runs the command.
 pub async fn run(client: &Client, args: &Restore, printer: Printer) -> Result<(), Failure> {
     let mut list = read_list(&args.dir)?;
-    if let Some(doubt) = list.doubt() {
-        say(format!("warning: {doubt}"));
-    }
     if let Some(name) = args.namespaces.iter().find(|name| list.namespaces.iter().all(|kept| kept.name != **name)) {
         return Err(Failure::not_found(format!(
             "the backup in {} does not contain a namespace {name}",
@@ -44,6 +41,9 @@ pub async fn run(client: &Client, args: &Restore, printer: Printer) -> Result<()
         )));
     }
     list.namespaces.retain(|kept| args.namespaces.is_empty() || args.namespaces.contains(&kept.name));
+    if let Some(doubt) = list.doubt() {
+        say(format!("warning: {doubt}"));
+    }
     let tables = read_rights(&args.dir)?;
     let has_safeguards =
         reaches(client, Level::SAFEGUARDS).await? && client.whoami().await?.certificate == Role::Admin;

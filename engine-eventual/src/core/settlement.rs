@@ -1,4 +1,4 @@
-//! Settlements: how the final deadline of a [provisional](super::provisional) value reaches the other members (rule 14).
+//! Settlements: how the final deadline of a [provisional] value reaches the other members (rule 14).
 //!
 //! A settled value keeps its stamp, so it replaces no other write. It travels in a [marker], whose key names that stamp.
 //! If several members settle a value, they write the same key, and the latest marker decides on all replicas:

@@ -251,6 +251,17 @@ fn values_that_are_renewed_during_an_export_keep_their_ends() -> Result<()> {
 }
 
 #[test]
+fn an_export_says_that_its_format_lacks_ttls() -> Result<()> {
+    let shell = Shell::start(1)?;
+    ensure!(shell.run(&["put", "orders", "k", "v", "--ttl", "1h"])?.status.success());
+
+    let exported = shell.run(&["export", "orders", "-", "--format", "tsv"])?;
+    let says_so = String::from_utf8_lossy(&exported.stderr).contains("lacks the TTL of 1 value");
+    ensure!(exported.status.success() && says_so, "{exported:?}");
+    Ok(())
+}
+
+#[test]
 fn an_export_outlives_its_history_and_a_switch() -> Result<()> {
     let shell = Shell::start(1)?;
     let kept = shell.run(&["--timeout", "20s", "ns", "set-history", "orders", "100"])?;

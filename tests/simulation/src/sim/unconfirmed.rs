@@ -140,9 +140,11 @@ pub fn run_unconfirmed_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), F
             writer.expire("visitors", TTL).await.map_err(text)?;
         }
         duet(&operator, &["snapshot", "save", "--local"], &snapshot, None).await?;
-        let exported = duet(&operator, &["export", "passes"], &export, None).await;
-        let says_so = exported.as_ref().is_err_and(|error| error.contains("may be too early"));
-        check(says_so, &format!("an export with lagging expiry times ends with {exported:?}"))?;
+        for words in [&["export", "passes"][..], &["export", "passes", "--resume"]] {
+            let exported = duet(&operator, words, &export, None).await;
+            let says_so = exported.as_ref().is_err_and(|error| error.contains("may be too early"));
+            check(says_so, &format!("an export with lagging expiry times ends with {exported:?}"))?;
+        }
 
         run.world.heal().await?;
         until(async || duet(&operator, &["export", "passes"], &export, None).await).await?;
