@@ -546,6 +546,10 @@ impl ApplyRun<'_> {
 
     /// Deletes a key whose current record is `old`.
     pub(super) fn delete(&mut self, key: Bytes, old: Option<Record>, stamp: Stamp, expired: bool) {
+        // A late write may have replaced a value of an earlier epoch. The expiry of that value must not win against it.
+        let may_be_replaced = expired && self.state.keep_tombstones && self.level >= Level::TAGGED;
+        let inherited = old.as_ref().map(|old| old.stamp).filter(|own| may_be_replaced && own.epoch < stamp.epoch);
+        let stamp = inherited.unwrap_or(stamp);
         let new = self.state.keep_tombstones.then(|| Record::tombstone(stamp));
         let update = Update::between(&key, old.as_ref(), new.as_ref(), stamp);
         self.note(&old, update.map(|update| Update { expired, ..update }));

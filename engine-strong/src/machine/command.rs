@@ -15,7 +15,7 @@
 //! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
 //! | 4 | 3 | also writes with actions on typed values |
 //! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
-//! | 6 | 5 | also `BarRenewals`, `KeyedWrite` and replays; deletes of ranges hold against late writes |
+//! | 6 | 5 | also `BarRenewals`, `KeyedWrite` and replays; deletes of ranges hold against late writes, and expiries do not |
 //!
 //! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
 //! entry from which on a corrected rule holds.

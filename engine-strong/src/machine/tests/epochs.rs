@@ -1,5 +1,7 @@
 //! The beginning and the end of epochs, and late writes.
 
+use duet_proto::{Body, Level};
+
 use super::{super::rows::note_answers, *};
 use crate::snapshot::{Capture, Installer};
 
@@ -178,6 +180,26 @@ fn late_writes_come_in_under_their_own_stamps() {
     let applied = apply(&mut machine, &store, &[late(9, &["x"]), delete(10, "gone")]);
     assert!(matches!(applied[0].result, Err(Error::InvalidRequest { .. })), "nobody is owed anything any more");
     assert_eq!(machine.state().summary.tombstones, 0);
+}
+
+#[test]
+fn from_level_5_on_an_expiry_does_not_beat_the_late_write_that_has_replaced_its_value() {
+    let stamp = |hlc| Stamp { epoch: Epoch(2), hlc: Hlc(hlc), node: NodeId(9) };
+    let ending = Record { stamp: stamp(40), body: Body::Value("first".into()).ending_at(b"k", 1000) };
+    let renewed = Record::value(stamp(50), "renewed".into());
+
+    for (level, survivor) in [(Level::DISASTERS, None), (Level::TAGGED, Some((stamp(50), "renewed".into())))] {
+        let store = MemoryStore::new();
+        let mut machine = owed(&store);
+        let late = |index, record: &Record| {
+            entry(index, |request| Command::Late { request, records: vec![("k".into(), record.clone())] })
+        };
+        let expire = entry(3, |request| Command::Expire { request, proposed: Hlc::from_millis(1000) });
+
+        let entries = [late(2, &ending), expire, late(4, &renewed)].map(|entry| Committed { level, ..entry });
+        apply(&mut machine, &store, &entries);
+        assert_eq!(machine.read(&*store, &Op::Get { key: "k".into() }).unwrap(), Outcome::Value(survivor));
+    }
 }
 
 /// Returns a replica with a snapshot of another one.

@@ -136,7 +136,7 @@ pub fn run_late_delete(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 }
 
 /// Lets a member that is cut off take a write. The others then delete its key, and switch to strong without that member.
-/// Afterwards, they delete the prefix of another key.
+/// Afterwards, they delete the prefix of another key, and a value expires that the member has replaced.
 ///
 /// # Errors
 /// If a key returns with the member, or another write of the member is lost.
@@ -147,10 +147,13 @@ pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let (admin, away) = (client.admin(), world.client(2, Role::Client).await?);
         let (carts, away) = (carts.on(NodeId(1)), away.namespace("carts").map_err(text)?.on(NodeId(3)));
         newest_level(&client).await?;
+        for key in ["renewed", "ended and deleted"] {
+            until(async || away.put_for(key, "1", Duration::from_secs(30)).await.map_err(text)).await?;
+        }
         until(async || away.put("first", "1").await.map_err(text)).await?;
         until(async || carts.get("first").await.map_err(text)?.ok_or("a write does not spread".into())).await?;
         world.cut(&[3], false, true);
-        for key in ["deleted", "kept", "users/ada"] {
+        for key in ["deleted", "kept", "users/ada", "renewed", "ended and deleted"] {
             away.put(key, "1").await.map_err(text)?;
         }
         // Longer than the clocks differ.
@@ -163,11 +166,15 @@ pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         };
         until(async || is_strong_with(1).await).await?;
         until(async || carts.delete_range(KeyRange::prefix("users/")).await.map_err(text)).await?;
+        let get = async |key: &'static str| until(async || carts.get(key).await.map_err(text)).await;
+        until(async || get("ended and deleted").await?.map_or(Ok(()), |_| Err("a value stays".into()))).await?;
+        carts.delete("ended and deleted").await.map_err(text)?;
+
         world.cut(&[3], false, false);
         until(async || is_strong_with(0).await).await?;
-        let get = async |key: &'static str| until(async || carts.get(key).await.map_err(text)).await;
         get("kept").await?.ok_or("a late write is lost")?;
-        if get("deleted").await?.or(get("users/ada").await?).is_some() {
+        get("renewed").await?.ok_or("a late write is lost to the expiry of the value before it")?;
+        if get("deleted").await?.or(get("users/ada").await?).or(get("ended and deleted").await?).is_some() {
             return Err("a delete was undone by an older write".into());
         }
         world.stop();
