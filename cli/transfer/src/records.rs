@@ -102,6 +102,10 @@ impl Records {
             Some(Name::Key(key)) => (range.after(&key), None),
             Some(Name::Element(element)) => (None, Some(element)),
         };
+        // Only the pages of plain values tell this, and none may be left.
+        let empty = Op::Batch { actions: Vec::new() };
+        let has_provisional =
+            rest.is_none() && namespace.routing().run(empty).await.is_ok_and(|answer| answer.meta.has_provisional);
         Records {
             past: revision.map(|revision| namespace.at(revision)),
             rest,
@@ -114,7 +118,7 @@ impl Records {
             ends: true,
             notice: None,
             leased: 0,
-            has_provisional: false,
+            has_provisional,
         }
     }
 
