@@ -23,6 +23,8 @@ const DIFFERENCE: Duration = Duration::from_millis(600);
 const LATE: Duration = Duration::from_secs(1);
 /// A write that takes longer shows that the namespace is disturbed.
 const PROMPT: Duration = Duration::from_millis(300);
+/// The world does not look at the nodes while one of them stops, so it may learn of a lone start this much later.
+const UNSEEN: Duration = Duration::from_secs(5);
 
 /// The precision of the cluster's time.
 #[derive(Clone, Copy)]
@@ -89,9 +91,9 @@ async fn follow(
         sleep(Duration::from_millis(700)).await;
     }
 
-    let end = written + precision.longest(lifetime);
-    sleep_until(end).await;
-    if lone_start.has_happened() {
+    sleep_until(written + precision.longest(lifetime)).await;
+    let mut has_waited = lone_start.has_happened();
+    if has_waited {
         sleep(precision.lag).await;
     }
     let mut serves_since = Instant::now();
@@ -104,12 +106,14 @@ async fn follow(
         }
         // This write needs a quorum and the time of the cluster, as an expiry does.
         let probe = namespace.put_for("timed/probe", "", Duration::from_millis(1)).await;
-        // The world does not look at the nodes while one of them stops, so it may learn of a lone start late.
-        let may_lag = lone_start.has_happened() && asked < end + precision.lag;
-        if may_lag || found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
+        if found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
             serves_since = Instant::now();
         } else if asked > serves_since + LATE {
-            break;
+            sleep(UNSEEN).await;
+            if std::mem::replace(&mut has_waited, true) || !lone_start.has_happened() {
+                break;
+            }
+            sleep(precision.lag).await;
         }
         sleep(PROMPT / 3).await;
     }
