@@ -30,6 +30,8 @@ use crate::{Node, config::Resolved, signals::Signal};
 const PAUSE: Duration = Duration::from_secs(1);
 /// The pause while this node does not know the time of the cluster.
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
+/// A greater change of the time is a jump. Corrections move it by a twentieth of a pause at most.
+const JUMP_MS: u64 = 250;
 
 /// Asks the peers for their clocks, and answers them. Never ends.
 pub(crate) async fn compare(node: Node) -> String {
@@ -38,7 +40,14 @@ pub(crate) async fn compare(node: Node) -> String {
     let Some(mut signals) = peers.take_signals() else { return std::future::pending().await };
     let mut next = Instant::now();
     let mut logged = (Standing::Confirmed, false);
+    let mut ahead_ms = ahead_of_steady_ms(&clock);
     loop {
+        // Clients limit the stamps of their writes by the time that they were told when they connected.
+        let before_ms = std::mem::replace(&mut ahead_ms, ahead_of_steady_ms(&clock));
+        if ahead_ms.abs_diff(before_ms) > JUMP_MS {
+            node.endpoint().announce_time();
+        }
+
         tokio::select! {
             biased;
             Some((from, signal)) = signals.recv() => match frame::decode(&signal) {
@@ -105,6 +114,11 @@ fn log_change(clock: &NodeClock, logged: &mut (Standing, bool)) {
         }
     }
     *logged = (standing, wrong);
+}
+
+/// Returns how far the time of the cluster is ahead of the steady clock. This changes slowly, unless the time jumps.
+fn ahead_of_steady_ms(clock: &NodeClock) -> u64 {
+    clock.now_ms().saturating_sub(clock.steady_ms())
 }
 
 /// Returns how far the wall clock is ahead of the time of the cluster.

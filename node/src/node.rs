@@ -260,7 +260,7 @@ impl Node {
         let disk = DiskGuard::new(store.clone(), config.disk.reserve_bytes);
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
-        let time = TimeSource::new(move || time.latest_ms());
+        let time = TimeSource::new(move || time.now_ms());
         let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let settings = settings.follow(endpoint.peers().round_trips());

@@ -259,6 +259,11 @@ impl Endpoint {
         }
     }
 
+    /// Asks the clients to connect again, because the time has jumped. No request is lost.
+    pub fn announce_time(&self) {
+        self.shared.service.ask_all_to_reconnect();
+    }
+
     /// Accepts no further connections, and asks the clients to leave. It serves them until they
     /// have left, but for a second at most. This is the first step of a clean stop.
     pub fn stop_accepting(&self) {

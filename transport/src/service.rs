@@ -81,6 +81,8 @@ struct Registered {
     flow: Arc<FlowControl>,
     /// Dropped to tell the [`ClientConnection`] that the node stops.
     stay: Option<oneshot::Sender<()>>,
+    /// Dropped to tell it that the time in its greeting no longer holds.
+    greeting: Option<oneshot::Sender<()>>,
 }
 
 impl Registry {
@@ -161,6 +163,11 @@ impl ClientService {
         }
     }
 
+    /// Asks all clients to replace their connections now, as they would because of their age.
+    pub(crate) fn ask_all_to_reconnect(&self) {
+        self.registry.lock().values_mut().for_each(|registered| registered.greeting = None);
+    }
+
     /// Waits until all connections have ended.
     pub(crate) async fn all_left(&self) {
         self.slots.acquire_many(SLOTS).await.ok();
@@ -204,6 +211,8 @@ pub struct ClientConnection {
     stream_ended: bool,
     /// Closed when the node stops.
     stay: oneshot::Receiver<()>,
+    /// Closed when the client needs a new greeting.
+    greeting: oneshot::Receiver<()>,
     /// When the client must have answered the request to leave, and how many datagrams had arrived
     /// before it.
     sign_of_life: Option<(Instant, u64)>,
@@ -400,6 +409,9 @@ impl ClientConnection {
             tokio::select! {
                 biased;
                 _ = &mut self.stay, if !self.stay.is_terminated() => self.ask_to_leave(),
+                _ = &mut self.greeting, if !self.greeting.is_terminated() => {
+                    self.goodbye = self.goodbye.map(|_| Instant::now());
+                }
                 () = self.queue.flow.room.notified(), if !room => (),
                 body = self.reader.next(), if room && !self.stream_ended => match body? {
                     Some(body) => return Ok(Some(Request::small(body))),
@@ -500,11 +512,13 @@ pub(crate) async fn admit(
         _more: more,
     });
     let (stay, told) = oneshot::channel();
+    let (holds, outdated) = oneshot::channel();
     let registered = Registered {
         principal: identity.principal.clone(),
         connection: connection.clone(),
         flow: queue.flow.clone(),
         stay: Some(stay),
+        greeting: Some(holds),
     };
     let number = service.registry.add(registered, service.limits.client_connections)?;
     add(&service.counters.clients, 1);
@@ -531,6 +545,7 @@ pub(crate) async fn admit(
         timer: Box::pin(sleep_until(began)),
         stream_ended: false,
         stay: told,
+        greeting: outdated,
         sign_of_life: None,
         queue,
     })

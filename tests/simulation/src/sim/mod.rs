@@ -105,7 +105,7 @@ pub use shapes::{run_growth, run_repair_after_switch};
 pub use slow_requests::run_slow_requests;
 pub use stopping::run_stopping;
 use tokio::time::{Instant, sleep};
-pub use unconfirmed::{run_unconfirmed_snapshot, run_unconfirmed_ttls};
+pub use unconfirmed::{run_unconfirmed_greeting, run_unconfirmed_snapshot, run_unconfirmed_ttls};
 pub use world::{Bug, World};
 
 /// The time in which the cluster must answer and agree after all faults have healed.

@@ -162,6 +162,40 @@ pub fn run_unconfirmed_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), F
     })
 }
 
+/// Connects a client to a node that has restarted alone with a fast clock. The other nodes start later.
+///
+/// # Errors
+/// If the client has another time than the one with which the node stamps writes.
+pub fn run_unconfirmed_greeting(seed: u64) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", None).await?;
+        run.create("passes", NewNamespace::eventual()).await?;
+        sleep(Duration::from_secs(2)).await;
+
+        for node in 1..=3 {
+            run.world.crash(node);
+        }
+        sleep(DOWNTIME).await;
+        run.world.boot(3).await?;
+        run.world.set_clock(3, 3_600_000);
+        sleep(Duration::from_secs(5)).await;
+
+        let client = run.world.client(3, Role::Client).await?;
+        let passes = client.namespace("passes").map_err(text)?.timeout(RECOVERY).on(NodeId(3));
+        let has_time_of_node = async || {
+            let stamp = passes.put("probe", "").await.map_err(text)?;
+            let left = passes.time_until(stamp.hlc.millis() + TTL.as_millis() as u64).await.map_err(text)?;
+            check(left.abs_diff(TTL) < Duration::from_secs(1), &format!("a client sees {left:?} of a new TTL"))
+        };
+        has_time_of_node().await?;
+
+        run.world.heal().await?;
+        sleep(Duration::from_secs(5)).await;
+        has_time_of_node().await?;
+        run.finish().await
+    })
+}
+
 async fn reconnect(run: &mut Run, case: Case, site: &[u32]) -> Result<(), String> {
     if matches!(case, Case::IsDown | Case::IsLeftOut) {
         run.world.crash(WRITER);
