@@ -21,6 +21,8 @@ use crate::namespace::EtcdNamespace;
 
 /// The time for which a member is left out after it has not answered.
 const SILENCE: Duration = Duration::from_secs(10);
+/// A request that fails within this time was refused.
+const REFUSAL: Duration = Duration::from_millis(100);
 
 /// The latest write of each node.
 type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
@@ -68,8 +70,13 @@ impl EtcdNamespace {
         asked.silent.retain(|_, until| *until > Instant::now());
         let mut members = self.members();
         members.retain(|member| *member != self.node() && !asked.silent.contains_key(member));
-        let answers = join_all(members.iter().map(|member| self.token_of(*member, vec![token.clone()]))).await;
-        let silent = members.into_iter().zip(answers).filter(|(_, answer)| answer.is_none());
+        // A refusal delays no event, and may pass at any moment: a new member refuses until it has its first copy.
+        let is_silent = async |member: &NodeId| {
+            let began = Instant::now();
+            self.token_of(*member, vec![token.clone()]).await.is_none() && began.elapsed() >= REFUSAL
+        };
+        let answers = join_all(members.iter().map(is_silent)).await;
+        let silent = members.into_iter().zip(answers).filter(|(_, is_silent)| *is_silent);
         asked.silent.extend(silent.map(|(member, _)| (member, Instant::now() + SILENCE)));
         asked.writes = wanted;
     }

@@ -30,7 +30,7 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// Returns whether a node belongs to the cluster.
     fn has_node(&self, node: NodeId) -> bool;
 
-    /// Returns the members of a namespace.
+    /// Returns the members of a namespace, with those that join or leave.
     fn members(&self, name: &NamespaceName) -> Vec<NodeId>;
 
     /// Returns the revision that those of an eventual namespace must exceed: the last one of its strong epochs.

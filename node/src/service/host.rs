@@ -79,7 +79,7 @@ impl Host for NodeHost {
     }
 
     fn members(&self, name: &NamespaceName) -> Vec<NodeId> {
-        let members = |node: Node| Some(node.router().view().namespace(name)?.record.members.clone());
+        let members = |node: Node| Some(Vec::from_iter(node.router().view().namespace(name)?.record.involved()));
         self.node.upgrade().ok().and_then(members).unwrap_or_default()
     }
 
