@@ -12,6 +12,8 @@ thread_local! {
 pub enum WayInBug {
     /// Sends a change to a watcher of an eventual namespace before the other members have it.
     EventBeforeCopies,
+    /// Lets no such change wait for a new member that has refused an earlier one.
+    RefusalsAsSilence,
     /// Imports a counter by an addition.
     ImportsAdd,
     /// Restores a closed cluster or namespace as an open one.

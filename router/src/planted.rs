@@ -120,6 +120,8 @@ pub enum Planted {
     RefusalsForgotten,
     /// Gives out a ticket before its write is durable.
     TicketsBeforeSync,
+    /// Lets a new eventual member serve reads as soon as it has its first copy.
+    NewMembersReadAtOnce,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -8,11 +8,14 @@
 //! ```
 //!
 //! All watches of a node share one request to each member. A member that does not answer is left out for a while, so that a
-//! partition delays few events.
+//! partition delays few events. A new member refuses the request. It fetches the latest writes itself, before its first read.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use duet_proto::{Epoch, Hlc, NodeId, Stamp, Token};
+use duet_proto::{Epoch, Error, Hlc, NodeId, Stamp, Token, WayInBug};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,8 +24,6 @@ use crate::namespace::EtcdNamespace;
 
 /// The time for which a member is left out after it has not answered.
 const SILENCE: Duration = Duration::from_secs(10);
-/// A request that fails within this time was refused.
-const REFUSAL: Duration = Duration::from_millis(100);
 
 /// The latest write of each node.
 type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
@@ -68,16 +69,26 @@ impl EtcdNamespace {
         let token =
             Token { epoch, seen: wanted.iter().filter(is_new).map(|(node, (_, hlc))| (*node, *hlc)).collect() };
         asked.silent.retain(|_, until| *until > Instant::now());
-        let mut members = self.members();
-        members.retain(|member| *member != self.node() && !asked.silent.contains_key(member));
-        // A refusal delays no event, and may pass at any moment: a new member refuses until it has its first copy.
-        let is_silent = async |member: &NodeId| {
-            let began = Instant::now();
-            self.token_of(*member, vec![token.clone()]).await.is_none() && began.elapsed() >= REFUSAL
-        };
-        let answers = join_all(members.iter().map(is_silent)).await;
-        let silent = members.into_iter().zip(answers).filter(|(_, is_silent)| *is_silent);
-        asked.silent.extend(silent.map(|(member, _)| (member, Instant::now() + SILENCE)));
+
+        // A member may join while the others answer.
+        let mut done = BTreeSet::from_iter(asked.silent.keys().copied().chain([self.node()]));
+        loop {
+            let members = Vec::from_iter(self.members().into_iter().filter(|member| done.insert(*member)));
+            if members.is_empty() {
+                break;
+            }
+            let answers = join_all(members.iter().map(|member| self.token_of(*member, vec![token.clone()]))).await;
+            for (member, answer) in members.into_iter().zip(answers) {
+                if answer.is_err_and(|error| !is_refusal(&error)) {
+                    asked.silent.insert(member, Instant::now() + SILENCE);
+                }
+            }
+        }
         asked.writes = wanted;
     }
+}
+
+/// Returns whether a member serves no reads now. It may begin at any moment, so the next event must ask it again.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::NotHere { .. } | Error::Unavailable { .. }) && !WayInBug::RefusalsAsSilence.is_planted()
 }

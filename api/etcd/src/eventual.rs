@@ -262,7 +262,7 @@ impl EtcdNamespace {
     /// The delete of a range removes only the keys that its member has. A client with several addresses has no session, and
     /// may just have written one through another member.
     pub(crate) async fn gather(&self) -> Option<NodeId> {
-        let ask = async |member, tokens| Some((member, self.token_of(member, tokens).await?));
+        let ask = async |member, tokens| Some((member, self.token_of(member, tokens).await.ok()?));
         let tokens = join_all(self.members().into_iter().map(|member| ask(member, Vec::new()))).await;
         let tokens: BTreeMap<NodeId, Token> = tokens.into_iter().flatten().collect();
         let (&member, own) = tokens.get_key_value(&self.node()).or_else(|| tokens.first_key_value())?;
@@ -271,14 +271,15 @@ impl EtcdNamespace {
         Some(member)
     }
 
-    /// Waits until a member has the writes of some tokens, and returns its own token. Returns `None` if it does not answer.
-    pub(crate) async fn token_of(&self, member: NodeId, tokens: Vec<Token>) -> Option<Token> {
+    /// Waits until a member has the writes of some tokens, and returns its own token.
+    pub(crate) async fn token_of(&self, member: NodeId, tokens: Vec<Token>) -> Result<Token, Error> {
         let request =
             DataRequest { tokens, ..DataRequest::new(self.name().clone(), Op::Batch { actions: Vec::new() }) };
-        match self.monitor(Route::Node(member), Request::Data(request), GATHER).await {
-            Ok(Response::Data(answer)) => answer.meta.token,
+        let token = match self.monitor(Route::Node(member), Request::Data(request), GATHER).await? {
+            Response::Data(answer) => answer.meta.token,
             _ => None,
-        }
+        };
+        token.ok_or_else(|| Error::Unavailable { node: member, why: "it is not in an eventual epoch".into() })
     }
 
     /// Returns a position before all changes that a client lacks which wants those from the revision `first` on. `None` if

@@ -76,8 +76,9 @@ async fn hold(router: &RouterState, request: &DataRequest, deadline: Instant) ->
         let view = router.view();
         let record = view.namespace(&request.namespace).map(|entry| &entry.record);
         if begun.elapsed() >= MISSING_REPLICA_WAIT
-            && record.is_some_and(|record| !has_current_replica(router, record))
+            && let Some(record) = record.filter(|record| !has_current_replica(router, record))
         {
+            router.requests.new_members.note(EpochId { namespace: record.id, epoch: record.epoch });
             let why = "its replica of the namespace is not ready yet".into();
             return Err(Error::Unavailable { node: router.config.me, why });
         }
@@ -147,8 +148,11 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     let mut age_of_reads = None;
     let has_freshness = freshness::applies(record.mode, request);
     if record.mode == Mode::Eventual {
-        // Most gets need no turn of the engine's driver.
         let id = EpochId { namespace: record.id, epoch: record.epoch };
+        if let Some(catch_up) = router.requests.new_members.awaited_by(id, &request.op) {
+            Box::pin(catch_up.wait(router, name, &record, deadline)).await?;
+        }
+        // Most gets need no turn of the engine's driver.
         if !has_freshness && let Some(answer) = router.eventual.try_get(id, &request.op, token.as_ref()) {
             return Ok(answer);
         }

@@ -10,6 +10,7 @@
 //! | `identity`, `registration`, `generations` | the cluster of this node, its standing there, and the nodes that are lost |
 //! | `dispatch`, `epoch_check` | the way of a request to a replica, also during a switch |
 //! | `freshness`, `read_quorum` | reads that choose their freshness |
+//! | `new_members` | the first reads of a new eventual member |
 //! | `conflicts` | the lists of conflicts |
 //! | `outbox` | deferred writes |
 //! | `calls` | questions to the routers of other nodes |
@@ -56,6 +57,7 @@ mod local_view;
 mod lost_writes;
 mod metrics;
 mod monitor;
+mod new_members;
 mod outbox;
 mod past;
 mod placement_driver;

@@ -283,6 +283,7 @@ async fn remove_replicas(router: &RouterState, id: NamespaceId) -> Result<(), En
     router.strong.end_feed(id);
     router.requests.meters.forget(id);
     router.requests.freshness.forget(id);
+    router.requests.new_members.forget(id);
     Ok(())
 }
 

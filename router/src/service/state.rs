@@ -11,9 +11,9 @@ use duet_store::{Committer, NodeClock};
 use super::{
     Config, PeerLink, calls::Calls, captures::Captures, conflicts::ConflictLists, direct_reports::DirectReports,
     freshness::Trackers, generations::Generations, identity::StoredFounding, local_catalog::LocalCatalog,
-    metrics::Counters, monitor::Monitor, outbox::Outboxes, reconcile::EngineError, registration::Registration,
-    reservations::QuotaReservations, staging::BlockTurn, storage::Meters, survey::SurveyedSizes,
-    timestamps::Timestamps, wakeups::Wakeups,
+    metrics::Counters, monitor::Monitor, new_members::NewMembers, outbox::Outboxes, reconcile::EngineError,
+    registration::Registration, reservations::QuotaReservations, staging::BlockTurn, storage::Meters,
+    survey::SurveyedSizes, timestamps::Timestamps, wakeups::Wakeups,
 };
 use crate::{Planted, catalog::View};
 
@@ -44,6 +44,7 @@ pub(super) struct RequestState {
     pub(super) reservations: QuotaReservations,
     pub(super) meters: Meters,
     pub(super) freshness: Trackers,
+    pub(super) new_members: NewMembers,
     pub(super) conflicts: ConflictLists,
     pub(super) timestamps: Timestamps,
 }
@@ -83,6 +84,7 @@ impl RouterState {
                 reservations: QuotaReservations::default(),
                 meters: Meters::default(),
                 freshness: Trackers::default(),
+                new_members: NewMembers::default(),
                 conflicts: ConflictLists::default(),
                 timestamps,
             },

@@ -36,6 +36,9 @@ pub(super) async fn reconcile(
         create(router, name, record).await?;
         return Ok(Pace::Soon);
     };
+    if !replica.whole || !record.members.contains(&router.config.me) {
+        router.requests.new_members.note(id);
+    }
     let mut is_outdated = replica.origin.is_some_and(|origin| origin < record.origin(router.config.me));
     planted_bug!(router, ReturnsWithOldReplica, is_outdated = false);
     if is_outdated {
@@ -276,6 +279,9 @@ async fn create(
         members: record.engine_members(),
         base: None,
     };
+    if !founds {
+        router.requests.new_members.note(spec.id());
+    }
     router.eventual.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created an eventual replica");
     router.replicas.wakeups.announce_change();

@@ -8,6 +8,7 @@
 //! [`Plan`] contains the faults, and [`World`] causes them. [`run_product`] adds clients and operators, and judges their
 //! answers. The other functions follow scripts, for faults that need several steps in the right order.
 
+mod announced;
 mod availability;
 mod backlogs;
 mod busy_copies;
@@ -60,6 +61,7 @@ mod world;
 
 use std::{fmt, future::Future, time::Duration};
 
+pub use announced::run_announced_writes;
 pub use availability::{AvailabilityCase, run_availability};
 pub use backlogs::run_backlog;
 pub use busy_copies::{

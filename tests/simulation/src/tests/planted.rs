@@ -134,6 +134,8 @@ planted! {
     a_ticket_before_the_sync: deferred, Router::TicketsBeforeSync, ["neither run nor", "a reader of waiting"];
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
+    an_event_that_a_new_member_lacks: announced_writes, Router::NewMembersReadAtOnce, ["older than the event"];
+    an_event_that_skips_a_new_member: announced_writes, WayIn::RefusalsAsSilence, ["older than the event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
     a_delete_that_misses_an_unanswered_put: unanswered_puts, Router::UnansweredWritesMissed, ["has survived"];
     an_abandoned_http_put_that_wins: late_puts, WayIn::HttpStampsLate, ["in its session"];
