@@ -30,6 +30,7 @@ mod leftovers;
 mod lists;
 mod locks_beside_data;
 mod log;
+mod lone_start;
 mod long_outage;
 mod lost_write;
 mod modes;

@@ -62,10 +62,11 @@ impl World {
                 None
             }
             Fault::WrongClocks { nodes, ahead_ms, heal } => {
-                for machine in nodes.iter().filter_map(|node| self.machines.get(node)) {
+                for node in &nodes {
+                    let running = self.machines.get(node).and_then(|machine| machine.node.as_ref());
                     // If all nodes start with clocks that are an hour ahead, they must assume an hour of downtime.
-                    if nodes.len() == 1 || machine.node.as_ref().is_some_and(duet_node::Node::knows_time) {
-                        machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
+                    if nodes.len() == 1 || running.is_some_and(duet_node::Node::knows_time) {
+                        self.set_clock(*node, ahead_ms);
                     }
                 }
                 Some((heal, Undo::SetClocksRight))

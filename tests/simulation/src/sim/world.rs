@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -26,11 +26,15 @@ use duet_transport::{
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::{
     RECOVERY,
     disks::Disks,
+    lone_start::LoneStart,
     pauses::{PausableHost, Pauses},
     plan::{Fault, Plan},
     text,
@@ -45,8 +49,6 @@ const BEGIN_MS: i64 = 1_900_000_000_000;
 const STOP: Duration = Duration::from_secs(10);
 /// The time between two checks of the replicas.
 const LOOK: Duration = Duration::from_millis(50);
-/// A node continues from the time on its disk 1.5 s after its start. This leaves room for a check before that.
-const WITHOUT_TIME: Duration = Duration::from_millis(1300);
 
 /// The etcd service of each running node, by machine.
 pub(super) type EtcdServices = Arc<Mutex<BTreeMap<u32, Arc<KvService>>>>;
@@ -83,16 +85,8 @@ pub struct World {
     etcd: EtcdServices,
     pub(super) http: HttpServices,
     pub(super) lone_start: LoneStart,
-}
-
-/// Whether some node has started without a majority so far. Its time then lags until it reaches one.
-#[derive(Clone, Default)]
-pub(super) struct LoneStart(Arc<AtomicBool>);
-
-impl LoneStart {
-    pub(super) fn has_happened(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
+    /// The task of [`LoneStart::observe`] for each running node that has restarted, by machine.
+    observers: BTreeMap<u32, JoinSet<()>>,
 }
 
 /// A host: the parts that survive a crash, and its node while that runs.
@@ -106,8 +100,6 @@ pub(super) struct Machine {
     pub(super) clock: Arc<Clock>,
     pub(super) node: Option<Node>,
     starts: u64,
-    /// Its last start, if it has started before.
-    restarted: Option<Instant>,
     build: Build,
 }
 
@@ -194,10 +186,7 @@ impl World {
             disks.put(NodeId(id), disk.clone());
             let (identity, build) = (NodeId(id), build.clone());
             let founders = founders.clone();
-            machines.insert(
-                id,
-                Machine { identity, founders, disk, tls, clock, node: None, starts: 0, restarted: None, build },
-            );
+            machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
         }
         let rng = ChaCha8Rng::seed_from_u64(plan.seed ^ 0x5eed);
         let sync = plan.sync;
@@ -225,6 +214,7 @@ impl World {
             etcd: EtcdServices::default(),
             http: HttpServices::default(),
             lone_start: LoneStart::default(),
+            observers: BTreeMap::new(),
         };
         for id in 1..=plan.nodes {
             world.boot(id).await?;
@@ -289,7 +279,6 @@ impl World {
             // A machine asks a time server when it starts, but the answer can be wrong.
             let ahead_ms = machine.clock.ahead_at_start_ms.swap(self.ahead_ms, Ordering::Relaxed);
             machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
-            machine.restarted = Some(Instant::now());
         }
         machine.starts += 1;
         let (usual, slow_disks) = (self.sync, self.slow_disks.clone());
@@ -320,6 +309,9 @@ impl World {
         self.etcd.lock().insert(id, Arc::new(KvService::new(node.host())));
         let users = Arc::new(Users::new(Access::default()));
         self.http.lock().insert(id, Api::new(&node, users, ApiUsers::default(), Some(!seed)));
+        if machine.starts > 1 {
+            self.observers.entry(id).or_default().spawn(self.lone_start.clone().observe(node.clone()));
+        }
         machine.node = Some(node);
         Ok(())
     }
@@ -336,10 +328,7 @@ impl World {
         let (disk, clock, build) = (MemoryStore::new(), Clock::new(self.began, 0), Build::new("new"));
         self.disks.put(identity, disk.clone());
         let founders = self.founders.clone();
-        self.machines.insert(
-            id,
-            Machine { identity, founders, disk, tls, clock, node: None, starts: 0, restarted: None, build },
-        );
+        self.machines.insert(id, Machine { identity, founders, disk, tls, clock, node: None, starts: 0, build });
         self.boot(id).await
     }
 
@@ -372,7 +361,7 @@ impl World {
             clock: machine.clock.clone(),
             node: None,
             starts: machine.starts,
-            restarted: None,
+
             build: machine.build.clone(),
         };
         self.machines.insert(to, copy);
@@ -463,6 +452,7 @@ impl World {
         node.kill();
         self.pauses.of(id).end();
         self.failing_disks.remove(&id);
+        self.observers.remove(&id);
         self.etcd.lock().remove(&id);
         self.http.lock().remove(&id);
         self.net.crash(address(id).ip());
@@ -533,11 +523,6 @@ impl World {
                 self.crash(id);
             }
         }
-        let lacks_time = |machine: &Machine| {
-            machine.restarted.is_some_and(|start| start.elapsed() > WITHOUT_TIME)
-                && machine.node.as_ref().is_some_and(|node| !node.knows_time())
-        };
-        self.lone_start.0.fetch_or(self.machines.values().any(lacks_time), Ordering::Relaxed);
 
         let mut leaders = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(id, _)| !self.pauses.of(**id).is_on()) {
@@ -652,9 +637,9 @@ impl World {
     /// Sets all wall clocks to the simulated time plus this number of milliseconds. From now on,
     /// their rate is right.
     pub fn set_clocks(&self, ahead_ms: i64) {
-        for machine in self.machines.values() {
-            machine.clock.offset_ms.store(ahead_ms, Ordering::Relaxed);
-            machine.clock.drift_ppm.store(0, Ordering::Relaxed);
+        for node in self.machines.keys() {
+            self.set_clock(*node, ahead_ms);
+            self.drift(*node, 0);
         }
     }
 
@@ -734,6 +719,7 @@ impl World {
 
     /// Ends all nodes at once.
     pub fn stop(&mut self) {
+        self.observers.clear();
         for machine in self.machines.values_mut() {
             if let Some(node) = machine.node.take() {
                 node.kill();

@@ -23,8 +23,6 @@ const DIFFERENCE: Duration = Duration::from_millis(600);
 const LATE: Duration = Duration::from_secs(1);
 /// A write that takes longer shows that the namespace is disturbed.
 const PROMPT: Duration = Duration::from_millis(300);
-/// The world does not look at the nodes while one of them stops, so it may learn of a lone start this much later.
-const UNSEEN: Duration = Duration::from_secs(5);
 
 /// The precision of the cluster's time.
 #[derive(Clone, Copy)]
@@ -109,7 +107,6 @@ async fn follow(
         if found.is_err() || probe.is_err() || asked.elapsed() > PROMPT || namespace.epoch() != epoch {
             serves_since = Instant::now();
         } else if asked > serves_since + LATE {
-            sleep(UNSEEN).await;
             if std::mem::replace(&mut has_waited, true) || !lone_start.has_happened() {
                 break;
             }

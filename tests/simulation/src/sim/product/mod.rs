@@ -73,9 +73,10 @@ pub use self::{
     plan::ProductPlan,
 };
 use super::{
-    Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint, simulate, text, until,
+    Bug, Fault, Finding, Plan, RECOVERY, World, fingerprint,
+    lone_start::LoneStart,
+    simulate, text, until,
     ways::{Promises, Ways, Workload},
-    world::LoneStart,
 };
 
 /// The longest duration of a switch after all faults have healed, in simulated time.
