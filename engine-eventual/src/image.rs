@@ -17,8 +17,7 @@ pub struct Image {
     pub frontier: Frontier,
     /// A stamp that is as late as all of these, and as those of earlier epochs.
     pub last: Stamp,
-    /// The summary of the records, unless it must be computed again, or a lifetime is provisional. The digest covers
-    /// the deadline of a lifetime, and a program of 0.3.0 gets another one.
+    /// The summary of the records, unless it must be computed again.
     pub summary: Option<Summary>,
 }
 
@@ -29,14 +28,25 @@ impl Image {
     /// If the store cannot be read.
     pub fn read(view: &dyn View, id: EpochId) -> Result<Option<Image>, StoreError> {
         let meta = Meta::read(view, id.namespace, id.epoch)?.filter(|meta| meta.copy_state == CopyState::Whole);
-        let mut listed = provisional_keys(view, id.namespace)?;
-        let is_final = listed.find(|key| key.as_ref().map_or(true, |key| row::is_life(key))).transpose()?.is_none();
         Ok(meta.map(|meta| Image {
             last: Stamp { epoch: id.epoch, hlc: meta.frontier.last().max(meta.begin.hlc), node: NodeId(0) },
-            summary: (is_final && !meta.miscounted).then_some(meta.summary),
+            summary: (!meta.miscounted).then_some(meta.summary),
             frontier: meta.frontier,
         }))
     }
+}
+
+/// Returns whether the lifetime of a counter, a set or a map is provisional.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn has_provisional_lifetime(view: &dyn View, namespace: NamespaceId) -> Result<bool, StoreError> {
+    for key in provisional_keys(view, namespace)? {
+        if row::is_life(&key?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns all late writes that wait on a disk, the oldest first.

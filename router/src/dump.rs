@@ -118,7 +118,7 @@ impl StoredReplica<'_> {
         writer.write(&Frame::Begin(saved.into()))?;
         let mut next = Some(Cursor::START);
         while let Some(cursor) = next {
-            let (block, after) = match export.block(&cursor, has_answers(self.view)) {
+            let (block, after) = match export.block(&cursor, has_answers(self.view), None) {
                 Err(StoreError::Corrupt { .. }) => {
                     writer.write(&Frame::Abandon)?;
                     return Ok(false);

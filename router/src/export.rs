@@ -12,7 +12,7 @@ use duet_proto::{
     snapshot::{AnswerPosition, Header, Row, SavedAnswer, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
 use duet_snapshot::block;
-use duet_store::{Overlay, Snapshot, StoreError, provisional_keys, read_record, records};
+use duet_store::{Overlay, Snapshot, StoreError, read_record, records};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -82,9 +82,11 @@ impl Export {
     }
 
     pub(crate) fn eventual(store: &Arc<dyn Snapshot>, id: EpochId) -> Result<Option<Export>, StoreError> {
+        // The digest covers the deadline of a lifetime, and a program of 0.3.0 gets another one.
+        let is_final = !eventual::has_provisional_lifetime(&**store, id.namespace)?;
         Ok(eventual::Image::read(&**store, id)?.map(|eventual::Image { frontier, last, summary }| Export {
             frontier: Some(frontier),
-            digest: summary.map(|summary| summary.digest),
+            digest: summary.filter(|_| is_final).map(|summary| summary.digest),
             ..Export::of_records(store, id, last)
         }))
     }
@@ -182,12 +184,6 @@ impl Export {
         self
     }
 
-    /// Returns whether some records may have provisional deadlines.
-    pub(crate) fn may_have_provisional(&self) -> Result<bool, StoreError> {
-        let is_copy = matches!(self.content, Content::OfFallback(_));
-        Ok(is_copy || provisional_keys(&*self.store, self.id.namespace)?.next().is_some())
-    }
-
     /// Returns the state and the settings. The replica on `source` has all writes of the members in `covers`.
     pub(crate) fn describe(
         &self,
@@ -236,13 +232,22 @@ impl Export {
     }
 
     /// Returns a block, and the cursor of the next one. Only a file of format 2 may have answers.
-    pub(crate) fn block(&self, from: &Cursor, with_answers: bool) -> Result<(Bytes, Option<Cursor>), StoreError> {
+    /// With `ttls_begin_ms`, the TTLs of provisional values begin at that time.
+    pub(crate) fn block(
+        &self,
+        from: &Cursor,
+        with_answers: bool,
+        ttls_begin_ms: Option<u64>,
+    ) -> Result<(Bytes, Option<Cursor>), StoreError> {
         let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
         if let Content::OfFallback(blocks) = self.content {
             let number = if let Cursor::Block(number) = from { *number } else { 0 };
             let mut block = fallback::read_block(&*self.store, self.id.namespace, number)?;
             if !with_answers {
                 block = block::without_answers(&block).map_err(failed)?;
+            }
+            if let Some(time_ms) = ttls_begin_ms {
+                block = block::with_final_deadlines(&block, time_ms, &mut Digest::default()).map_err(failed)?;
             }
             return Ok((block, (number + 1 < blocks).then_some(Cursor::Block(number + 1))));
         }
@@ -253,7 +258,11 @@ impl Export {
         while !block.is_full()
             && let Some(row) = rows.next()
         {
-            block.push(&row?).map_err(failed)?;
+            let mut row = row?;
+            if let (Some(time_ms), Row::Record(key, record)) = (ttls_begin_ms, &mut row) {
+                *record = record.clone().with_final_deadline(key, time_ms);
+            }
+            block.push(&row).map_err(failed)?;
         }
         let next = rows.next().transpose()?.map(|row| match row {
             Row::Record(key, _) => Cursor::Record(key),

@@ -11,13 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_engine_eventual::Frontier;
+use duet_engine_eventual::{Frontier, image as eventual};
 use duet_engine_strong::machine::image::Image;
 use duet_proto::{
-    Boot, Consistency, DataRequest, Digest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit,
-    Token, frame, planted_bug, snapshot::Capture,
+    Boot, Consistency, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit, Token,
+    frame, planted_bug, snapshot::Capture,
 };
-use duet_snapshot::block;
 use duet_store::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -71,11 +70,9 @@ impl Captures {
 pub(super) fn frontier(router: &RouterState, name: &NamespaceName) -> Result<Token, Error> {
     let view = router.view();
     let record = &view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?.record;
-    let export =
-        Export::eventual(&router.strong.store().snapshot(), EpochId { namespace: record.id, epoch: record.epoch })
-            .map_err(|error| error.at(router.config.me))?;
-    let frontier =
-        export.and_then(|export| export.frontier).ok_or_else(|| Error::NotHere { members: view.members(record) })?;
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    let image = eventual::Image::read(&**router.strong.store(), id).map_err(|error| error.at(router.config.me))?;
+    let frontier = image.ok_or_else(|| Error::NotHere { members: view.members(record) })?.frontier;
     Ok(Token { epoch: record.epoch, seen: frontier.iter().collect() })
 }
 
@@ -187,15 +184,8 @@ pub(super) async fn read(
     planted_bug!(router, AnswersNotSaved, with_answers = false);
     // Programs of 0.3.0 cannot read provisional deadlines. They get those of the wall clock, as from their own nodes.
     let fixes_deadlines = !with_answers || router.has_planted(crate::Planted::SavesWallDeadlines);
-    let latest_ms = router.clock.latest_ms();
-    let reading = storage::off_thread(router, move |_| {
-        let (mut block, next) = export.block(&from, with_answers)?;
-        if fixes_deadlines && export.may_have_provisional()? {
-            block = block::with_final_deadlines(&block, latest_ms, &mut Digest::default())
-                .map_err(|error| StoreError::Io { what: format!("cannot encode a block: {error}") })?;
-        }
-        Ok((block, next))
-    });
+    let ttls_begin_ms = fixes_deadlines.then(|| router.clock.latest_ms());
+    let reading = storage::off_thread(router, move |_| export.block(&from, with_answers, ttls_begin_ms));
     let (block, next) = reading.await?;
     if next.is_none() {
         router.replicas.captures.open.lock().remove(&number);

@@ -150,7 +150,7 @@ async fn store(router: &RouterState, mut copy: Fallback, export: Arc<Export>) ->
         // The namespaces take turns, so the node has only one block in memory.
         let _turn = router.replicas.block_turn.lock().await;
         let export = export.clone();
-        let (block, after) = storage::off_thread(router, move |_| export.block(&cursor, with_answers)).await?;
+        let (block, after) = storage::off_thread(router, move |_| export.block(&cursor, with_answers, None)).await?;
         check_space(router, block.len() as u64)?;
 
         fallback::put_block(&mut batch, namespace, blocks, &block);
