@@ -7,8 +7,10 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use duet_proto::{Element, IntoBytes, Item, ItemPage, ItemScan, KeyRange, NamespaceId, Op, Outcome, next_key, row};
-use duet_routing::Precondition;
+use duet_proto::{
+    Element, IntoBytes, Item, ItemPage, ItemScan, KeyRange, Meta, NamespaceId, Op, Outcome, next_key, row,
+};
+use duet_routing::{Precondition, Routed};
 use futures::{FutureExt, Stream, future::BoxFuture};
 
 use crate::{ClientError, Namespace, scan::first_page};
@@ -25,9 +27,11 @@ pub struct Items {
     scan: Option<ItemScan>,
     fetching: Option<BoxFuture<'static, Fetched>>,
     ready: VecDeque<Item>,
+    /// The description of the page that has these.
+    meta: Meta,
 }
 
-type Fetched = (Result<ItemPage, ClientError>, Option<NamespaceId>);
+type Fetched = (Result<(ItemPage, Meta), ClientError>, Option<NamespaceId>);
 
 impl Namespace {
     /// Returns the elements of all counters, sets and maps in a range of keys.
@@ -35,9 +39,10 @@ impl Namespace {
         Items::new(self.clone(), ItemScan::new(range))
     }
 
-    async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<ItemPage, ClientError> {
-        match self.handle.run_if(Precondition::id(id), Op::Items(Box::new(scan))).await?.outcome {
-            Outcome::Items(page) => Ok(page),
+    async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<(ItemPage, Meta), ClientError> {
+        let answer = self.handle.run_if(Precondition::id(id), Op::Items(Box::new(scan))).await?;
+        match answer.outcome {
+            Outcome::Items(page) => Ok((page, answer.meta)),
             other => Err(self.unexpected(&other)),
         }
     }
@@ -45,7 +50,7 @@ impl Namespace {
 
 impl Items {
     pub(crate) fn new(namespace: Namespace, scan: ItemScan) -> Items {
-        Items { namespace, id: None, scan: Some(scan), fetching: None, ready: VecDeque::new() }
+        Items { namespace, id: None, scan: Some(scan), fetching: None, ready: VecDeque::new(), meta: Meta::default() }
     }
 
     /// Limits the number of elements in each answer. Default and maximum: [`limits::SCAN_ENTRIES`](crate::limits).
@@ -94,7 +99,8 @@ impl Items {
             let scan = self.scan.take();
             self.fetching = None;
             self.id = id;
-            let ItemPage { items, next } = page?;
+            let (ItemPage { items, next }, meta) = page?;
+            self.meta = meta;
             self.ready = items.into();
             self.scan = scan.zip(next).map(|(scan, from)| ItemScan { from, ..scan });
         }
@@ -105,6 +111,14 @@ async fn fetch(namespace: Namespace, id: Option<NamespaceId>, scan: ItemScan) ->
     match id {
         None => first_page(&namespace, |id| namespace.item_page(id, scan.clone())).await,
         Some(_) => (namespace.item_page(id, scan).await, id),
+    }
+}
+
+impl Routed for Items {
+    type Handle = Meta;
+
+    fn routing(&self) -> &Meta {
+        &self.meta
     }
 }
 

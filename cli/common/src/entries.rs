@@ -40,6 +40,9 @@ pub struct Row {
     /// The expiry, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// In an export: whether a node may have given that expiry without the time of the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_expire_early: bool,
 }
 
 impl Row {

@@ -151,7 +151,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&args.dir.join(LIST), &text)?;
-    let advice = list.namespaces.iter().any(|kept| kept.early_expiries).then(|| format!("; {KEEP_TTLS}"));
+    let advice = list.doubt_of_expiries().map(|_| format!("; {KEEP_TTLS}"));
     match list.doubt().map(|doubt| doubt + &advice.unwrap_or_default()) {
         Some(doubt) if args.local => say(format!("warning: {doubt}")),
         Some(doubt) => {
@@ -362,9 +362,13 @@ impl List {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
         let lacks_writes = (!names.is_empty())
             .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)));
+        lacks_writes.into_iter().chain(self.doubt_of_expiries()).reduce(|first, second| format!("{first}; {second}"))
+    }
+
+    /// Names the namespaces whose expiry times may be too early.
+    fn doubt_of_expiries(&self) -> Option<String> {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.early_expiries).map(|kept| &kept.name));
-        let early = (!names.is_empty()).then(|| early_expiries(&names));
-        lacks_writes.into_iter().chain(early).reduce(|first, second| format!("{first}; {second}"))
+        (!names.is_empty()).then(|| early_expiries(&names))
     }
 
     pub(super) fn render(&self) -> String {

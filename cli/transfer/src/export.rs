@@ -165,20 +165,19 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
     let mut options = fs::File::options();
     options.read(true).write(true).create(true).truncate(!args.resume);
     let mut file = None;
-    let mut after = None;
+    let mut begun = Begun::default();
     if args.resume {
-        let mut begun = options.open(&args.file).map_err(about(&args.file))?;
-        after = last_name(&mut begun, format)?;
-        file = Some(begun);
+        let opened = file.insert(options.open(&args.file).map_err(about(&args.file))?);
+        begun = Begun::read(opened, format)?;
     }
     if format != ExportFormat::Jsonl
         && let Some(item) = next_item(&mut namespace.items(range.clone()).page(1)).await?
     {
         return Err(needs_json(&item.element));
     }
-    let mut records = Records::new(namespace, range, after, !args.local && args.at.is_none()).await;
+    let mut records = Records::new(namespace, range, begun.last, !args.local && args.at.is_none()).await;
     let started = Instant::now();
-    let mut done = Exported::default();
+    let mut done = Exported { has_early_expiries: begun.has_early_expiries, ..Exported::default() };
     let mut formulas = 0;
     let mut expiring = 0;
     let bar = bar(None);
@@ -208,6 +207,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
                 && [record.name.key(), &record.value].into_iter().any(|cell| is_formula(cell)),
         );
         expiring += u64::from(record.expires_ms.is_some());
+        done.has_early_expiries |= record.may_expire_early && format == ExportFormat::Jsonl;
         let record = format.record(record).map_err(|mut failure| {
             failure.message += &format!(". The export ends there, after {}", counted(done.records, "record"));
             failure
@@ -229,9 +229,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
         file.sync_all().map_err(about(&args.file))?;
     }
     bar.finish_and_clear();
-    if format == ExportFormat::Jsonl {
-        done.has_early_expiries = records.has_provisional && (expiring > 0 || args.resume);
-    } else if expiring > 0 {
+    if format != ExportFormat::Jsonl && expiring > 0 {
         say(format!("warning: the file lacks the TTL of {}; a .jsonl file keeps it", counted(expiring, "value")));
     }
     done.leased = records.leased;
@@ -280,55 +278,71 @@ impl Out {
     }
 }
 
-/// Cuts off an incomplete last record of an export, and returns the name of the record before it.
-fn last_name(file: &mut fs::File, format: ExportFormat) -> Result<Option<Name>, Failure> {
-    file.rewind()?;
-    let mut last = None;
-    let mut end = 0;
-    let mut lines = io::BufReader::new(&mut *file);
-    let mut line = Vec::new();
-    loop {
-        line.clear();
-        let len = lines.by_ref().take(RECORD_MAX).read_until(b'\n', &mut line)?;
-        let Some(text) = line.strip_suffix(b"\n") else { break };
-        end += len as u64;
-        if !text.is_empty() {
-            let other = |why: String| {
-                Failure::failed(format!("the file is not an export of this format: {why} (before byte {end})"))
-            };
-            last = Some(name(text, format).map_err(other)?);
-        }
-    }
-    drop(lines);
-    file.set_len(end)?;
-    file.seek(io::SeekFrom::Start(end))?;
-    Ok(last)
+/// The part of an export that an earlier run has written.
+#[derive(Debug, Default)]
+struct Begun {
+    /// The name of its last record.
+    last: Option<Name>,
+    /// See [`Exported::has_early_expiries`]. The cluster may no longer know that.
+    has_early_expiries: bool,
 }
 
-/// Returns the name of the record in a line.
-fn name(line: &[u8], format: ExportFormat) -> Result<Name, String> {
-    #[derive(serde::Deserialize)]
-    struct RecordName {
-        key: Text,
-        value: Option<Text>,
-        counter: Option<Text>,
-        member: Option<Text>,
-        field: Option<Text>,
+impl Begun {
+    /// Reads a file, and cuts off an incomplete last record.
+    fn read(file: &mut fs::File, format: ExportFormat) -> Result<Begun, Failure> {
+        file.rewind()?;
+        let mut begun = Begun::default();
+        let mut end = 0;
+        let mut lines = io::BufReader::new(&mut *file);
+        let mut line = Vec::new();
+        loop {
+            line.clear();
+            let len = lines.by_ref().take(RECORD_MAX).read_until(b'\n', &mut line)?;
+            let Some(text) = line.strip_suffix(b"\n") else { break };
+            end += len as u64;
+            if !text.is_empty() {
+                let other = |why: String| {
+                    Failure::failed(format!("the file is not an export of this format: {why} (before byte {end})"))
+                };
+                begun.note(text, format).map_err(other)?;
+            }
+        }
+        drop(lines);
+        file.set_len(end)?;
+        file.seek(io::SeekFrom::Start(end))?;
+        Ok(begun)
     }
-    if format == ExportFormat::Jsonl {
-        return match serde_json::from_slice(line).map_err(|error| error.to_string())? {
-            RecordName { key, value: Some(_), .. } => Ok(Name::Key(key.0)),
-            RecordName { key, counter: Some(_), .. } => Ok(Name::Element(Element::counter(key.0))),
-            RecordName { key, member: Some(member), .. } => Ok(Name::Element(Element::member(key.0, member.0))),
-            RecordName { key, field: Some(field), .. } => Ok(Name::Element(Element::field(key.0, field.0))),
-            RecordName { .. } => Err("missing field `value`".into()),
-        };
+
+    /// Notes the record in a line.
+    fn note(&mut self, line: &[u8], format: ExportFormat) -> Result<(), String> {
+        #[derive(serde::Deserialize)]
+        struct Line {
+            key: Text,
+            value: Option<Text>,
+            counter: Option<Text>,
+            member: Option<Text>,
+            field: Option<Text>,
+            #[serde(default)]
+            may_expire_early: bool,
+        }
+        if format != ExportFormat::Jsonl {
+            let tab = line.iter().position(|byte| *byte == b'\t').ok_or("the line has no tab")?;
+            let key = unescape(&line[tab + 1..]).and_then(|_| unescape(&line[..tab]));
+            self.last = Some(Name::Key(key.map_err(|error| error.to_string())?.into()));
+            return Ok(());
+        }
+
+        let line: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+        self.has_early_expiries |= line.may_expire_early;
+        self.last = Some(match line {
+            Line { key, value: Some(_), .. } => Name::Key(key.0),
+            Line { key, counter: Some(_), .. } => Name::Element(Element::counter(key.0)),
+            Line { key, member: Some(member), .. } => Name::Element(Element::member(key.0, member.0)),
+            Line { key, field: Some(field), .. } => Name::Element(Element::field(key.0, field.0)),
+            Line { .. } => return Err("missing field `value`".into()),
+        });
+        Ok(())
     }
-    let tab = line.iter().position(|byte| *byte == b'\t').ok_or("the line has no tab")?;
-    unescape(&line[tab + 1..])
-        .and_then(|_| unescape(&line[..tab]))
-        .map(|key| Name::Key(key.into()))
-        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -355,12 +369,12 @@ mod tests {
             let elements = |key: &Vec<u8>| [Element::counter(key.clone()), Element::field(key.clone(), ""), Element::member(key.clone(), "m")];
             let elements = keys.iter().filter(|_| format == ExportFormat::Jsonl).flat_map(elements).map(Name::Element);
             let keys: Vec<Name> = keys.iter().map(|key| Name::Key(key.clone().into())).chain(elements).collect();
-            let record = |name: &Name| format.record(Record { name: name.clone(), value: "1".into(), expires_ms: None, lease: None }).unwrap();
+            let record = |name: &Name| format.record(Record::new(name.clone(), "1".into())).unwrap();
             let text: Vec<u8> = keys.iter().flat_map(record).collect();
             let cut = cut.index(text.len() + 1);
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&text[..cut]).unwrap();
-            let last = last_name(&mut file, format).unwrap();
+            let last = Begun::read(&mut file, format).unwrap().last;
             let done = keys.iter().filter(|k| last.as_ref().is_some_and(|l| *k <= l)).count();
             for key in keys.iter().skip(done) {
                 file.write_all(&record(key)).unwrap();

@@ -19,7 +19,7 @@ use duet_cli_common::{
 use duet_client::{
     ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Namespace, ScanLimit, limits,
 };
-use duet_proto::{Action, Answer, LeaseId, Op, Outcome};
+use duet_proto::{Action, Answer, LeaseId, Meta, Op, Outcome};
 use duet_report::text::escape;
 use duet_routing::Routed;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,8 @@ pub(crate) struct Record {
     pub(crate) value: Bytes,
     /// The end of the value, in milliseconds since 1970.
     pub(crate) expires_ms: Option<u64>,
+    /// Whether that time may be too early, because a node gave it without the time of the cluster.
+    pub(crate) may_expire_early: bool,
     /// The lease of a value from etcd, and its time in milliseconds.
     pub(crate) lease: Option<(LeaseId, u64)>,
 }
@@ -55,7 +57,17 @@ impl Name {
 impl Record {
     /// Returns a plain value without an end.
     pub(crate) fn plain(key: Bytes, value: Bytes) -> Record {
-        Record { name: Name::Key(key), value, expires_ms: None, lease: None }
+        Record::new(Name::Key(key), value)
+    }
+
+    /// Returns a record without an end.
+    pub(crate) fn new(name: Name, value: Bytes) -> Record {
+        Record { name, value, expires_ms: None, may_expire_early: false, lease: None }
+    }
+
+    /// Adds the expiry time from an answer.
+    fn expiring(self, expires_ms: Option<u64>, answer: &Meta) -> Record {
+        Record { expires_ms, may_expire_early: expires_ms.is_some() && answer.has_provisional, ..self }
     }
 
     /// Returns the record in JSON lines.
@@ -64,7 +76,8 @@ impl Record {
             Name::Key(key) => Row::new(key, Some(self.value), None),
             Name::Element(element) => Row::element(element, Some(self.value), None),
         };
-        serde_json::to_string(&Row { expires_ms: self.expires_ms, ..row }).unwrap_or_default() + "\n"
+        let row = Row { expires_ms: self.expires_ms, may_expire_early: self.may_expire_early, ..row };
+        serde_json::to_string(&row).unwrap_or_default() + "\n"
     }
 }
 
@@ -88,8 +101,6 @@ pub(super) struct Records {
     notice: Option<String>,
     /// The number of values that were left out because they have a lease.
     pub(super) leased: u64,
-    /// Whether some expiry times may be too early, because they were given without the time of the cluster.
-    pub(super) has_provisional: bool,
 }
 
 impl Records {
@@ -102,10 +113,6 @@ impl Records {
             Some(Name::Key(key)) => (range.after(&key), None),
             Some(Name::Element(element)) => (None, Some(element)),
         };
-        // Only the pages of plain values tell this, and none may be left.
-        let empty = Op::Batch { actions: Vec::new() };
-        let has_provisional =
-            rest.is_none() && namespace.routing().run(empty).await.is_ok_and(|answer| answer.meta.has_provisional);
         Records {
             past: revision.map(|revision| namespace.at(revision)),
             rest,
@@ -118,7 +125,6 @@ impl Records {
             ends: true,
             notice: None,
             leased: 0,
-            has_provisional,
         }
     }
 
@@ -144,12 +150,8 @@ impl Records {
                 Ok(item) => {
                     let Some(Item { element, value, deadline_ms, .. }) = item else { return Ok(None) };
                     self.element = Some(element.clone());
-                    return Ok(Some(Record {
-                        name: Name::Element(element),
-                        value,
-                        expires_ms: deadline_ms,
-                        lease: None,
-                    }));
+                    let record = Record::new(Name::Element(element), value);
+                    return Ok(Some(record.expiring(deadline_ms, items.routing())));
                 }
                 Err(error) if self.leaves_past(&error) => self.items = None,
                 Err(error) => return Err(error.into()),
@@ -215,15 +217,13 @@ impl Records {
         let mut page: Vec<_> = entries.into_iter().map(|entry| Some(Record::plain(entry.key, entry.value))).collect();
         for (at, known) in attributes {
             if let (Some(place), Some(expiry)) = (page.get_mut(at as usize), known.expiry) {
-                *place =
-                    place.take().zip(expiry.deadline()).map(|(record, at)| Record { expires_ms: Some(at), ..record });
+                *place = place.take().zip(expiry.deadline()).map(|(record, at)| record.expiring(Some(at), &meta));
             }
         }
         if let Some((_, last)) = self.before.take().filter(|(epoch, _)| *epoch != meta.epoch) {
             self.notice =
                 Some(crossing(self.namespace.name(), &Crossed { last, epoch: meta.epoch, mode: meta.mode }));
         }
-        self.has_provisional |= meta.has_provisional;
         self.before = last.map(|last| (meta.epoch, last));
         self.rest = more.and_then(|last| range.after(&last));
         self.leased += page.iter().filter(|record| record.is_none()).count() as u64;

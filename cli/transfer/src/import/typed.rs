@@ -73,7 +73,7 @@ impl TypedFields {
 
 /// Returns the record of an element without an end.
 pub(super) fn element(element: Element, value: Bytes) -> Record {
-    Record { name: Name::Element(element), value, expires_ms: None, lease: None }
+    Record::new(Name::Element(element), value)
 }
 
 /// Returns the time in the field `expires_ms`.

@@ -91,7 +91,7 @@ impl Elements {
 
 impl Target {
     /// Writes a record, unless its end has passed. Returns whether it did.
-    async fn write(&self, Record { name, value, expires_ms, lease }: Record) -> Result<bool, ClientError> {
+    async fn write(&self, Record { name, value, expires_ms, lease, .. }: Record) -> Result<bool, ClientError> {
         let namespace = &self.namespace;
         if let Some((id, ttl_ms)) = lease {
             return self.write_leased(name.key().clone(), value, id, ttl_ms).await.map(|()| true);

@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use duet_client::{Event, KeyRange, Namespace, NewNamespace};
-use duet_proto::{Mode, NodeId, Role, portion::Shrunk};
+use duet_client::{Client, Event, KeyRange, Namespace, NewNamespace};
+use duet_proto::{
+    Admin, Mode, NodeId, Response, Role,
+    portion::Shrunk,
+    recovery::{RecoveryRequest, Replica},
+};
+use duet_routing::Routed;
 use futures::{TryStreamExt, future::try_join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -139,15 +144,26 @@ pub fn run_unconfirmed_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), F
             writer.set("visitors").add("ada").await.map_err(text)?;
             writer.expire("visitors", TTL).await.map_err(text)?;
         }
+        let keys = surveyed_keys(&operator, NodeId(3)).await?;
+        check(keys >= BATCH_KEYS as u64, &format!("the plan of a recovery would name {keys} keys"))?;
         duet(&operator, &["snapshot", "save", "--local"], &snapshot, None).await?;
-        for words in [&["export", "passes"][..], &["export", "passes", "--resume"]] {
+        let warns = async |words: &[&str]| {
             let exported = duet(&operator, words, &export, None).await;
             let says_so = exported.as_ref().is_err_and(|error| error.contains("may be too early"));
-            check(says_so, &format!("an export with lagging expiry times ends with {exported:?}"))?;
+            check(says_so, &format!("{words:?} with lagging expiry times ends with {exported:?}"))
+        };
+        if seed.is_multiple_of(2) {
+            warns(&["export", "passes", "--prefix", "visitors"]).await?;
         }
+        warns(&["export", "passes"]).await?;
 
+        // The export continues after the correction of the TTLs. Its first half still has the early times.
         run.world.heal().await?;
-        until(async || duet(&operator, &["export", "passes"], &export, None).await).await?;
+        until(async || duet(&operator, &["export", "passes"], folder.path().join("new.jsonl"), None).await).await?;
+        let begun = std::fs::read(&export).map_err(text)?;
+        std::fs::write(&export, &begun[..begun.len() / 2]).map_err(text)?;
+        warns(&["export", "passes", "--resume"]).await?;
+
         let file = snapshot.display().to_string();
         let began = Instant::now();
         duet(&operator, &["snapshot", "restore", &file, "passes", "--as"], "restored", None).await?;
@@ -194,6 +210,18 @@ pub fn run_unconfirmed_greeting(seed: u64) -> Result<(), Finding> {
         has_time_of_node().await?;
         run.finish().await
     })
+}
+
+/// Returns the number of keys that a node reports to `duet recover`.
+async fn surveyed_keys(operator: &Client, node: NodeId) -> Result<u64, String> {
+    let survey = Admin::Recovery(RecoveryRequest::Survey.into());
+    let answer = operator.admin().routing().run_repeatable(Some(node), survey).await.map_err(text)?;
+    let Response::Inventory(inventory) = answer.response else { return Err("a survey has another answer".into()) };
+    let passes = inventory.namespaces.values().find(|namespace| namespace.info.name.as_str() == "passes");
+    match passes.map(|namespace| &namespace.replica) {
+        Some(Replica::Whole { keys, .. }) => Ok(*keys),
+        other => Err(format!("the survey has the replica {other:?}")),
+    }
 }
 
 async fn reconnect(run: &mut Run, case: Case, site: &[u32]) -> Result<(), String> {
