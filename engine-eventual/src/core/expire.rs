@@ -63,8 +63,7 @@ fn end_value(step: &mut Step<'_>, key: &bytes::Bytes, deadline_ms: u64) -> Resul
 fn reach_deadline(step: &mut Step<'_>, next: u64) {
     let now_ms = step.cx.clock.now_ms();
     let node = step.state.config.node;
-    let able = step.state.is_full_member() && !step.is_fenced();
-    if next > now_ms || next <= step.state.meta.frontier.last().millis() || !able {
+    if next > now_ms || next <= step.state.meta.frontier.last().millis() || !step.state.may_write() {
         return;
     }
     // A node with a wrong clock may not write, and may not end values either.

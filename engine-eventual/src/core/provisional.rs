@@ -58,12 +58,12 @@ impl ProvisionalValues {
 
     /// Returns whether the replica has values that it will have to settle.
     pub(super) fn are_open(&self, state: &State) -> bool {
-        self.first.is_some() && may_settle(state)
+        self.first.is_some() && state.may_write()
     }
 
     /// Returns whether a fence or the removal of this member must wait, because the replica could not settle its values afterwards.
     pub(super) fn are_pending(&self, step: &Step<'_>) -> bool {
-        (self.first.is_some() || !step.registers.provisional.is_empty()) && may_settle(step.state)
+        (self.first.is_some() || !step.registers.provisional.is_empty()) && step.state.may_write()
     }
 
     /// Returns whether a peer with this time must wait for its session, because the replica is about to settle its values. The peer
@@ -151,10 +151,6 @@ impl ProvisionalValues {
 /// Returns the time of the replica's next stamp.
 pub(super) fn time_ms(step: &Step<'_>) -> u64 {
     step.cx.clock.now_ms().max(step.state.stamps.last().millis())
-}
-
-fn may_settle(state: &State) -> bool {
-    state.is_full_member() && state.meta.fence.is_none()
 }
 
 /// Settles the value of a row, unless it was replaced or settled since. Returns its size, or `None` if the replica cannot write now.

@@ -66,6 +66,11 @@ impl State {
         self.meta.copy_state == CopyState::Whole && self.meta.members.nodes.contains(&self.config.node)
     }
 
+    /// Returns whether the replica is a full member, and no fence stops its writes.
+    pub(super) fn may_write(&self) -> bool {
+        self.is_full_member() && self.meta.fence.is_none()
+    }
+
     /// Returns a new unique id for a session or walk.
     pub(super) fn next_nonce(&mut self) -> Nonce {
         self.nonces += 1;

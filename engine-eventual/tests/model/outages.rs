@@ -156,16 +156,15 @@ impl Outages {
     fn decay(&mut self) {
         let world = &mut self.world;
         let [victim, other] = [world.pick(), world.pick()];
-        let held = |id| records(&*world.nodes[&id].durable);
         let is_idle = world.nodes[&victim].in_flight.is_none() && world.nodes[&victim].replica.is_some();
-        if !is_idle || world.nodes.keys().any(|id| held(*id).is_none()) {
+        let held = world.nodes.iter().map(|(id, node)| Some((*id, records(&*node.durable)?)));
+        let Some(held) = is_idle.then(|| held.collect::<Option<BTreeMap<_, _>>>()).flatten() else {
             return world.scrub();
-        }
-        let (own, theirs) = (held(victim).unwrap(), held(other).unwrap());
-        let differs = |(key, record): &(&Bytes, &Record)| {
-            theirs.get(*key).is_some_and(|theirs| theirs.stamp == record.stamp && theirs.body != record.body)
         };
-        if let Some((key, _)) = own.iter().filter(differs).choose(&mut world.rng) {
+        let differs = |(key, record): &(&Bytes, &Record)| {
+            held[&other].get(*key).is_some_and(|theirs| theirs.stamp == record.stamp && theirs.body != record.body)
+        };
+        if let Some((key, _)) = held[&victim].iter().filter(differs).choose(&mut world.rng) {
             world.damage(victim, &layout::data_key(NAMESPACE, key));
         }
     }
