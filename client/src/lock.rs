@@ -17,7 +17,7 @@ use duet_proto::{
 use duet_routing::deadline;
 use tokio::time::{sleep, timeout_at};
 
-use self::places::{ended, key};
+use self::places::{Place, ended, key};
 use crate::{CallOptions, ClientError, Lease, Namespace};
 
 /// The time after which the lock of a process that has died is free.
@@ -93,8 +93,8 @@ impl Namespace {
     /// [`ClientError`].
     pub async fn lock_holder(&self, name: impl IntoBytes) -> Result<Option<Holder>, ClientError> {
         let (waiting, _) = places::all(self, &prefix(name), false).await?;
-        let first = waiting.into_iter().min_by_key(|entry| entry.stamp);
-        Ok(first.map(|entry| Holder { value: entry.value, token: token(entry.stamp) }))
+        let first = waiting.into_iter().reduce(|first, next| if next.precedes(&first) { next } else { first });
+        Ok(first.map(|Place { entry, .. }| Holder { value: entry.value, token: token(entry.stamp) }))
     }
 }
 
@@ -288,11 +288,12 @@ impl NewLock {
             return Err(Error::Unsupported { mode, why }.into());
         }
         let own = key(&self.prefix, lease);
-        let Some(own) = waiting.iter().find(|entry| entry.key == own) else {
+        let Some(own) = waiting.iter().find(|place| place.entry.key == own) else {
             return Err(Error::LeaseNotFound { lease }.into());
         };
-        let earlier = waiting.iter().filter(|entry| entry.stamp < own.stamp);
-        Ok((own.clone(), earlier.max_by_key(|entry| entry.stamp).cloned()))
+        let earlier = waiting.iter().filter(|place| place.precedes(own));
+        let before = earlier.reduce(|last, next| if last.precedes(next) { next } else { last });
+        Ok((own.entry.clone(), before.map(|place| place.entry.clone())))
     }
 }
 

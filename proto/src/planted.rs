@@ -44,6 +44,8 @@ pub enum WayInBug {
     HttpStampsLate,
     /// Lets the holder of a lock not watch its key.
     LocksUnwatched,
+    /// Orders the keys of a lock by their last write, although a client of etcd has written one again.
+    LocksByStamps,
     /// Ends a list or a count after its first page.
     ListsHaveOnePage,
 }

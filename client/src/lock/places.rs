@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duet_proto::{Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Mode, Op, Outcome};
+use duet_proto::{
+    Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Meta, Mode, Op, Outcome, Revisions, WayInBug,
+};
 use tokio::time::sleep;
 
 use crate::{ClientError, Event, Namespace};
@@ -12,6 +14,38 @@ use crate::{ClientError, Event, Namespace};
 const PAGE: u32 = 1000;
 /// The pause between two reads of a place that cannot be watched.
 const POLL: Duration = Duration::from_secs(1);
+
+/// The key of a process that holds a lock or waits for it.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    pub(super) entry: Entry,
+    /// The revision in which the key was created, if the namespace has a history.
+    created: Option<u64>,
+    /// Whether its stamp is later than its creation.
+    is_rewritten: bool,
+}
+
+impl Place {
+    fn new(entry: Entry, revisions: Option<Revisions>, answer: &Meta) -> Place {
+        // Modes alternate. In an eventual epoch, the renewal of a lease writes its keys again, and keeps their revisions.
+        let is_of_other_mode = entry.stamp.epoch.0.abs_diff(answer.epoch.0) % 2 == 1;
+        let is_renewed = is_of_other_mode == (answer.mode == Mode::Strong);
+        let is_rewritten = is_renewed || revisions.is_some_and(|revisions| revisions.writes > 1);
+        Place { entry, created: revisions.map(|revisions| revisions.created), is_rewritten }
+    }
+
+    /// Returns whether this place is ahead of another one in the queue.
+    ///
+    /// This library writes its key once, so the stamp is its rank. Clients of etcd go by the revision of the creation,
+    /// and keep their rank if they write the key again.
+    pub(super) fn precedes(&self, other: &Place) -> bool {
+        let goes_by_creation = (self.is_rewritten || other.is_rewritten) && !WayInBug::LocksByStamps.is_planted();
+        match self.created.zip(other.created) {
+            Some((own, others)) if goes_by_creation && own != others => own < others,
+            _ => self.entry.stamp < other.entry.stamp,
+        }
+    }
+}
 
 /// Returns the key for the place of a lease. The prefix is the name of the lock and `/`.
 pub(super) fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
@@ -30,7 +64,7 @@ pub(super) async fn all(
     namespace: &Namespace,
     prefix: &Bytes,
     keys_only: bool,
-) -> Result<(Vec<Entry>, Mode), ClientError> {
+) -> Result<(Vec<Place>, Mode), ClientError> {
     let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
     let range = KeyRange { start: bound(b'0'), end: Some(bound(b'g')) };
     let folders = KeyScan { range, folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
@@ -49,7 +83,8 @@ pub(super) async fn all(
 
         places.extend(attributes.iter().filter_map(|(at, known)| {
             let entry = entries.get(*at as usize)?;
-            (named_lease(prefix, &entry.key)? == known.expiry?.lease()?).then(|| entry.clone())
+            let is_place = named_lease(prefix, &entry.key)? == known.expiry?.lease()?;
+            is_place.then(|| Place::new(entry.clone(), known.revisions, &answer.meta))
         }));
         rest = entries.last().filter(|_| *more).and_then(|last| folders.after_line(&last.key));
     }

@@ -186,7 +186,7 @@ impl ApplyRun<'_> {
                 Command::Timestamps { request, proposed, count } => {
                     (request, self.timestamps(proposed, count, request.node))
                 }
-                Command::Configure { request, history } => (request, self.configure(history)),
+                Command::Configure { request, history } => (request, self.configure(history)?),
                 Command::Compact { request, revision } => {
                     self.compact(revision)?;
                     (request, Ok(Outcome::Written(self.state.last)))
@@ -224,8 +224,14 @@ impl ApplyRun<'_> {
     }
 
     /// Starts to count revisions, and begins or ends the history. A repetition changes nothing.
-    fn configure(&mut self, history: Option<History>) -> Result<Outcome, Error> {
-        self.sealed()?;
+    fn configure(&mut self, history: Option<History>) -> Result<Result<Outcome, Error>, MachineError> {
+        if let Err(error) = self.sealed() {
+            return Ok(Err(error));
+        }
+        let has_history = self.timeline.is_some_and(|timeline| timeline.history.is_some());
+        if has_history && history.is_none() && self.level >= Level::TAGGED {
+            self.store_leased_revisions()?;
+        }
         let timeline = self.timeline.get_or_insert_with(|| Timeline::after(0));
         if timeline.history.is_none() && history.is_some() {
             timeline.begin_history();
@@ -234,7 +240,7 @@ impl ApplyRun<'_> {
             self.changes.ends_history = true;
         }
         timeline.history = history;
-        Ok(Outcome::Written(self.state.last))
+        Ok(Ok(Outcome::Written(self.state.last)))
     }
 
     /// Skips the revisions up to this one. A repetition changes nothing.

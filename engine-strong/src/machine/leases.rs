@@ -230,6 +230,17 @@ impl ApplyRun<'_> {
         Ok(leased)
     }
 
+    /// Stores the revisions that the history has lent to older values with a lease. The next history would lend later ones,
+    /// and clients of etcd order the keys of a lock by them.
+    pub(super) fn store_leased_revisions(&mut self) -> Result<(), MachineError> {
+        for id in Vec::from_iter(self.leases.leases.keys().copied()) {
+            for (key, record) in self.leased(id)? {
+                self.replace_silently(key, Some(record.clone()), Some(record));
+            }
+        }
+        Ok(())
+    }
+
     /// Gives each value with a lease a deadline instead: the full time of the lease from now on. A barred lease stays barred.
     pub(super) fn turn_leases_into_deadlines(&mut self) -> Result<(), MachineError> {
         let leases: Vec<(LeaseId, Lease)> = self.leases.leases.iter().map(|(id, lease)| (*id, *lease)).collect();

@@ -22,7 +22,7 @@ use super::{
 use crate::checker::Value;
 
 /// The name of the lock.
-const LOCK: &str = "ways/lock";
+pub(super) const LOCK: &str = "ways/lock";
 /// The time for which a client waits for the lock.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
