@@ -42,6 +42,8 @@ pub(super) struct Ends {
     deletions: Option<Deletions>,
     /// When the history had nothing that is too old, and the revision at that time.
     history_seen: Option<(Instant, u64)>,
+    /// Whether the leader had no recent contact with a quorum when it looked last.
+    was_doubtful: bool,
     trusts_nobody: bool,
 }
 
@@ -87,6 +89,15 @@ impl Ends {
         timeline.history.is_some() && self.history_seen.is_none_or(due)
     }
 
+    /// Notes whether the leader is in contact with a quorum. Without one it drops its proposals, so it repeats them when the
+    /// contact returns.
+    pub(super) fn note_contact(&mut self, is_doubtful: bool) {
+        if std::mem::replace(&mut self.was_doubtful, is_doubtful) && !is_doubtful {
+            self.deletions = None;
+            self.leases.values_mut().for_each(|seen| seen.proposed = None);
+        }
+    }
+
     /// Returns the proposals that are due. `time_ms` is the time of the cluster, if the node knows it.
     /// Leases come first: somebody may wait for the lock that they free.
     pub(super) fn due(
@@ -100,7 +111,8 @@ impl Ends {
             return Vec::new();
         }
         if self.term != term {
-            *self = Ends { term, trusts_nobody: self.trusts_nobody, ..Ends::default() };
+            let Ends { was_doubtful, trusts_nobody, .. } = *self;
+            *self = Ends { term, was_doubtful, trusts_nobody, ..Ends::default() };
         }
         let mut due = self.ended_leases(machine, cx);
         if let Some(time_ms) = time_ms.filter(|time_ms| is_due(machine, Some(*time_ms))) {
@@ -186,4 +198,24 @@ impl Ends {
 /// Returns whether values have ended at this time.
 fn is_due(machine: &Machine, time_ms: Option<u64>) -> bool {
     machine.next_deadline().zip(time_ms).is_some_and(|(deadline_ms, time_ms)| deadline_ms <= time_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_is_proposed_again_when_the_quorum_returns() {
+        let now = Instant::now();
+        let mut ends = Ends::default();
+        ends.note_contact(true);
+        assert_eq!(ends.deletions(0, now), 1);
+        ends.note_contact(true);
+        assert_eq!(ends.deletions(0, now), 0);
+
+        ends.note_contact(false);
+        assert_eq!(ends.deletions(0, now), 1);
+        ends.note_contact(false);
+        assert_eq!(ends.deletions(0, now), 0);
+    }
 }

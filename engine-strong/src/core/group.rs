@@ -736,6 +736,7 @@ impl Group {
             return Vec::new();
         };
         planted_bug!(cx.config, LeasesEndEarly, self.ends.trusts_nobody());
+        self.ends.note_contact(self.is_doubtful(cx));
         let mut due = self.ends.due(machine, self.raw.raft.term, time_ms, cx);
         due.extend(self.ends.compaction(machine, time_ms, cx));
         due
