@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, Class, Element, Entry, Item, KeyRange, Kind, Op, Stamp, TypedAction, number,
+    Action, ActionResult, BatchResult, Class, Element, Entry, Item, KeyRange, Kind, NodeId, Op, Stamp, TypedAction,
+    number, origin,
 };
 use rand::Rng;
 
@@ -29,6 +30,8 @@ pub struct Ledger {
     active: [Option<usize>; ACTIVE],
     requests: Vec<Request>,
     lag_ms: u64,
+    /// The nodes whose time may have lagged.
+    lagging: BTreeSet<NodeId>,
 }
 
 /// The number of additions and removals whose effect was certain, and was checked.
@@ -135,8 +138,9 @@ impl Request {
 }
 
 impl Ledger {
-    /// Notes that the time of a node may have lagged by this much. The lifetimes that it gave meanwhile have later deadlines now.
-    pub fn allow_lag(&mut self, lag_ms: u64) {
+    /// Notes that the time of some nodes may have lagged by this much. The lifetimes that they gave meanwhile have other deadlines now.
+    pub fn allow_lag(&mut self, nodes: BTreeSet<NodeId>, lag_ms: u64) {
+        self.lagging = nodes;
         self.lag_ms = lag_ms;
     }
 
@@ -210,6 +214,13 @@ impl Ledger {
             }
         }
         Ok(checked)
+    }
+
+    /// Returns the earliest deadline of a value whose lifetime a lagging node has given. That node measures the lifetime with its
+    /// steady clock, while its time may stand still. Additions of other nodes after that deadline begin a new value.
+    fn earliest_end(&self, requests: &[&Request]) -> Option<u64> {
+        let first = requests.iter().find(|request| matches!(request.deed, Deed::Add(_, 0)))?.done()?;
+        self.lagging.contains(&origin::node(first.node)).then(|| first.hlc.millis() + 1)
     }
 
     /// Returns the requests of a value that may have run.
@@ -303,6 +314,7 @@ impl Ledger {
                 Some(End::Prolonged(deadline_ms)) => !additions.clone().any(|(_, other)| late(other, deadline_ms)),
                 Some(End::MaybeProlonged(_)) => false,
                 Some(End::At(deadline_ms)) => {
+                    let deadline_ms = self.earliest_end(requests).unwrap_or(deadline_ms);
                     // A member that has not heard of the lifetime continues its sum.
                     let mut later = additions.clone().filter(|(_, other)| late(other, deadline_ms));
                     let continued =

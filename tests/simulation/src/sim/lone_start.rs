@@ -1,14 +1,10 @@
 //! Notices that a node has restarted without a majority. Its time then lags until it reaches one.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duet_node::Node;
+use duet_proto::NodeId;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 /// A node continues from the time on its disk 1.5 s after its start. This leaves room for a check before that.
@@ -16,13 +12,17 @@ const WITHOUT_TIME: Duration = Duration::from_millis(1300);
 /// The time between two checks.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Whether some node has started without a majority so far.
+/// The nodes that have started without a majority so far.
 #[derive(Clone, Default)]
-pub(super) struct LoneStart(Arc<AtomicBool>);
+pub(super) struct LoneStart(Arc<Mutex<BTreeSet<NodeId>>>);
 
 impl LoneStart {
     pub(super) fn has_happened(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        !self.0.lock().is_empty()
+    }
+
+    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+        self.0.lock().clone()
     }
 
     /// Watches a node that has just restarted. This needs a task of its own, because a fault can block the world for seconds.
@@ -31,6 +31,6 @@ impl LoneStart {
         while node.knows_time() {
             sleep(LOOK).await;
         }
-        self.0.store(true, Ordering::Relaxed);
+        self.0.lock().insert(node.config().node);
     }
 }

@@ -470,7 +470,7 @@ impl Run<'_> {
         }
         let lag = if self.world.lone_start.has_happened() { self.plan.base.work } else { Duration::ZERO };
         for clients in &self.clients.typed {
-            self.events.add(Feature::Typed, clients.judge(lag).await?);
+            self.events.add(Feature::Typed, clients.judge(self.world.lone_start.nodes(), lag).await?);
         }
         for watcher in self.clients.watchers.drain(..) {
             self.events.add(Feature::Watches, watcher.finish(Instant::now() + RECOVERY).await?);

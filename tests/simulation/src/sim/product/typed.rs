@@ -4,7 +4,7 @@
 //! which must then be right, too.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_client::{Changes, ClientError, Element, Error, Event, Item, KeyRange, Namespace};
-use duet_proto::Outcome;
+use duet_proto::{NodeId, Outcome};
 use duet_routing::Routed;
 use duet_typed::ledger::{Checked, Ledger};
 use futures::TryStreamExt;
@@ -81,10 +81,10 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks the elements and the watcher. Returns the number of additions whose fate was certain. The time of a node may
-    /// have been behind by `lag`.
-    pub(super) async fn judge(&self, lag: Duration) -> Result<usize, String> {
-        self.ledger.lock().allow_lag(lag.as_millis() as u64);
+    /// Checks the elements and the watcher. Returns the number of additions whose fate was certain. The time of the `lagging`
+    /// nodes may have been behind by `lag`.
+    pub(super) async fn judge(&self, lagging: BTreeSet<NodeId>, lag: Duration) -> Result<usize, String> {
+        self.ledger.lock().allow_lag(lagging, lag.as_millis() as u64);
         let items = until(async || self.settled().await).await?;
         let Checked { kept, removed, ended } = self.ledger.lock().judge(&items)?;
         let elements: BTreeMap<Element, Bytes> = items.into_iter().map(|item| (item.element, item.value)).collect();
