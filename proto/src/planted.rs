@@ -14,6 +14,8 @@ pub enum WayInBug {
     EventBeforeCopies,
     /// Lets no such change wait for a new member that has refused an earlier one.
     RefusalsAsSilence,
+    /// Lets no such change wait for a member that has returned, until ten seconds have passed.
+    SilenceLasts,
     /// Imports a counter by an addition.
     ImportsAdd,
     /// Restores a closed cluster or namespace as an open one.

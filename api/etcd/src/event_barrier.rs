@@ -7,8 +7,8 @@
 //!   without:  put on A ─► event from A ─► read on B: the old value ─► B gets the write, and no event follows
 //! ```
 //!
-//! All watches of a node share one request to each member. A member that does not answer is left out for a while, so that a
-//! partition delays few events. A new member refuses the request. It fetches the latest writes itself, before its first read.
+//! All watches of a node share one request to each member. A member that does not answer is left out until it has caught up, so
+//! that a partition delays few events. A new member refuses the request. It fetches the latest writes itself, before its first read.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,12 +18,14 @@ use std::{
 use duet_proto::{Epoch, Error, Hlc, NodeId, Stamp, Token, WayInBug};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout};
 
 use crate::namespace::EtcdNamespace;
 
-/// The time for which a member is left out after it has not answered.
+/// A member that has not answered is left out for this time at most. Then an event waits for it again.
 const SILENCE: Duration = Duration::from_secs(10);
+/// The pause between two requests to such a member.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// The latest write of each node.
 type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
@@ -32,15 +34,10 @@ type Latest = BTreeMap<NodeId, (Epoch, Hlc)>;
 #[derive(Debug, Default)]
 pub(crate) struct EventBarrier {
     wanted: Mutex<Latest>,
-    /// Locked while the members are asked.
-    asked: tokio::sync::Mutex<Confirmations>,
-}
-
-#[derive(Debug, Default)]
-struct Confirmations {
-    writes: Latest,
-    /// The members that are left out, with the end of that time.
-    silent: BTreeMap<NodeId, Instant>,
+    /// The writes that the members have confirmed. Locked while they are asked.
+    confirmed: tokio::sync::Mutex<Latest>,
+    /// The members that are left out.
+    silent: Mutex<BTreeSet<NodeId>>,
 }
 
 impl EventBarrier {
@@ -60,35 +57,67 @@ impl EtcdNamespace {
         // All members have begun the epoch with the writes of earlier ones.
         stamps.retain(|stamp| stamp.epoch == epoch);
         barrier.want(&stamps);
-        let mut asked = barrier.asked.lock().await;
-        if stamps.iter().all(|stamp| asked.writes.get(&stamp.node) >= Some(&(epoch, stamp.hlc))) {
+        let mut confirmed = barrier.confirmed.lock().await;
+        if stamps.iter().all(|stamp| confirmed.get(&stamp.node) >= Some(&(epoch, stamp.hlc))) {
             return;
         }
         let wanted = barrier.wanted.lock().clone();
-        let is_new = |(node, at): &(&NodeId, &(Epoch, Hlc))| at.0 == epoch && asked.writes.get(node) != Some(at);
-        let token =
-            Token { epoch, seen: wanted.iter().filter(is_new).map(|(node, (_, hlc))| (*node, *hlc)).collect() };
-        asked.silent.retain(|_, until| *until > Instant::now());
+        let token = token(epoch, wanted.iter().filter(|(node, at)| confirmed.get(node) != Some(at)));
 
-        // A member may join while the others answer.
-        let mut done = BTreeSet::from_iter(asked.silent.keys().copied().chain([self.node()]));
+        // A member may join or return while the others answer.
+        let mut asked = BTreeSet::from([self.node()]);
         loop {
-            let members = Vec::from_iter(self.members().into_iter().filter(|member| done.insert(*member)));
+            let mut members = self.members();
+            members.retain(|member| !barrier.silent.lock().contains(member) && asked.insert(*member));
             if members.is_empty() {
                 break;
             }
-            let answers = join_all(members.iter().map(|member| self.token_of(*member, vec![token.clone()]))).await;
-            for (member, answer) in members.into_iter().zip(answers) {
-                if answer.is_err_and(|error| !is_refusal(&error)) {
-                    asked.silent.insert(member, Instant::now() + SILENCE);
-                }
-            }
+            join_all(members.into_iter().map(|member| self.await_member(member, token.clone()))).await;
         }
-        asked.writes = wanted;
+        *confirmed = wanted;
+    }
+
+    /// Waits until a member has some writes. Leaves it out if that takes too long.
+    async fn await_member(&self, member: NodeId, token: Token) {
+        let epoch = token.epoch;
+        if let Err(error) = self.confirm(member, token).await {
+            tracing::debug!(namespace = %self.name(), %member, %error, "events no longer wait for a member");
+            self.eventual().barrier.silent.lock().insert(member);
+            tokio::spawn(self.as_monitor().await_return(member, epoch));
+        }
+    }
+
+    /// Asks a member that is left out until it answers in time, and lets events wait for it again.
+    async fn await_return(self, member: NodeId, epoch: Epoch) {
+        let barrier = &self.eventual().barrier;
+        let returned = async {
+            loop {
+                let token = token(epoch, barrier.wanted.lock().iter());
+                if self.confirm(member, token).await.is_ok() && !WayInBug::SilenceLasts.is_planted() {
+                    return;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        drop(timeout(SILENCE, returned).await);
+        barrier.silent.lock().remove(&member);
+    }
+
+    /// Waits until a member has some writes, or says that it serves no reads. It may begin to serve them at any moment, so the
+    /// next event must ask it again.
+    async fn confirm(&self, member: NodeId, token: Token) -> Result<(), Error> {
+        match self.token_of(member, vec![token]).await {
+            Err(error) if WayInBug::RefusalsAsSilence.is_planted() => Err(error),
+            Ok(_) | Err(Error::NotHere { .. }) => Ok(()),
+            // A failed connection has this error, too.
+            Err(Error::Unavailable { .. }) if self.hears(member) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
 
-/// Returns whether a member serves no reads now. It may begin at any moment, so the next event must ask it again.
-fn is_refusal(error: &Error) -> bool {
-    matches!(error, Error::NotHere { .. } | Error::Unavailable { .. }) && !WayInBug::RefusalsAsSilence.is_planted()
+/// Returns the token for those writes that belong to an epoch.
+fn token<'a>(epoch: Epoch, writes: impl Iterator<Item = (&'a NodeId, &'a (Epoch, Hlc))>) -> Token {
+    let seen = writes.filter(|(_, (of, _))| *of == epoch).map(|(node, (_, hlc))| (*node, *hlc));
+    Token { epoch, seen: seen.collect() }
 }

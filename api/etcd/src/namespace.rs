@@ -229,6 +229,11 @@ impl EtcdNamespace {
         self.state.host.has_node(node)
     }
 
+    /// Returns whether this node has a live connection to another one.
+    pub(crate) fn hears(&self, node: NodeId) -> bool {
+        self.state.host.hears(node)
+    }
+
     pub(crate) fn members(&self) -> Vec<NodeId> {
         self.state.host.members(self.name())
     }

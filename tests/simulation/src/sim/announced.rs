@@ -1,4 +1,5 @@
 //! A run in which an etcd client reads after each event of its watch, while the namespace gets a new member.
+//! That member is then cut off for a while.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -30,13 +31,17 @@ const NEW: u32 = 4;
 const KEY: &str = "version";
 /// The time between two writes, and between two reads.
 const PAUSE: Duration = Duration::from_millis(10);
+/// The node of the watch waits for a silent member again after 10 s and 20 s.
+const PARTITION: Duration = Duration::from_secs(25);
+/// The time for the links to return, and for the member to catch up.
+const RETURN: Duration = Duration::from_secs(4);
 /// The new member must serve reads for this long.
 const SERVES: Duration = Duration::from_secs(2);
 
 /// Runs one seed. The writes need long to reach the new member. With an odd seed, the watcher's node is distant from it, too.
 ///
 /// # Errors
-/// If a read at the new member is older than an event.
+/// If a read at the new member is older than an event, or the partition holds many events back.
 pub fn run_announced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let mut run = Run::start(seed, 4, "", planted).await?;
@@ -52,18 +57,23 @@ pub fn run_announced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Findi
 
         let etcd = run.world.etcd().lock().get(&WATCHER).cloned().ok_or("the watcher's node is down")?;
         let announced = AtomicU64::new(0);
-        let join = async {
+        let story = async {
             until(async || check(announced.load(Relaxed) > 0, "the watch has no event")).await?;
             let members = [WRITER, WATCHER, NEW].map(NodeId).into();
-            run.admin.timeout(RECOVERY).set_members("routes", members).await.map_err(text)?;
-            std::future::pending().await
+            let join = async { run.admin.timeout(RECOVERY).set_members("routes", members).await.map_err(text) };
+            futures::try_join!(join, read(routes.on(NodeId(NEW)), &announced))?;
+
+            run.world.cut(&[NEW], false, true);
+            events_flow(&announced).await?;
+            run.world.cut(&[NEW], false, false);
+            sleep(RETURN).await;
+            read(routes.on(NodeId(NEW)), &announced).await
         };
         tokio::select! {
             biased;
             result = write(routes.on(NodeId(WRITER))) => result?,
             result = watch(&etcd, &announced) => result?,
-            result = join => return result,
-            result = read(routes.on(NodeId(NEW)), &announced) => result?,
+            result = story => result?,
         }
         run.finish().await
     })
@@ -98,6 +108,21 @@ async fn watch(etcd: &KvService, announced: &AtomicU64) -> Result<(), String> {
         }
     }
     Err("the watch has ended".into())
+}
+
+/// Checks that most tenths of a second have an event, until the end of the partition.
+async fn events_flow(announced: &AtomicU64) -> Result<(), String> {
+    let step = Duration::from_millis(100);
+    let mut delayed = Duration::ZERO;
+    let began = Instant::now();
+    while began.elapsed() < PARTITION {
+        let before = announced.load(Relaxed);
+        sleep(step).await;
+        if announced.load(Relaxed) == before {
+            delayed += step;
+        }
+    }
+    check(delayed < PARTITION / 4, &format!("a silent member has held events back for {delayed:?}"))
 }
 
 /// Begins a read every few milliseconds, until the new member has served for a while.

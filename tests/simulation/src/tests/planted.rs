@@ -135,6 +135,7 @@ planted! {
 
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     a_lock_that_ignores_the_order_of_etcd: mixed_locks, WayIn::LocksByStamps, ["two holders after"];
+    an_event_that_skips_a_member_that_has_returned: announced_writes, WayIn::SilenceLasts, ["older than the event"];
     an_event_that_a_new_member_lacks: announced_writes, Router::NewMembersReadAtOnce, ["older than the event"];
     an_event_that_skips_a_new_member: announced_writes, WayIn::RefusalsAsSilence, ["older than the event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
