@@ -16,6 +16,8 @@ pub enum WayInBug {
     RefusalsAsSilence,
     /// Lets no such change wait for a member that has returned, until ten seconds have passed.
     SilenceLasts,
+    /// Lets no such change wait for the replica on the node of the watcher.
+    OwnReplicaUnasked,
     /// Imports a counter by an addition.
     ImportsAdd,
     /// Restores a closed cluster or namespace as an open one.

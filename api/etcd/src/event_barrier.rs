@@ -1,4 +1,4 @@
-//! Holds back the events of an eventual namespace until the other members have their writes.
+//! Holds back the events of an eventual namespace until all members have their writes.
 //!
 //! Programs such as Traefik read all their keys again when a watch reports a change. A client with several addresses sends
 //! that read to another member, and has no session that would make this member wait:
@@ -64,8 +64,12 @@ impl EtcdNamespace {
         let wanted = barrier.wanted.lock().clone();
         let token = token(epoch, wanted.iter().filter(|(node, at)| confirmed.get(node) != Some(at)));
 
+        // This node is asked, too, because another member may serve its watches.
+        let mut asked = BTreeSet::new();
+        if WayInBug::OwnReplicaUnasked.is_planted() {
+            asked.insert(self.node());
+        }
         // A member may join or return while the others answer.
-        let mut asked = BTreeSet::from([self.node()]);
         loop {
             let mut members = self.members();
             members.retain(|member| !barrier.silent.lock().contains(member) && asked.insert(*member));
@@ -110,7 +114,7 @@ impl EtcdNamespace {
             Err(error) if WayInBug::RefusalsAsSilence.is_planted() => Err(error),
             Ok(_) | Err(Error::NotHere { .. }) => Ok(()),
             // A failed connection has this error, too.
-            Err(Error::Unavailable { .. }) if self.hears(member) => Ok(()),
+            Err(Error::Unavailable { .. }) if member == self.node() || self.hears(member) => Ok(()),
             Err(error) => Err(error),
         }
     }

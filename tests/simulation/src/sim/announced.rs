@@ -26,7 +26,8 @@ use super::{
 };
 
 const WRITER: u32 = 1;
-const WATCHER: u32 = 2;
+/// The other founder.
+const OLD: u32 = 2;
 const NEW: u32 = 4;
 const KEY: &str = "version";
 /// The time between two writes, and between two reads.
@@ -38,30 +39,44 @@ const RETURN: Duration = Duration::from_secs(4);
 /// The new member must serve reads for this long.
 const SERVES: Duration = Duration::from_secs(2);
 
-/// Runs one seed. The writes need long to reach the new member. With an odd seed, the watcher's node is distant from it, too.
+/// The place of the watcher.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Case {
+    AtOldMember,
+    AtDistantMember,
+    /// Its node forwards the watch, also after it has joined.
+    AtNewMember,
+}
+
+/// Runs one seed. The writes need long to reach the new member.
 ///
 /// # Errors
 /// If a read at the new member is older than an event, or the partition holds many events back.
 pub fn run_announced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let case = [Case::AtOldMember, Case::AtDistantMember, Case::AtNewMember][seed as usize % 3];
     simulate(seed, async {
         let mut run = Run::start(seed, 4, "", planted).await?;
         run.admin.hold_balance(true).await.map_err(text)?;
-        let members = [WRITER, WATCHER].map(NodeId).into();
+        let members = [WRITER, OLD].map(NodeId).into();
         run.create("routes", NewNamespace { members, ..NewNamespace::eventual() }).await?;
         let routes = run.client.namespace("routes").map_err(text)?.session(false);
         delay(&run.world, WRITER, Duration::from_millis(300));
-        if seed % 2 == 1 {
-            delay(&run.world, WATCHER, Duration::from_millis(120));
+        if case == Case::AtDistantMember {
+            delay(&run.world, OLD, Duration::from_millis(120));
         }
         sleep(Duration::from_secs(5)).await;
 
-        let etcd = run.world.etcd().lock().get(&WATCHER).cloned().ok_or("the watcher's node is down")?;
+        let watcher = if case == Case::AtNewMember { NEW } else { OLD };
+        let etcd = run.world.etcd().lock().get(&watcher).cloned().ok_or("the watcher's node is down")?;
         let announced = AtomicU64::new(0);
         let story = async {
             until(async || check(announced.load(Relaxed) > 0, "the watch has no event")).await?;
-            let members = [WRITER, WATCHER, NEW].map(NodeId).into();
+            let members = [WRITER, OLD, NEW].map(NodeId).into();
             let join = async { run.admin.timeout(RECOVERY).set_members("routes", members).await.map_err(text) };
             futures::try_join!(join, read(routes.on(NodeId(NEW)), &announced))?;
+            if watcher == NEW {
+                return Ok(());
+            }
 
             run.world.cut(&[NEW], false, true);
             events_flow(&announced).await?;
