@@ -2,6 +2,7 @@
 //! namespaces.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
@@ -19,7 +20,7 @@ use duet_cli_common::{
 use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
 use duet_proto::{
     Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
-    NodeId, Phase, Response, Retention, Role, WayInBug,
+    NodeId, Phase, Response, Retention, Role, SwitchInfo, WayInBug,
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
@@ -30,7 +31,7 @@ use tokio::time::timeout;
 use super::{
     continuity::revision,
     export::{Exported, KEEP_TTLS, early_expiries, export_file},
-    snapshot::{current_among, current_node, unexpected},
+    snapshot::{current_among, current_node, missing_late_writes, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
 
@@ -85,7 +86,7 @@ pub(super) struct BackedUpNamespace {
     /// The revision of a strong namespace when its last record was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) revision: Option<u64>,
-    /// Whether it may lack acknowledged writes, because too few of its eventual replicas answered.
+    /// Whether it may lack acknowledged writes, because too few of its eventual replicas answered, or some have late writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) incomplete: bool,
     /// Whether some expiry times may be too early, because a node gave them without the time of the cluster.
@@ -223,8 +224,14 @@ async fn keep(
         local: args.local || WayInBug::BackupsReadLocally.is_planted(),
     };
     create_private(&export.file)?;
-    let (done, incomplete) =
+    let before = switches(client, args, info).await?;
+    let (done, mut incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
+    let apart = left_out(before, switches(client, args, info).await?);
+    if let Some(doubt) = missing_late_writes(&info.name, &apart, info.copies).filter(|_| !incomplete) {
+        say(format!("warning: {doubt}"));
+        incomplete = true;
+    }
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let admin = client.admin();
     let namespace = open(client, &info.name, false)?;
@@ -258,6 +265,30 @@ async fn keep(
         incomplete,
         early_expiries: done.has_early_expiries,
     })
+}
+
+/// Returns the switches of a namespace, unless the user has accepted gaps or may not see them.
+async fn switches(client: &Client, args: &Backup, info: &NamespaceInfo) -> Result<Option<SwitchInfo>, Failure> {
+    if args.local || WayInBug::SavesFromAnyNode.is_planted() {
+        return Ok(None);
+    }
+    let switches = async { client.admin().switch(info.name.as_str()).await.map(Some) };
+    setting(args, &info.name, "check for late writes", switches).await
+}
+
+/// Returns the replicas whose late writes a strong epoch may have lacked between two moments.
+fn left_out(before: Option<SwitchInfo>, after: Option<SwitchInfo>) -> Vec<NodeId> {
+    let Some((before, after)) = before.zip(after) else { return Vec::new() };
+    // The quorum of an eventual read counts such replicas.
+    let epoch = before.namespace.epoch;
+    if before.namespace.mode == Mode::Eventual && after.namespace.epoch == epoch {
+        return Vec::new();
+    }
+    let mut apart = BTreeSet::from_iter(before.owed.iter().map(|(node, _)| *node));
+    apart.extend(
+        after.history.iter().filter(|past| past.epoch >= epoch && !past.aborted).flat_map(|past| &past.apart),
+    );
+    Vec::from_iter(apart)
 }
 
 /// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.
@@ -360,8 +391,12 @@ impl List {
     /// Names the namespaces that may lack acknowledged writes.
     pub(super) fn doubt(&self) -> Option<String> {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
-        let lacks_writes = (!names.is_empty())
-            .then(|| format!("the backup is incomplete: too few replicas of {} answered", some_of(&names)));
+        let lacks_writes = (!names.is_empty()).then(|| {
+            format!(
+                "the backup is incomplete: too few replicas of {} answered, or late writes are missing",
+                some_of(&names)
+            )
+        });
         lacks_writes.into_iter().chain(self.doubt_of_expiries()).reduce(|first, second| format!("{first}; {second}"))
     }
 

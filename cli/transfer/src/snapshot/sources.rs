@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
+    Admin, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Token, WayInBug,
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::past::nodes;
@@ -53,6 +53,12 @@ pub(super) fn most_telling(errors: Vec<ClientError>) -> ClientError {
 pub(super) fn missing_writes(saved: &SavedNamespace, copies: u32) -> Option<String> {
     let lacks_writes = saved.mode == Mode::Eventual && saved.may_lack.len() >= copies.max(1) as usize;
     lacks_writes.then(|| format!("{} may lack writes of {}", saved.name, nodes(&saved.may_lack)))
+}
+
+/// Says so if the replicas that a switch has left out may be the only ones with an acknowledged write.
+pub(crate) fn missing_late_writes(name: &NamespaceName, apart: &[NodeId], copies: u32) -> Option<String> {
+    (apart.len() >= copies.max(1) as usize)
+        .then(|| format!("{name} may lack late writes of {}, which a switch has left out", nodes(apart)))
 }
 
 /// The choice among members. It remembers failures, so a dead node does not delay each namespace.
@@ -168,6 +174,10 @@ impl<'a> Sources<'a> {
         let is_current = self.lacks_catalog || self.current.contains(&saved.source);
         if !is_current || saved.epoch < info.epoch {
             return Some(format!("{name} comes from node {}, which is behind the others", saved.source));
+        }
+        if saved.mode == Mode::Strong && !self.local {
+            // The capture has the whole log, so these members have late writes.
+            return missing_late_writes(name, &saved.may_lack, info.copies);
         }
         // During a move, earlier writes may have fewer copies.
         missing_writes(saved, if info.phase == Phase::Moving { 1 } else { info.copies })

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{
     Bug, Finding, Plan, World, duet,
-    placement::{Run, check},
+    placement::{Run, check, check_mode},
     simulate, text, until,
 };
 
@@ -121,6 +121,45 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         let records = fs::read_to_string(backup.join("shop.jsonl")).map_err(text)?;
         check(records.contains("newer"), "a backup lacks a strong write")?;
         run.world.cut(&[lonely], false, false);
+        run.finish().await
+    })
+}
+
+/// Saves a namespace that has become strong without the only member that has a write.
+///
+/// # Errors
+/// If a snapshot or a backup succeeds without that write, or fails once it has arrived.
+pub fn run_saves_before_late_writes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let lonely = 1 + seed as u32 % 3;
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        run.create("shop", NewNamespace::eventual()).await?;
+        sleep(Duration::from_secs(1)).await;
+        let operator = run.world.client(3, Role::Admin).await?;
+
+        run.world.cut(&[lonely], false, true);
+        let shop = run.client.namespace("shop").map_err(text)?.session(false);
+        shop.on(NodeId(lonely)).put("late", "v").await.map_err(text)?;
+        until(async || run.admin.switch_mode("shop", Mode::Strong, vec![NodeId(lonely)]).await.map_err(text)).await?;
+        until(async || check_mode(&run.client, "shop", Mode::Strong).await).await?;
+        let commands = [&["backup"][..], &["snapshot", "save"]];
+        for words in commands {
+            let result = duet(&operator, words, folder.path().join(words[0]), None).await;
+            let says_so = result.as_ref().is_err_and(|error| error.contains("incomplete"));
+            check(says_so, &format!("{words:?} lacks a late write, and ends with {result:?}"))?;
+        }
+
+        run.world.cut(&[lonely], false, false);
+        until(async || check(run.admin.switch("shop").await.map_err(text)?.owed.is_empty(), "writes are owed"))
+            .await?;
+        for words in commands {
+            until(async || {
+                let again = tempfile::tempdir().map_err(text)?;
+                duet(&operator, words, again.path().join("saved"), None).await
+            })
+            .await?;
+        }
         run.finish().await
     })
 }

@@ -136,6 +136,8 @@ planted! {
     an_event_that_other_members_lack: etcd, WayIn::EventBeforeCopies, ["older than its event"];
     a_lock_that_ignores_the_order_of_etcd: mixed_locks, WayIn::LocksByStamps, ["two holders after"];
     an_event_that_skips_a_member_that_has_returned: announced_writes, WayIn::SilenceLasts, ["older than the event"];
+    an_event_that_the_own_replica_lacks: announced_writes, WayIn::OwnReplicaUnasked, ["older than the event"];
+    a_backup_without_late_writes: saves_before_late_writes, WayIn::SavesFromAnyNode, ["lacks a late write"];
     an_event_that_a_new_member_lacks: announced_writes, Router::NewMembersReadAtOnce, ["older than the event"];
     an_event_that_skips_a_new_member: announced_writes, WayIn::RefusalsAsSilence, ["older than the event"];
     an_http_request_without_its_session: http, WayIn::HttpForgetsSessions, ["in its session"];
