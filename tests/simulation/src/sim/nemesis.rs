@@ -64,8 +64,9 @@ impl World {
             Fault::WrongClocks { nodes, ahead_ms, heal } => {
                 for node in &nodes {
                     let running = self.machines.get(node).and_then(|machine| machine.node.as_ref());
-                    // If all nodes start with clocks that are an hour ahead, they must assume an hour of downtime.
-                    if nodes.len() == 1 || running.is_some_and(duet_node::Node::knows_time) {
+                    // If most nodes start with clocks that are an hour ahead, they must assume an hour of downtime.
+                    let is_alone = nodes.len() == 1 && !self.has_wrong_clock(ahead_ms);
+                    if is_alone || running.is_some_and(duet_node::Node::knows_time) {
                         self.set_clock(*node, ahead_ms);
                     }
                 }
@@ -113,6 +114,13 @@ impl World {
                 None
             }
         })
+    }
+
+    /// Returns whether some clock is wrong by this much, or will be at its next start.
+    fn has_wrong_clock(&self, ahead_ms: i64) -> bool {
+        let clocks = self.machines.values().map(|machine| &machine.clock);
+        let mut offsets = clocks.flat_map(|clock| [&clock.offset_ms, &clock.ahead_at_start_ms]);
+        offsets.any(|offset_ms| offset_ms.load(Ordering::Relaxed) == ahead_ms)
     }
 
     fn is_running(&self, node: u32) -> bool {
