@@ -390,6 +390,8 @@ fn a_directory_and_contradicting_options_are_refused() {
 fn a_field_of_duet_is_understood_or_refused() {
     let login = |end: &str| format!(r#"{{"key":"login","value":"v","expires_ms":{end}}}"#);
     assert_eq!(try_import("a.jsonl", login(r#""4102444800000""#), &[]).out, login("4102444800000") + "\n");
+    let marked = login(r#"4102444800000,"may_expire_early":true"#);
+    assert_eq!(try_import("a.jsonl", marked.clone(), &[]).out, marked + "\n");
     reads("a.jsonl", login("null"), &[], &[("login", "v")]);
     for end in [r#""2100-01-01T00:00:00Z""#, "-1", "true", "[]"] {
         refuses("a.jsonl", login(end), &[], &["line 1", "expires_ms", "milliseconds since 1970"]);

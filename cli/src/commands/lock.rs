@@ -45,8 +45,10 @@ pub(super) async fn run(client: &Client, args: &args::Lock, printer: Printer) ->
     }
     let Some(lock) = lock else {
         let holder = open(client, &args.namespace, false)?.lock_holder(args.name.clone()).await?;
-        let holder =
-            holder.map_or_else(String::new, |holder| format!(" by {}", duet_report::text::escape(&holder.value)));
+        // The key of an etcd client has no value.
+        let holder = holder
+            .filter(|holder| !holder.value.is_empty())
+            .map_or_else(String::new, |holder| format!(" by {}", duet_report::text::escape(&holder.value)));
         return Err(Failure::not_found(format!("the lock {} is held{holder}", args.name)));
     };
     if args.command.is_empty() {

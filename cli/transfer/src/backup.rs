@@ -227,7 +227,8 @@ async fn keep(
     let before = switches(client, args, info).await?;
     let (done, mut incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
-    let apart = left_out(before, switches(client, args, info).await?);
+    let after = if before.is_some() { switches(client, args, info).await? } else { None };
+    let apart = left_out(before, after);
     if let Some(doubt) = missing_late_writes(&info.name, &apart, info.copies).filter(|_| !incomplete) {
         say(format!("warning: {doubt}"));
         incomplete = true;

@@ -200,8 +200,9 @@ impl<'a> Walk<'a> {
         self.findings.dialect = Some(dialect);
         let expires_ms = fields.expires_ms.take().map_or(Ok(None), deadline).map_err(|why| Fault::at(line, why))?;
         self.findings.revision = self.findings.revision.max(fields.revision.unwrap_or_default());
+        let may_expire_early = fields.may_expire_early && expires_ms.is_some();
         let records = self.records(fields, dialect, line, list)?;
-        records.into_iter().try_for_each(|record| self.emit(Record { expires_ms, ..record }, line))
+        records.into_iter().try_for_each(|record| self.emit(Record { expires_ms, may_expire_early, ..record }, line))
     }
 
     /// Returns the records of an object. A set or a hash of Redis has one for each element.
@@ -479,8 +480,9 @@ struct Fields {
     flags: Option<f64>,
     lease: Option<f64>,
     ttl: Option<f64>,
-    /// Duet's own field.
+    /// Duet's own fields.
     expires_ms: Option<Cell>,
+    may_expire_early: bool,
     db: Option<u64>,
     kind: Option<String>,
     typed: TypedFields,
@@ -524,6 +526,7 @@ impl Fields {
                 ("lease", Cell::Number(lease)) => self.lease = Some(lease),
                 ("ttl", Cell::Number(ttl)) => self.ttl = Some(ttl),
                 ("expires_ms", at) => self.expires_ms = Some(at),
+                ("may_expire_early", Cell::Bool(is_marked)) => self.may_expire_early = is_marked,
                 ("db", Cell::Number(db)) => self.db = Some(db as u64),
                 ("type", Cell::Text(kind)) => self.kind = String::from_utf8(kind.into()).ok(),
                 ("mod_revision" | "create_revision", Cell::Number(at)) => {

@@ -149,6 +149,7 @@ impl<'a> Writer<'a> {
         let mut next: Option<Ahead> = None;
         let mut end: Option<Result<(), Failure>> = None;
         let mut saved = started;
+        let mut early = 0;
         let mut interrupted = std::pin::pin!(async {
             if duet_cli_common::is_simulated() { std::future::pending().await } else { tokio::signal::ctrl_c().await }
         });
@@ -161,6 +162,7 @@ impl<'a> Writer<'a> {
             {
                 let number = self.progress.records + self.pending.len() as u64;
                 self.pending.push_back((end, false));
+                early += u64::from(record.may_expire_early);
                 let name = record.name.clone();
                 self.keys.insert(name.clone());
                 let target = self.target;
@@ -203,6 +205,12 @@ impl<'a> Writer<'a> {
             }
         }
         self.bar.finish_and_clear();
+        if early > 0 && !self.target.is_restore {
+            let records = counted(early, "record");
+            say(format!(
+                "warning: {records} may expire early, because a node without the time of the cluster gave the TTL"
+            ));
+        }
         if self.ended > 0 {
             say(format!("{} left out, because the time in expires_ms has passed", counted(self.ended, "record")));
         }
