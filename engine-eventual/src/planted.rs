@@ -98,6 +98,8 @@ pub enum Planted {
     EmptyMarkers,
     /// Acknowledges a write with the copies of its namespace, although it asks for more.
     AskedCopiesIgnored,
+    /// Renews the lease of a lock without a majority.
+    LocksRenewedAlone,
     /// Leaves new rows out of the cached keys of a counter.
     StaleKeyLists,
     /// Breaks a rule of typed values.

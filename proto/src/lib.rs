@@ -33,6 +33,7 @@ pub mod limits;
 mod link;
 mod list;
 mod local;
+pub mod lock_key;
 mod op;
 pub mod origin;
 mod payload;

@@ -72,7 +72,7 @@ fn describe(history: Option<Retention>, leases: usize, clients: &BTreeSet<Recent
     }
     if leases > 0 {
         let leases = counted(leases as u64, "lease");
-        costs.push(format!("clients hold {leases}: their locks and elections end, and duet lock stops its command"));
+        costs.push(format!("clients hold {leases}: their locks and elections end unless a client of etcd holds them, and duet lock stops its command"));
     }
     if !clients.is_empty() {
         let name = |RecentClient { user, host }: &RecentClient| {

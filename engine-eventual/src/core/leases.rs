@@ -4,11 +4,14 @@
 //! A renewal writes each of them again, with a later deadline. It is an ordinary write, so it reaches the
 //! other members, and a later write of somebody else wins. The holder of a lease therefore sends its
 //! writes and its renewals to the same member.
+//!
+//! A lease that holds a lock of an earlier strong epoch needs a majority for its renewal. Otherwise a holder that is cut off
+//! would keep the lock, while a switch without its member gives the lock to another client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow};
+use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow, lock_key};
 use duet_store::{ReadError, StoreError, Update, expiring_keys};
 
 use super::{
@@ -51,6 +54,16 @@ fn follow(leased: &mut Keys, updates: &[Update]) {
             leased.entry(new).or_default().insert(key.clone());
         }
     }
+}
+
+/// Returns whether a lease has a key in the queue of a lock. Only a strong epoch writes such a key, so it has revisions.
+pub(super) fn holds_lock(writer: &mut Writer<'_, '_>, id: LeaseId) -> Result<bool, StoreError> {
+    let mut keys = writer.own.leased.keys_of(writer.step, id)?;
+    keys.retain(|key| lock_key::split(key).is_some_and(|(_, named)| named == id));
+    Ok(keys.iter().any(|key| {
+        let record = writer.step.registers.get(key).ok().flatten();
+        record.is_some_and(|record| record.body.attributes().revisions.is_some())
+    }))
 }
 
 /// Changes a lease. An inner error means that nothing was done.

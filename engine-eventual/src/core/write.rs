@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, Lifetime,
-    Meta as AnswerMeta, Mode, Mutation, Op, Outcome, RequestOptions, Revisions, Stamp, StampWindow, Token, origin,
-    planted_bug, row,
+    ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, LeaseChange,
+    Lifetime, Meta as AnswerMeta, Mode, Mutation, Op, Outcome, RequestOptions, Revisions, Stamp, StampWindow, Token,
+    origin, planted_bug, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
@@ -138,7 +138,10 @@ impl<'w, 's> Writer<'w, 's> {
             return Ok(());
         }
         let seen = token.iter().flat_map(|t| t.seen.iter()).map(|(_, hlc)| *hlc).max().unwrap_or(Hlc::ZERO);
-        let mut copies = if options.copies > self.step.state.meta.members.copies { options.copies } else { 0 };
+        let mut copies = options.copies.max(self.copies_for(&op)?);
+        if copies <= self.step.state.meta.members.copies {
+            copies = 0;
+        }
         planted_bug!(self.step.state.config, AskedCopiesIgnored, copies = 0);
         let window = options.stamp_window;
         let since = window.since.filter(|_| copies <= 1);
@@ -178,6 +181,14 @@ impl<'w, 's> Writer<'w, 's> {
             Err(error) => self.step.effects.answers.push((ticket, Err(error))),
         }
         Ok(())
+    }
+
+    /// Returns the copies that a write needs, whatever the namespace and the client ask for.
+    fn copies_for(&mut self, op: &Op) -> Result<u32, StoreError> {
+        let Op::Lease { id, change: LeaseChange::Renew } = op else { return Ok(0) };
+        planted_bug!(self.step.state.config, LocksRenewedAlone, return Ok(0));
+        let majority = self.step.state.meta.members.nodes.len() as u32 / 2 + 1;
+        Ok(if leases::holds_lock(self, *id)? { majority } else { 0 })
     }
 
     /// Merges late writes. They get an answer like the write of a client.

@@ -27,9 +27,8 @@ impl Holder {
     /// Returns the holder for which a key stands, if it has the form of a lock's key.
     #[must_use]
     pub fn of(key: &[u8]) -> Option<Holder> {
-        let (name, lease) = key.split_at(key.iter().rposition(|byte| *byte == b'/')? + 1);
-        let lease = u64::from_str_radix(str::from_utf8(lease).ok()?, 16).ok()?;
-        Some(Holder { lock: xxh3_64(name), lease: LeaseId(lease) })
+        let (name, lease) = duet_proto::lock_key::split(key)?;
+        Some(Holder { lock: xxh3_64(name), lease })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{Client, NewNamespace};
-use duet_proto::{Action, LeaseId, Lifetime, Op, Retention};
+use duet_proto::{Action, LeaseId, Lifetime, NodeId, Op, Retention};
 use duet_routing::Routed;
 use tokio::time::sleep;
 
@@ -25,6 +25,8 @@ enum Case {
     Proclaims,
     /// The history ends and begins again. The holder's key is older than the first history.
     HistoryRestarts,
+    /// The holder's node is cut off in an eventual epoch.
+    IsCutOff,
 }
 
 /// Runs one seed.
@@ -32,7 +34,7 @@ enum Case {
 /// # Errors
 /// If the waiting client gets the lock before the holder releases it, or not afterwards.
 pub fn run_mixed_locks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
-    let case = [Case::Switches, Case::Proclaims, Case::HistoryRestarts][seed as usize % 3];
+    let case = [Case::Switches, Case::Proclaims, Case::HistoryRestarts, Case::IsCutOff][seed as usize % 4];
     simulate(seed, async {
         let mut run = Run::start(seed, 3, "", planted).await?;
         run.create("jobs", NewNamespace::strong()).await?;
@@ -58,6 +60,11 @@ pub fn run_mixed_locks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 send(&ways, holder_way, Call::Renew(holder)).await?;
                 switch(&run.client, "jobs").await?;
             }
+            Case::IsCutOff => {
+                switch(&run.client, "jobs").await?;
+                renew_alone(&mut run, &ways, holder).await?;
+                switch(&run.client, "jobs").await?;
+            }
             Case::Proclaims => write_etcd_key(&ways, holder).await?,
             Case::HistoryRestarts => {
                 keep_history(&run.client, false).await?;
@@ -74,6 +81,23 @@ pub fn run_mixed_locks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 
 async fn send(ways: &Ways, way: Way, call: Call) -> Result<Reply, String> {
     until(async || ways.send(&Route::new(way, 1), call.clone()).await.map_err(|failure| failure.text)).await
+}
+
+/// Checks that node 1 without its peers renews a lease only if it holds no lock.
+async fn renew_alone(run: &mut Run, ways: &Ways, holder: LeaseId) -> Result<(), String> {
+    let registration = send(ways, Way::Etcd, Call::Grant(TTL)).await?.lease;
+    let key = format!("services/{:x}", registration.0).into();
+    let lifetime = Lifetime::Renewable { lease: registration, ttl_ms: TTL.as_millis() as u64 };
+    let put = Op::Batch { actions: vec![Action::Put { key, value: Default::default(), lifetime }] };
+    ways.namespace.on(NodeId(1)).routing().run(put).await.map_err(text)?;
+    send(ways, Way::Etcd, Call::Renew(holder)).await?;
+
+    run.world.cut(&[1], false, true);
+    send(ways, Way::Etcd, Call::Renew(registration)).await?;
+    let renewed = ways.send(&Route::new(Way::Etcd, 1), Call::Renew(holder)).await;
+    check(renewed.is_err(), "a holder has renewed its lock without a majority")?;
+    run.world.cut(&[1], false, false);
+    send(ways, Way::Etcd, Call::Renew(holder)).await.map(drop)
 }
 
 /// Writes the key that etcd's clients use for a lease.

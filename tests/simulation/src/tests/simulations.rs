@@ -149,7 +149,7 @@ simulations! {
     cut_off_restarts, all 3: |seed, bug| sim::run_availability(seed, AvailabilityCase::Restarts, bug).map(scripted), [];
     cut_off_node, first 1, all 3: |seed, bug| sim::run_cut_off_node(seed, bug).map(scripted), [];
     joining_node, first 1, all 8: |seed, bug| sim::run_joining_node(seed, bug).map(scripted), [];
-    mixed_locks, first 3, all 6: |seed, bug| sim::run_mixed_locks(seed, bug).map(scripted), [];
+    mixed_locks, first 4, all 8: |seed, bug| sim::run_mixed_locks(seed, bug).map(scripted), [];
     saves_before_late_writes, all 3: |seed, bug| sim::run_saves_before_late_writes(seed, bug).map(scripted), [];
     announced_writes, all 9: |seed, bug| sim::run_announced_writes(seed, bug).map(scripted), [];
     unconfirmed_ttls, all 8: |seed, bug| sim::run_unconfirmed_ttls(seed, bug).map(scripted), [];
