@@ -228,7 +228,7 @@ async fn keep(
     let (done, mut incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
     let after = if before.is_some() { switches(client, args, info).await? } else { None };
-    let apart = left_out(before, after);
+    let apart = left_out(info.mode, before, after);
     if let Some(doubt) = missing_late_writes(&info.name, &apart, info.copies).filter(|_| !incomplete) {
         say(format!("warning: {doubt}"));
         incomplete = true;
@@ -277,12 +277,12 @@ async fn switches(client: &Client, args: &Backup, info: &NamespaceInfo) -> Resul
     setting(args, &info.name, "check for late writes", switches).await
 }
 
-/// Returns the replicas whose late writes a strong epoch may have lacked between two moments.
-fn left_out(before: Option<SwitchInfo>, after: Option<SwitchInfo>) -> Vec<NodeId> {
+/// Returns the replicas whose late writes an export may lack. It has read between two moments, as is right for `mode`.
+fn left_out(mode: Mode, before: Option<SwitchInfo>, after: Option<SwitchInfo>) -> Vec<NodeId> {
     let Some((before, after)) = before.zip(after) else { return Vec::new() };
     // The quorum of an eventual read counts such replicas.
     let epoch = before.namespace.epoch;
-    if before.namespace.mode == Mode::Eventual && after.namespace.epoch == epoch {
+    if mode == Mode::Eventual && before.namespace.mode == mode && after.namespace.epoch == epoch {
         return Vec::new();
     }
     let mut apart = BTreeSet::from_iter(before.owed.iter().map(|(node, _)| *node));

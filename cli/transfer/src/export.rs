@@ -215,7 +215,7 @@ pub(crate) async fn export_file(namespace: Namespace, args: &Export) -> Result<E
         to.write_all(&record).map_err(unwritten)?;
         done.bytes += record.len() as u64;
         done.records += 1;
-        if done.records % 1000 == 0 {
+        if done.records.is_multiple_of(1000) {
             bar.set_position(done.bytes);
             bar.set_message(counted(done.records, "record"));
         }

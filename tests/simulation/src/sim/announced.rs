@@ -42,8 +42,8 @@ const SERVES: Duration = Duration::from_secs(2);
 /// The place of the watcher.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Case {
-    AtOldMember,
-    AtDistantMember,
+    AtFounder,
+    FarFromNewMember,
     /// Its node forwards the watch, also after it has joined.
     AtNewMember,
 }
@@ -53,7 +53,7 @@ enum Case {
 /// # Errors
 /// If a read at the new member is older than an event, or the partition holds many events back.
 pub fn run_announced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
-    let case = [Case::AtOldMember, Case::AtDistantMember, Case::AtNewMember][seed as usize % 3];
+    let case = [Case::AtFounder, Case::FarFromNewMember, Case::AtNewMember][seed as usize % 3];
     simulate(seed, async {
         let mut run = Run::start(seed, 4, "", planted).await?;
         run.admin.hold_balance(true).await.map_err(text)?;
@@ -61,7 +61,7 @@ pub fn run_announced_writes(seed: u64, planted: Option<Bug>) -> Result<(), Findi
         run.create("routes", NewNamespace { members, ..NewNamespace::eventual() }).await?;
         let routes = run.client.namespace("routes").map_err(text)?.session(false);
         delay(&run.world, WRITER, Duration::from_millis(300));
-        if case == Case::AtDistantMember {
+        if case == Case::FarFromNewMember {
             delay(&run.world, OLD, Duration::from_millis(120));
         }
         sleep(Duration::from_secs(5)).await;
